@@ -53,11 +53,9 @@ class Rng:
         elif isinstance(seed, str):
             seed = b"s" + seed.encode()
         self._seed = hashlib.sha256(seed).digest()
+        self._random: Random | None = None  # made at the first draw: most streams are only split
 
-    def __getattr__(self, name: str) -> Random:
-        """Create the generator at the first draw: most streams are only split."""
-        if name != "_random":
-            raise AttributeError(name)
+    def _begin(self) -> Random:
         self._random = Random(int.from_bytes(self._seed, "big"))
         return self._random
 
@@ -67,27 +65,27 @@ class Rng:
 
     def random(self) -> float:
         """Return a uniform number in [0, 1)."""
-        return self._random.random()
+        return (self._random or self._begin()).random()
 
     def getrandbits(self, bits: int) -> int:
         """Return a uniform integer of ``bits`` bits."""
-        return self._random.getrandbits(bits)
+        return (self._random or self._begin()).getrandbits(bits)
 
     def below(self, bound: int) -> int:
         """Return a uniform integer in [0, bound)."""
         assert bound > 0
         bits = bound.bit_length()
-        while (number := self._random.getrandbits(bits)) >= bound:
+        while (number := self.getrandbits(bits)) >= bound:
             pass
         return number
 
     def uniform(self, low: float, high: float) -> float:
         """Return a uniform number in [low, high)."""
-        return low + (high - low) * self._random.random()
+        return low + (high - low) * (self._random or self._begin()).random()
 
     def chance(self, probability: float) -> bool:
         """Return True with the given probability."""
-        return self._random.random() < probability
+        return (self._random or self._begin()).random() < probability
 
     def choice(self, items: Sequence[T]) -> T:
         """Return one of ``items`` (not empty)."""
@@ -101,7 +99,7 @@ class Rng:
 
     def bytes(self, size: int) -> bytes:
         """Return ``size`` bytes; reproducible, so never for secrets outside a simulation."""
-        return self._random.getrandbits(size * 8).to_bytes(size, "big") if size else b""
+        return self.getrandbits(size * 8).to_bytes(size, "big") if size else b""
 
     def __repr__(self) -> str:
         return f"<Rng {self._seed[:4].hex()}>"

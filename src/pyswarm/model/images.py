@@ -9,6 +9,7 @@ short form: ``docker.io/library/busybox`` is ``busybox``. Without tag and digest
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 
 import attrs
 
@@ -114,6 +115,7 @@ class ImageReference:
         return attrs.evolve(self.tagged, digest="") == attrs.evolve(other.tagged, digest="")
 
 
+@lru_cache(maxsize=256)  # services share few images, and each update checks its image again
 def is_image_reference(text: str) -> bool:
     """Return whether a text is a valid image reference."""
     try:

@@ -32,7 +32,8 @@ def stamped(value: T, version: int, created_at: float, updated_at: float) -> T:
     new.created_at = created_at
     new.updated_at = updated_at
     new.__class__ = cls
-    return cast("T", new)
+    made: T = new
+    return made
 
 
 def replace(value: T, **changes: Any) -> T:
@@ -48,7 +49,8 @@ def replace(value: T, **changes: Any) -> T:
     for name, field in changes.items():
         setattr(new, name, field)
     new.__class__ = cls
-    return cast("T", new)
+    made: T = new
+    return made
 
 
 _comparers: dict[type, Callable[[Any, Any], bool]] = {}

@@ -112,37 +112,46 @@ def mistakes(spec: ServiceSpec, *, expand: Expand) -> Iterator[tuple[str, Invali
 def _service_rules(
     spec: ServiceSpec, check_constraints: CheckConstraints | None, expand: Expand | None
 ) -> Iterator[Rule]:
-    """Yield the rules by part, in Docker's order."""
+    """Yield the rules for the parts that the spec has, in Docker's order."""
     yield "name", partial(validate_name, "service", spec.name)
     yield from _task_rules(spec.task, check_constraints, expand)
     if isinstance(spec.mode, (ReplicatedJob, GlobalJob)):
         yield "update", partial(_check_job, spec)
     else:
-        yield "update", partial(_check_update, spec.update)
-        yield "rollback", partial(_check_update, spec.rollback, "rollback")
-    yield "ports", partial(_check_endpoint, spec.endpoint)
-    yield "labels", partial(check_settings, spec)
+        if spec.update is not None:
+            yield "update", partial(_check_update, spec.update, "update")
+        if spec.rollback is not None:
+            yield "rollback", partial(_check_update, spec.rollback, "rollback")
+    if spec.endpoint is not None:
+        yield "ports", partial(_check_endpoint, spec.endpoint)
+    if spec.labels:
+        yield "labels", partial(check_settings, spec)
 
 
 def _task_rules(
     spec: TaskSpec, check_constraints: CheckConstraints | None, expand: Expand | None
 ) -> Iterator[Rule]:
     yield "resources", partial(_check_resources, spec.resources)
-    yield "restart", partial(_check_restart, spec.restart)
+    if spec.restart is not None:
+        yield "restart", partial(_check_restart, spec.restart)
     if check_constraints is not None:
         yield "constraints", partial(check_constraints, spec.placement.constraints)
     container = spec.container
     if container is None:
         yield "runtime", partial(_check_runtime, spec)
         return
-    yield "secrets", partial(check_files, "secret", container.secrets)
-    yield "configs", partial(check_files, "config", container.configs)
+    if container.secrets:
+        yield "secrets", partial(check_files, "secret", container.secrets)
+    if container.configs:
+        yield "configs", partial(check_files, "config", container.configs)
     yield "privileges", partial(check_account, container)
     if expand is not None:
         container = expand(container)
     yield "image", partial(_check_image, container.image)
-    yield "mounts", partial(_check_mounts, container.mounts)
-    yield "healthcheck", partial(_check_health, container.healthcheck)
+    if container.mounts:
+        yield "mounts", partial(_check_mounts, container.mounts)
+    if container.healthcheck is not None:
+        yield "healthcheck", partial(_check_health, container.healthcheck)
 
 
 def validate_swarm_spec(spec: SwarmSpec) -> None:
@@ -179,9 +188,7 @@ def _short(number: float) -> str:
     return repr(number).removesuffix(".0")
 
 
-def _check_restart(policy: RestartPolicy | None) -> None:
-    if policy is None:
-        return
+def _check_restart(policy: RestartPolicy) -> None:
     if policy.delay is not None and policy.delay < 0:
         raise InvalidArgument("TaskSpec: restart-delay cannot be negative")
     if policy.window < 0:
@@ -211,9 +218,7 @@ def _check_mounts(mounts: Sequence[Mount]) -> None:
         targets[mount.target] = None
 
 
-def _check_health(check: Healthcheck | None) -> None:
-    if check is None:
-        return
+def _check_health(check: Healthcheck) -> None:
     for label, seconds in (
         ("Interval", check.interval),
         ("Timeout", check.timeout),
@@ -245,9 +250,7 @@ def _check_job(spec: ServiceSpec) -> None:
         raise InvalidArgument("Jobs may not have an update config")
 
 
-def _check_update(config: UpdateConfig | None, what: str = "update") -> None:
-    if config is None:
-        return
+def _check_update(config: UpdateConfig, what: str) -> None:
     if not config.delay >= 0:  # refuses NaN too
         raise InvalidArgument(f"TaskSpec: {what}-delay cannot be negative")
     if config.monitor is not None and not config.monitor >= 0:
@@ -258,9 +261,7 @@ def _check_update(config: UpdateConfig | None, what: str = "update") -> None:
         )
 
 
-def _check_endpoint(spec: EndpointSpec | None) -> None:
-    if spec is None:
-        return
+def _check_endpoint(spec: EndpointSpec) -> None:
     published: dict[tuple[int, object], None] = {}
     for port in spec.ports:
         if spec.mode is EndpointMode.DNSRR and port.publish_mode is PublishMode.INGRESS:

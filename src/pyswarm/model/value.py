@@ -73,7 +73,13 @@ def _prepare(cls: type[T], *, checked: bool) -> type[T]:
         setattr(cls, "__init__", init)  # noqa: B010
         init(self, *args, **kwargs)
 
+    def first_eq(self: Any, other: Any) -> Any:
+        eq = _equality(cls)
+        setattr(cls, "__eq__", eq)  # noqa: B010
+        return eq(self, other)
+
     setattr(cls, "__init__", first_init)  # noqa: B010
+    setattr(cls, "__eq__", first_eq)  # noqa: B010
     setattr(cls, "__repr__", value_repr)  # noqa: B010
     return cls
 
@@ -93,6 +99,24 @@ def _shown(content: Any) -> str:
     if isinstance(content, bytes):
         return f"<{len(content)} bytes>"
     return str(content) if isinstance(content, Enum) else repr(content)
+
+
+def _equality(cls: Any) -> Callable[[Any, Any], Any]:
+    """Generate ``__eq__``. Unlike that of attrs, it does not look into parts that both values
+    share, and most parts are shared: defaults, and all that a changed copy has kept."""
+    tests = [
+        f"a.{one.name} == b.{one.name}"
+        if one.type in _QUICK.values()
+        else f"(a.{one.name} is b.{one.name} or a.{one.name} == b.{one.name})"
+        for one in attrs.fields(cls)
+        if one.eq
+    ]
+    lines = ["def __eq__(a, b):", "    if b.__class__ is not a.__class__: return NotImplemented"]
+    lines.append(f"    return a is b or ({' and '.join(tests) or 'True'})")
+    scope: dict[str, Any] = {}
+    exec("\n".join(lines), scope)
+    eq: Callable[[Any, Any], Any] = scope["__eq__"]
+    return eq
 
 
 # -- the generated constructor
@@ -346,9 +370,9 @@ def _tuple(arguments: tuple[Any, ...]) -> Convert:
         if not isinstance(content, (tuple, list)):
             raise WrongKindError("a list")
         if is_list:
-            return tuple(map(inner[0], content))
+            return tuple(map(inner[0], content)) if content else ()
         if len(content) != len(inner):
             raise WrongKindError(f"a list of {len(inner)}")
-        return tuple(check(part) for check, part in zip(inner, content, strict=True))
+        return tuple([check(part) for check, part in zip(inner, content, strict=True)])
 
     return convert

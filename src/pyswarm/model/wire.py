@@ -121,14 +121,23 @@ def _make_encoder(cls: Any, apart: Names) -> Function:
         if field.name in apart:
             continue
         put = f"out[{number}] = {_encoded(scope, f'e{number}', hint)}"
-        lines.append(f"    v = o.{field.name}")
-        if field.default is attrs.NOTHING:
-            lines.append(f"    {put}")
+        read, default = f"o.{field.name}", field.default
+        if default is attrs.NOTHING:
+            lines.append(f"    v = {read}; {put}")
+        elif default is None:
+            lines.append(f"    if {read} is not None: v = {read}; {put}")
+        elif _has_one_empty_value(hint) and not default:
+            lines.append(f"    if {read}: v = {read}; {put}")
         else:
-            scope[f"d{number}"] = field.default
-            lines.append(f"    if not (v is d{number} or v == d{number}): {put}")
+            scope[f"d{number}"] = default
+            lines.append(f"    if not ({read} is d{number} or (v := {read}) == d{number}): {put}")
     function = _encoders[cls, apart] = _compile([*lines, "    return out"], scope, "encode")
     return function
+
+
+def _has_one_empty_value(hint: Any) -> bool:
+    """Return whether all values of ``hint`` that are false are equal."""
+    return hint in (str, int, float, bool, bytes) or typing.get_origin(hint) in (tuple, Mapping)
 
 
 def _make_differ(cls: Any, apart: Names) -> Function:
@@ -139,8 +148,8 @@ def _make_differ(cls: Any, apart: Names) -> Function:
         if name in apart:
             continue
         put = f"out[{number}] = {_encoded(scope, f'e{number}', hint)}"
-        lines += [f"    v = new.{name}", f"    w = old.{name}"]
-        lines += [f"    if not (v is w or v == w): {put}"]
+        is_same = f"new.{name} is old.{name} or (v := new.{name}) == old.{name}"
+        lines.append(f"    if not ({is_same}): {put}")
     function = _differs[cls, apart] = _compile([*lines, "    return out"], scope, "differ")
     return function
 

@@ -26,6 +26,8 @@ def check_references(spec: TaskSpec, lookup: Lookup) -> None:
     container = spec.container
     if container is None:
         return
+    if not (container.secrets or container.configs or container.privileges):
+        return
     check_files("secret", container.secrets)
     check_files("config", container.configs)
     check_account(container)

@@ -102,9 +102,9 @@ def expand_container(container: ContainerSpec, values: Struct) -> ContainerSpec:
             failed: …`` or ``expanding hostname failed: …``.
     """
     changes: dict[str, Any] = {}
-    if _any(container.env):
+    if container.env and _any(container.env):
         changes["env"] = tuple(_env(entry, values) for entry in container.env)
-    if any(_any(_texts(mount)) for mount in container.mounts):
+    if container.mounts and any(_any(_texts(mount)) for mount in container.mounts):
         changes["mounts"] = tuple(_mount(mount, values) for mount in container.mounts)
     if "{{" in container.hostname:
         changes["hostname"] = _filled(container.hostname, values, "expanding hostname failed")
