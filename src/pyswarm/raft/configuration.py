@@ -53,6 +53,8 @@ class Configuration:
     """See :class:`~pyswarm.raft.entry.HardState`."""
     voters: tuple[MemberID, ...] = attrs.field(init=False, repr=False, eq=False)
     """Ids of the voting members, in order."""
+    quorum: int = attrs.field(init=False, repr=False, eq=False)
+    """The number of voters that make a majority."""
 
     def __attrs_post_init__(self) -> None:
         ids = [member.id for member in self.members]
@@ -60,6 +62,7 @@ class Configuration:
         assert not ids or (ids[0] > 0 and ids[-1] < self.next_member_id)
         voters = tuple(member.id for member in self.members if member.voter)
         object.__setattr__(self, "voters", voters)
+        object.__setattr__(self, "quorum", len(voters) // 2 + 1)
 
     @property
     def learners(self) -> tuple[MemberID, ...]:
@@ -70,11 +73,6 @@ class Configuration:
     def ids(self) -> tuple[MemberID, ...]:
         """Ids of all members, in order."""
         return tuple(member.id for member in self.members)
-
-    @property
-    def quorum(self) -> int:
-        """The number of voters that make a majority."""
-        return len(self.voters) // 2 + 1
 
     def get(self, id: MemberID) -> Member | None:
         """Return the member with this id, or None."""
@@ -96,7 +94,7 @@ class Configuration:
     def has_quorum(self, ids: Iterable[MemberID]) -> bool:
         """Return True if the voters among ``ids`` (distinct) are a majority."""
         present = frozenset(ids)
-        return sum(voter in present for voter in self.voters) >= self.quorum
+        return len(present.intersection(self.voters)) >= self.quorum
 
     def keeps_quorum_without(self, id: MemberID, reachable: Iterable[MemberID]) -> bool:
         """Return True if a majority of the voters other than ``id`` is ``reachable``."""

@@ -80,11 +80,11 @@ def advance_commit(s: State) -> None:
     The leader counts itself only for entries on its own disk, and not at all if it is not a voter
     (it manages its own removal, 4.2.2).
     """
-    log = s.log
-    voters = s.configuration.voters
-    matches = [log.stable_index if id == s.id else s.progress[id].match for id in voters]
+    log, matches = s.log, []
+    for id in log.configuration.voters:
+        matches.append(log.stable_index if id == s.id else s.progress[id].match)
     matches.sort()
-    index = matches[len(voters) - s.configuration.quorum]
+    index = matches[-log.configuration.quorum]
     if index > log.commit_index and index >= s.noop_index:
         first = log.commit_index < s.noop_index
         before = log.committed_configuration

@@ -69,6 +69,7 @@ class RaftLog:
         "base_term",
         "commit_index",
         "committed_at",
+        "committed_configuration",
         "configuration",
         "configurations",
         "entries",
@@ -122,6 +123,7 @@ class RaftLog:
         self.configuration = configuration
         """The configuration in effect: the latest in the log, committed or not."""
         self.committed_at = 0  # position in ``configurations`` of the latest committed one
+        self.committed_configuration = configuration
 
     # -- reading
 
@@ -292,10 +294,11 @@ class RaftLog:
         self.note_uncommitted()
         configurations = self.configurations
         while (
-            self.committed_at + 1 < len(configurations)
+            self.committed_configuration is not self.configuration
             and configurations[self.committed_at + 1][0] <= index
         ):
             self.committed_at += 1
+            self.committed_configuration = configurations[self.committed_at][1]
         return True
 
     def note_uncommitted(self) -> None:
@@ -331,11 +334,6 @@ class RaftLog:
     def configuration_index(self) -> int:
         """Index of the entry with the configuration in effect."""
         return self.configurations[-1][0]
-
-    @property
-    def committed_configuration(self) -> Configuration:
-        """The latest committed configuration."""
-        return self.configurations[self.committed_at][1]
 
     def configuration_at(self, index: int) -> Configuration:
         """Return the configuration that was in effect at ``index``."""

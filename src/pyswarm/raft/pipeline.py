@@ -32,6 +32,11 @@ class Pipeline:
         self.is_refused = False  # the last write failed
         self.retry_at: float | None = None  # when :meth:`due` returns the failed writes
 
+    def is_clear(self, ready: Ready) -> bool:
+        """Return True if the next Ready need not be taken: it has nothing to write, and follows no
+        write. Its promises may be sent at once."""
+        return not (self.waiting or ready.entries or ready.hard_state or ready.snapshot)
+
     def take(self, ready: Ready) -> bool:
         """Add the next Ready. Return True if it is to be written now; otherwise call
         :meth:`safe`."""

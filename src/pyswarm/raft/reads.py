@@ -145,9 +145,12 @@ def on_heartbeat_reply(s: State, m: HeartbeatReply) -> None:
 def confirm_rounds(s: State) -> None:
     """Find the latest round that a majority answered. It proves leadership as of the time it was
     sent."""
-    voters = s.configuration.voters
-    rounds = sorted(s.round if id == s.id else s.progress[id].round for id in voters)
-    confirmed = rounds[len(voters) - s.configuration.quorum]
+    if s.confirmed_round == s.round:
+        return
+    configuration = s.log.configuration
+    rounds = [s.round if id == s.id else s.progress[id].round for id in configuration.voters]
+    rounds.sort()
+    confirmed = rounds[-configuration.quorum]
     if confirmed <= s.confirmed_round:
         return
     s.confirmed_round = confirmed

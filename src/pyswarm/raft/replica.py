@@ -67,6 +67,8 @@ class Replica:
         fresh = hard_state.term == 0 and snapshot is None and not entries
         assert bootstrap is None or fresh, "only a new member can be a founder"
         self._s = State(config, rng, hard_state, snapshot, entries)
+        self.id: MemberID = config.id
+        """This member's id."""
         self.is_idle = False
         """True while :meth:`ready` would return None; it saves time, because drivers call that
         often. Every method that changes the state sets it to False."""
@@ -83,11 +85,6 @@ class Replica:
         s.refresh_members()
 
     # -- state
-
-    @property
-    def id(self) -> MemberID:
-        """This member's id."""
-        return self._s.id
 
     @property
     def epoch(self) -> int:
@@ -108,6 +105,13 @@ class Replica:
     def leader(self) -> MemberID | None:
         """The leader of the current term, as far as this member knows."""
         return self._s.leader
+
+    @property
+    def standing(self) -> tuple[object, ...]:
+        """A value that changes with ``role``, ``term``, ``leader``, ``configuration``, ``removed``
+        and ``forgot``. These seldom change: a driver compares it in place of reading them all."""
+        s = self._s
+        return s.role, s.term, s.leader, s.log.configuration, s.removed, s.forgot
 
     @property
     def last_index(self) -> int:
@@ -255,6 +259,15 @@ class Replica:
             due = s.tell_at - s.now
         return due - 1 if due > 1 else 0
 
+    def skip_ticks(self, count: int) -> None:
+        """Give ``count`` ticks at once, at most ``quiet_ticks()``. No Ready follows from them."""
+        s = self._s
+        s.now += count
+        if s.role is LEADER:
+            s.heartbeat_elapsed += count
+        else:
+            s.election_elapsed += count
+
     def step(self, message: Message) -> None:
         """Handle a received message. No message of another member makes this method raise."""
         if not dispatch.step(self._s, message):
@@ -376,8 +389,8 @@ class Replica:
         hard_state = None
         if s.term != s.saved.term or s.vote != s.saved.vote or s.epoch != s.saved.epoch:
             hard_state = s.saved = HardState(s.term, s.vote, s.epoch, s.starts)
-        entries = log.take_entries()
-        committed = log.take_committed()
+        entries = log.take_entries() if log.handed_index < log.last_index else ()
+        committed = log.take_committed() if log.applied_index < log.commit_index else ()
         reads_done = reads.take_reads(s) if s.proved_reads else ()
         if not (
             entries

@@ -86,11 +86,13 @@ def on_append_reply(s: State, m: AppendReply) -> bool:
             p.paused = False
         return False
     news = p.accepted(m.index)
-    settle_state(p)
+    if p.state is not REPLICATE:
+        settle_state(p)
     if news:
         if p.match > s.acked:
             s.acked = p.match
-        measure_round(s, p)
+        if not p.caught_up:
+            measure_round(s, p)
         if m.index > log.commit_index:
             advance_commit(s)
         if s.role is LEADER and s.transferee == p.id:
@@ -101,15 +103,12 @@ def on_append_reply(s: State, m: AppendReply) -> bool:
 
 
 def measure_round(s: State, p: Progress) -> None:
-    """Measure whether a follower keeps up, until it has caught up."""
-    if not p.caught_up:
-        p.note_catching_up(s.log.last_index, s.now, s.config.election_timeout_ticks)
+    """Measure whether a follower that has not caught up yet keeps up."""
+    p.note_catching_up(s.log.last_index, s.now, s.config.election_timeout_ticks)
 
 
 def settle_state(p: Progress) -> None:
     """Change to REPLICATE if an accepted append shows where the logs agree."""
-    if p.state is REPLICATE:
-        return
     if p.sender is not None:
         if p.match >= p.sender.snapshot.index:
             p.replicate()
@@ -126,7 +125,8 @@ def push_stalled(s: State, m: HeartbeatReply) -> None:
     p = s.progress.get(m.from_)
     if p is None:
         return
-    measure_round(s, p)
+    if not p.caught_up:
+        measure_round(s, p)
     stalled, p.beat_match = p.beat_match == p.match, p.match
     if not stalled or p.match >= s.log.last_index:
         return
