@@ -70,14 +70,14 @@ class _Reasons:
 
     def __init__(self) -> None:
         self.listed: list[list[Any]] = []
-        self._numbers: dict[Because, int] = {}
+        self._numbers: dict[tuple[object, ...], int] = {}
         self._last: Because | None = None
         self._last_number = 0
 
     def number(self, because: Because) -> int:
         if because is self._last:
             return self._last_number
-        number = self._numbers.setdefault(because, len(self.listed))
+        number = self._numbers.setdefault((because.code, because.args), len(self.listed))
         if number == len(self.listed):
             self.listed.append([because.code, *because.args])
         self._last, self._last_number = because, number
@@ -115,7 +115,8 @@ def decode_entry(data: bytes, version: int, get: Get) -> Entry:
         InvalidArgument: the data is not an entry in a known format.
         Internal: the entry does not fit the state.
     """
-    check_header(data, MAGIC, FORMAT, "entry")
+    if data[: len(_HEADER)] != _HEADER:
+        check_header(data, MAGIC, FORMAT, "entry")
     try:
         body = msgpack.unpackb(memoryview(data)[len(_HEADER) :], strict_map_key=False)
         return _EntryReader(body, version, get).read()
@@ -143,22 +144,23 @@ class _EntryReader:
         self._version = version
         self._get = get
         self._reasons = [Because(code, tuple(args)) for code, *args in reasons]
-        self._overlays: dict[str, dict[str, Change]] = {kind: {} for kind in KINDS}
+        self._overlays: dict[str, dict[str, Change]] = {}
         self._tasks = TaskReader(self._service)
-        self._tasks.add_specs(specs)
+        if specs:
+            self._tasks.add_specs(specs)
 
     def read(self) -> Entry:
         for kind, items in self._groups:
-            overlay = self._overlays.get(kind)
-            if overlay is None:
+            if kind not in KINDS:
                 raise InvalidArgument(f"unknown kind of object {kind!r}")
+            overlay = self._overlays.setdefault(kind, {})
             for item in items:
                 change = self._change(kind, item)
                 overlay[change.id] = change
         return Entry(self._stamp, self._overlays)
 
     def _service(self, id: str) -> Any:
-        change = self._overlays["service"].get(id)
+        change = self._overlays["service"].get(id) if "service" in self._overlays else None
         return change.new if change is not None else self._get("service", id)
 
     def _change(self, kind: str, item: list[Any]) -> Change:

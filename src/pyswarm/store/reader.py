@@ -6,7 +6,7 @@ Results are in order of creation unless stated otherwise, so they are the same o
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, cast
+from typing import Any
 
 from pyswarm.errors import NotFound
 from pyswarm.model.objects import Config, Network, Node, Secret, Service, Swarm, Task
@@ -100,27 +100,33 @@ class Reader:
     @property
     def swarm(self) -> Swarm:
         """The swarm object, which must exist (see :attr:`has_swarm`)."""
-        found = next(self.all("swarm"), None)
+        found: Swarm | None = next(self.all("swarm"), None)
         assert found is not None, "no swarm object yet"
-        return cast("Swarm", found)
+        return found
 
     def node(self, id: str) -> Node | None:
-        return cast("Node | None", self.get("node", id))
+        found: Node | None = self.get("node", id)
+        return found
 
     def service(self, id: str) -> Service | None:
-        return cast("Service | None", self.get("service", id))
+        found: Service | None = self.get("service", id)
+        return found
 
     def task(self, id: str) -> Task | None:
-        return cast("Task | None", self.get("task", id))
+        found: Task | None = self.get("task", id)
+        return found
 
     def network(self, id: str) -> Network | None:
-        return cast("Network | None", self.get("network", id))
+        found: Network | None = self.get("network", id)
+        return found
 
     def secret(self, id: str) -> Secret | None:
-        return cast("Secret | None", self.get("secret", id))
+        found: Secret | None = self.get("secret", id)
+        return found
 
     def config(self, id: str) -> Config | None:
-        return cast("Config | None", self.get("config", id))
+        found: Config | None = self.get("config", id)
+        return found
 
     def nodes(self) -> Iterator[Node]:
         return self.all("node")

@@ -13,12 +13,12 @@ them.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import msgpack
 
-from pyswarm.model.objects import KINDS, Service, Task
+from pyswarm.model.objects import KINDS, Node, RequestRecord, Service, Task
 from pyswarm.model.wire import MALFORMED, encode, encoder_of
 from pyswarm.store.taskform import TaskWriter
 
@@ -32,6 +32,7 @@ SLICE_PAYLOAD_MAX = 1024 * 1024
 """Bytes of payloads (secrets, configs, resources) in a chunk; one payload can have 1 MB."""
 
 MALFORMED_CHUNK = (*MALFORMED, msgpack.UnpackException, msgpack.exceptions.ExtraData)
+_WITHOUT_PAYLOAD = (Task, Node, Service, RequestRecord)  # the kinds with most objects
 
 
 class SnapshotWriter:
@@ -55,7 +56,11 @@ class SnapshotWriter:
                 yield msgpack.packb([kind, writer.take_specs(), items])
 
 
-def _slices(objects: Sequence[Any]) -> Iterator[list[Any]]:
+def _slices(objects: list[Any]) -> Iterator[list[Any]]:
+    if objects and objects[0].__class__ in _WITHOUT_PAYLOAD:
+        for first in range(0, len(objects), SLICE_OBJECTS_MAX):
+            yield objects[first : first + SLICE_OBJECTS_MAX]
+        return
     part: list[Any] = []
     size = 0
     for obj in objects:
@@ -69,8 +74,6 @@ def _slices(objects: Sequence[Any]) -> Iterator[list[Any]]:
 
 
 def _payload_size(obj: Any) -> int:
-    if obj.__class__ is Task:
-        return 0
     payload = getattr(obj, "payload", None)
     if payload is not None:
         return len(payload.ciphertext)

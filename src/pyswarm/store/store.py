@@ -8,7 +8,7 @@ installs it (:meth:`Store.install`). Every other manager applies the same transa
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from typing import Any, cast
+from typing import Any
 
 import msgpack
 
@@ -31,13 +31,15 @@ class Store(Reader):
     """Tables of immutable objects. ``version`` is the index of the last installed entry,
     ``stamp`` its cluster time (seconds since the Unix epoch)."""
 
-    __slots__ = ("_history", "_tables", "stamp", "version")
+    __slots__ = ("_history", "_swarm", "_tables", "has_swarm", "stamp", "version")
 
     def __init__(self, *, history_changes_max: int = HISTORY_CHANGES_MAX) -> None:
         self.version = 0
         self.stamp = 0.0
         self._tables = {kind: Table(kind) for kind in KINDS}
         self._history = History(0, history_changes_max)
+        self._swarm: Swarm | None = None
+        self.has_swarm: bool = False  # kept at hand, as each step of a node reads it several times
 
     @property
     def as_of(self) -> tuple[float, int]:
@@ -56,7 +58,7 @@ class Store(Reader):
             version=version,
             now=float(now),
             changes_max=changes_max,
-            format=self._format,
+            format=FORMAT if self._swarm is None else self._swarm.format,
         )
 
     def fork(self, now: float) -> Transaction:
@@ -67,13 +69,8 @@ class Store(Reader):
             version=self.version + 1,
             now=float(now),
             is_fork=True,
-            format=self._format,
+            format=FORMAT if self._swarm is None else self._swarm.format,
         )
-
-    @property
-    def _format(self) -> int:
-        """The format to write; before there is a swarm, that of its first member."""
-        return self.swarm.format if self.has_swarm else FORMAT
 
     def install(self, tx: Transaction) -> Commit:
         """Install a committed transaction, which must have begun on this very state."""
@@ -88,11 +85,17 @@ class Store(Reader):
         for kind, overlay in overlays.items():
             if overlay:
                 self._tables[kind].install(overlay, changes)
+                if kind == "swarm":
+                    self._find_swarm()
         self.version = version
         self.stamp = max(stamp, self.stamp)
         commit = Commit(version, stamp, tuple(changes))
         self._history.append(commit)
         return commit
+
+    def _find_swarm(self) -> None:
+        self._swarm = next(self.all("swarm"), None)
+        self.has_swarm = self._swarm is not None
 
     def encode(self, tx: Transaction) -> bytes:
         """Encode a transaction as a log entry, for :meth:`apply`."""
@@ -146,6 +149,7 @@ class Store(Reader):
     def add_restored(self, kind: str, objects: Iterable[Any]) -> None:
         """Add objects as they were; for :class:`SnapshotReader`."""
         self._tables[kind].restore(objects)
+        self._find_swarm()
 
     def restored(self, version: int, stamp: float) -> None:
         """Finish a restored store; for :class:`SnapshotReader`."""
@@ -168,18 +172,9 @@ class Store(Reader):
         return len(self._tables[kind].rows)
 
     @property
-    def has_swarm(self) -> bool:
-        """Whether the swarm object exists. Overridden for speed, as each step of a node reads it
-        several times."""
-        return bool(self._tables["swarm"].rows)
-
-    @property
     def swarm(self) -> Swarm:
-        """The swarm object, which must exist. Overridden for the same reason."""
-        rows = self._tables["swarm"].rows
-        assert rows, "no swarm object yet"
-        (found,) = rows.values()
-        return cast("Swarm", found)
+        assert self._swarm is not None, "no swarm object yet"
+        return self._swarm
 
     def ids_with_prefix(self, kind: str, prefix: str) -> list[str]:
         return self._tables[kind].ids_with_prefix(prefix)

@@ -10,7 +10,7 @@ stopped, so a turn that only writes does not pay for indexes.
 from __future__ import annotations
 
 from collections.abc import Collection, Hashable, Iterator, Mapping
-from typing import Any, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from pyswarm.errors import AlreadyExists, NotFound, OutOfSequence
 from pyswarm.machine import Because
@@ -208,7 +208,8 @@ class Transaction(Reader):
         new.version = self.version
         new.updated_at = self.now
         new.__class__ = cls
-        return self.update(cast("T", new), because)
+        changed: T = new
+        return self.update(changed, because)
 
     def delete(self, kind: str, id: str, because: Because) -> None:
         """Delete an object. Raises :class:`~pyswarm.errors.NotFound` if there is none."""
@@ -336,7 +337,11 @@ class Transaction(Reader):
 
     def oldest_requests(self) -> Iterator[RequestRecord]:
         """Yield the request records, oldest first."""
-        return cast("Iterator[RequestRecord]", self.all("request"))
+        return self.all("request")
+
+    def oldest_settled_request(self) -> RequestRecord | None:
+        """Return the oldest request record from before this transaction, or None."""
+        return next(iter(self._tables["request"].rows.values()), None)
 
     def ids_with_prefix(self, kind: str, prefix: str) -> list[str]:
         overlay, settled = self._overlays[kind], self._tables[kind].ids_with_prefix(prefix)
@@ -350,7 +355,7 @@ class Transaction(Reader):
         table, overlay = self._tables[kind], self._overlays[kind]
         ids, rows = table.index(index).ids(key), table.rows
         if not overlay:
-            return [rows[id] for id in ids]
+            return [rows[id] for id in ids] if ids else []
         moved = self._delta(kind, index).moves.get(key)
         if moved is None:
             return [rows[id] if (c := overlay.get(id)) is None else c[2] for id in ids]
