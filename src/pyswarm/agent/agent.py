@@ -126,10 +126,11 @@ class Agent:
         """Return when the next :class:`Tick` is due (monotonic seconds), None without one."""
         if self._stopping:
             return None
-        first = self._session.wake_at()
-        for at in (self._worker.wake_at(), self._report_at()):
-            if at is not None and (first is None or at < first):
-                first = at
+        first, report_at = self._session.wake_at(), self._reporter.due_at
+        if (at := self._worker.wake_at()) is not None and (first is None or at < first):
+            first = at
+        if report_at is not None and (first is None or report_at < first) and self._session.is_open:
+            first = report_at
         return first
 
     def step(self, now: float, input: AgentInput) -> list[Effect]:
@@ -138,9 +139,9 @@ class Agent:
             return self._step_stopping(now, input)
         out: list[Effect] = []
         match input:
-            case FromManager(manager, message):
-                if self._session.is_with(manager):
-                    out += self._on_message(now, message, manager)
+            case FromManager():
+                if self._session.is_with(input.manager):
+                    out += self._on_message(now, input.message, input.manager)
             case OperationDone():
                 out += self._worker.done(now, input)
             case TaskUnhealthy(task_id):
@@ -205,9 +206,6 @@ class Agent:
             return []
         self._worker.description = description
         return self._session.describe(now, description)
-
-    def _report_at(self) -> float | None:
-        return self._reporter.due_at if self._session.is_open else None
 
     def _report(self, now: float) -> list[Effect]:
         session = self._session

@@ -62,6 +62,9 @@ class Phase(Enum):
     OPEN = "open"
 
 
+OPEN = Phase.OPEN  # asked for in every step, and a member of an enum is slow to look up
+
+
 class Session:
     """The agent's sessions, one after the other. Methods return the messages to send."""
 
@@ -94,7 +97,7 @@ class Session:
 
     @property
     def is_open(self) -> bool:
-        return self.phase is Phase.OPEN
+        return self.phase is OPEN
 
     def is_with(self, manager: ManagerAddress) -> bool:
         """Return whether the session is with ``manager``, or was requested from it."""

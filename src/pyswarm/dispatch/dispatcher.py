@@ -27,6 +27,7 @@ from pyswarm.dispatch.session import Session
 from pyswarm.dispatch.traffic import TRAFFIC_FORMAT, TrafficTable
 from pyswarm.env import Rng
 from pyswarm.ids import new_id
+from pyswarm.machine import frozen
 from pyswarm.model import Network, Node, NodeState, Task, TaskState, TaskStatus
 from pyswarm.model.formats import format_of, within
 from pyswarm.model.session import (
@@ -56,7 +57,7 @@ RATE_COUNT = 3
 """After the first registration, a node may register this many times more within the window."""
 
 
-@attrs.frozen
+@frozen
 class ToNode:
     """A message to the agent of one node."""
 
@@ -88,7 +89,7 @@ class Dispatcher:
         self._sessions: dict[str, Session] = {}
         self._attempts: dict[str, _Attempts] = {}
         self._reports: dict[str, _Report] = {}
-        self._out: list[ToNode] = []
+        self.out: list[ToNode] = []  # the messages that ``take`` will return
         self._slept = 0.0
         self._deadline_of: dict[str, tuple[float, float]] = {}
         """Node id → its deadline, and the value of ``_slept`` when it was set."""
@@ -215,6 +216,8 @@ class Dispatcher:
         touched: dict[str, Session] = {}
         known = tuple(managers)
         for change in changes:
+            if change.kind == "request":
+                continue  # most commits have one, and no node hears of it
             if change.kind == "swarm" and (trust := trust_of(view)) != self._trust:
                 self._trust = trust
                 self.managers_changed(view, known)
@@ -225,7 +228,9 @@ class Dispatcher:
             self._traffic.note(change, view)
             self._networks.note(change, view)
         networks = self._networks.news(view)
-        touched.update({id: self._sessions[id] for id in networks if id in self._sessions})
+        for id in networks:
+            if id in self._sessions:
+                touched[id] = self._sessions[id]
         traffic = self._traffic.difference()
         if traffic is not None:
             touched = self._sessions
@@ -288,7 +293,7 @@ class Dispatcher:
 
     def take(self) -> list[ToNode]:
         """Return the messages since the last call."""
-        out, self._out = self._out, []
+        out, self.out = self.out, []
         return out
 
     def session_ids(self) -> dict[str, str]:
@@ -350,11 +355,11 @@ class Dispatcher:
     def _refuse(
         self, node_id: str, addr: str, code: str, message: str, session_id: str = ""
     ) -> None:
-        self._out.append(ToNode(node_id, addr, SessionRefused(session_id, code, message)))
+        self.out.append(ToNode(node_id, addr, SessionRefused(session_id, code, message)))
 
     def _send(self, session: Session, message: ToAgent) -> None:
         said = within(message, session.format)
-        self._out.append(ToNode(session.node_id, session.addr, said))
+        self.out.append(ToNode(session.node_id, session.addr, said))
 
     def _next_period(self) -> float:
         jitter = self._period * PERIOD_JITTER

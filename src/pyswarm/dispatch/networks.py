@@ -137,13 +137,13 @@ class NetworkTable:
         """Apply one change of a commit; ``view`` is the store after the commit."""
         old, new = change.old, change.new
         if change.kind == "task":
-            both = [one for task in (old, new) if task is not None for one in task.networks]
-            for id in dict.fromkeys([one.network_id for one in both]):
+            both = (old.networks if old else ()) + (new.networks if new else ())
+            for id in dict.fromkeys([one.network_id for one in both]) if both else ():
                 if id in self._nodes and task_on(id, old, view) != task_on(id, new, view):
                     self._note(id, "task", change.id)
         elif change.kind == "service":
-            both = [one for has in (old, new) if has is not None for one in has.spec.task.networks]
-            for id in dict.fromkeys([one.target for one in both]):
+            both = (old.spec.task.networks if old else ()) + (new.spec.task.networks if new else ())
+            for id in dict.fromkeys([one.target for one in both]) if both else ():
                 if id in self._nodes and service_on(id, old) != service_on(id, new):
                     self._note(id, "service", change.id)
         elif change.kind == "node":
@@ -157,6 +157,8 @@ class NetworkTable:
 
     def news(self, view: Reader) -> dict[str, tuple[NetworkNews, ...]]:
         """Return what to tell each node of the changes since the last call."""
+        if not (self._changed or self._moved):
+            return {}
         changed, self._changed = self._changed, {}
         moved, self._moved = self._moved, {}
         found: dict[str, list[NetworkNews]] = {}

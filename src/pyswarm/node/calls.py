@@ -50,7 +50,7 @@ class Calls:
     def __init__(self, out: Outbox, rng: Rng) -> None:
         self._out = out
         self._next = rng.getrandbits(32)
-        self._forwarded: dict[int, _Forwarded] = {}
+        self.forwarded: dict[int, _Forwarded] = {}
 
     def forward(
         self,
@@ -61,29 +61,28 @@ class Calls:
         deadline: float | None,
     ) -> None:
         """Forward ``request``; without an answer in time its outcome is unknown."""
-        if len(self._forwarded) >= FORWARDED_MAX:
+        if len(self.forwarded) >= FORWARDED_MAX:
             done(None, Unavailable(f"{FORWARDED_MAX} requests are under way", hint="retry later"))
             return
         self._next += 1
         limit = now + FORWARD_TIMEOUT_S
         if deadline is not None:
             limit = min(limit, deadline)
-        self._forwarded[self._next] = _Forwarded(leader.node_id, leader.addr, done, limit)
+        self.forwarded[self._next] = _Forwarded(leader.node_id, leader.addr, done, limit)
         self._out.send(leader.node_id, leader.addr, ForwardRequest(self._next, request))
 
     def answered(self, node_id: str, number: int, value: Any, error: SwarmError | None) -> None:
         """Take an answer of ``node_id``. A second answer, or one from another node, is ignored."""
-        call = self._forwarded.get(number)
+        call = self.forwarded.get(number)
         if call is not None and call.node_id == node_id:
             self._finish(number, value, error)
 
     def _finish(self, number: int, value: Any, error: SwarmError | None) -> None:
-        self._forwarded.pop(number).done(value, error)
+        self.forwarded.pop(number).done(value, error)
 
     def expire(self, now: float) -> None:
         """Fail requests whose time is up."""
-        if self._forwarded:
-            self._give_up("the leader did not answer in time", lambda call: now >= call.deadline)
+        self._give_up("the leader did not answer in time", lambda call: now >= call.deadline)
 
     def broken(self, addr: str) -> None:
         """Fail all requests forwarded to ``addr``: the connection broke."""
@@ -94,19 +93,17 @@ class Calls:
         self._give_up("leadership changed", lambda call: call.addr != leader_addr)
 
     def _give_up(self, reason: str, concerns: Callable[[_Forwarded], bool]) -> None:
-        for number, call in list(self._forwarded.items()):
+        for number, call in list(self.forwarded.items()):
             if concerns(call):
                 hint = "retry with the same request id"
                 error = Unavailable(reason, outcome="unknown", hint=hint)
                 self._finish(number, None, error)
 
-    def wake_at(self) -> float | None:
-        """Return the monotonic time of the next deadline, or None."""
-        if not self._forwarded:
-            return None
-        return min(call.deadline for call in self._forwarded.values())
+    def wake_at(self) -> float:
+        """Return the monotonic time of the next deadline; some request must be waiting."""
+        return min(call.deadline for call in self.forwarded.values())
 
     def close(self) -> None:
         """Fail all requests: the node stops."""
-        for number in list(self._forwarded):
+        for number in list(self.forwarded):
             self._finish(number, None, Unavailable("the node stops", outcome="unknown"))

@@ -10,6 +10,11 @@ Schedules follow the wall clock, which may be behind cluster time, or be set dur
 from __future__ import annotations
 
 
+def earlier(one: float | None, other: float) -> float:
+    """Return the earlier of two deadlines, of which the first may be missing."""
+    return other if one is None or other < one else one
+
+
 class ClusterClock:
     """Converts the node's monotonic clock to cluster time and back."""
 

@@ -36,5 +36,8 @@ def check_constraints(view: Reader, spec: ServiceSpec) -> None:
 
 def placement_format(*specs: ServiceSpec | None) -> int:
     """Return the format that managers must know to place the tasks of these specs."""
-    texts = [text for one in specs if one is not None for text in one.task.placement.constraints]
-    return 1 if all(Constraint.parse(text).is_swarms for text in texts) else FORMS_FORMAT
+    for spec in specs:
+        for text in spec.task.placement.constraints if spec is not None else ():
+            if not Constraint.parse(text).is_swarms:
+                return FORMS_FORMAT
+    return 1

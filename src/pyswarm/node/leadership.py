@@ -28,7 +28,7 @@ from pyswarm.model.defaults import heartbeat_period
 from pyswarm.model.formats import check_within
 from pyswarm.model.requests import RecordStatuses, RegisterNode, SetNodeStates, Together
 from pyswarm.node import control
-from pyswarm.node.clock import ClusterClock
+from pyswarm.node.clock import ClusterClock, earlier
 from pyswarm.node.config import NodeConfig
 from pyswarm.node.context import Context
 from pyswarm.node.networks import create_predefined
@@ -96,6 +96,7 @@ class Leadership:
         self._membership: int | None = None
         self._reconcilers = Reconcilers()
         self._unbuilt: deque[type[StoreReconciler]] = deque()
+        self._managers = replica.configuration, manager_addresses(replica.configuration)
         self._quiet_until = float("-inf")
         self._now = now
         self._schedules = Schedules(store.services())
@@ -188,7 +189,10 @@ class Leadership:
 
     def managers(self) -> tuple[Any, ...]:
         """Return the addresses of the managers."""
-        return manager_addresses(self._replica.configuration)
+        configuration = self._replica.configuration
+        if self._managers[0] is not configuration:
+            self._managers = configuration, manager_addresses(configuration)
+        return self._managers[1]
 
     # -- turns ------------------------------------------------------------------------------
 
@@ -197,21 +201,25 @@ class Leadership:
         self._now = now
         if self._turn is not None:
             return
-        self._check_silence(now)
+        if self.dispatcher is not None and (silent := self.dispatcher.expired(self._store, now)):
+            self.do(SetNodeStates(silent))
         if self._unbuilt:
             self._build(now)
             return
-        self._run_schedules(now)
-        while self._turn is None and self._membership is None and not self._hands_over():
+        if self._schedules.are_used:
+            self._run_schedules(now)
+        # During a leadership transfer nothing is proposed, and requests go on waiting.
+        while self._turn is None and self._membership is None and self._replica.transferee is None:
             if self._deciding is None and self._propose_membership():
                 continue
             if not self._open(now):
                 break
 
-    def _hands_over(self) -> bool:
-        """Return True during a leadership transfer: nothing is proposed, and requests go on
-        waiting."""
-        return self._replica.transferee is not None
+    def post(self) -> None:
+        """Send what the dispatcher has for the agents."""
+        if self.dispatcher is not None and self.dispatcher.out:
+            for one in self.dispatcher.take():
+                self._out.send(one.node_id, one.addr, one.message)
 
     def _open(self, now: float) -> bool:
         """Decide the next turn, or the next slice of a large one; propose it once it is decided.
@@ -236,14 +244,14 @@ class Leadership:
             self._deciding = deciding
             return False
         self._report_bugs(turn)
-        if turn.tx.is_empty:
+        if not entry:
             if not deciding.works:
                 self._quiet_until = turn.tx.now + self._config.tick_s
             self._answer(turn)
             return True
         self._turn = turn  # before `propose`: if that raises, `close` answers the callers
         index = self._replica.propose(entry)
-        assert index == turn.version, f"proposed at {index}, decided for {turn.version}"
+        assert index == turn.tx.version, f"proposed at {index}, decided for {turn.tx.version}"
         return False
 
     def _decide(
@@ -314,7 +322,7 @@ class Leadership:
         """Return the transaction that was committed as this entry, if this leadership proposed
         it."""
         turn = self._turn
-        if turn is None or turn.version != index or term != self.term:
+        if turn is None or turn.tx.version != index or term != self.term:
             return None
         return turn.tx
 
@@ -323,7 +331,7 @@ class Leadership:
         concerns."""
         self._now = now
         turn, self._turn = self._turn, None
-        assert turn is not None and turn.version == commit.version
+        assert turn is not None and turn.tx.version == commit.version
         if self.dispatcher is None and self._store.has_swarm:
             self._furnish(now)
         self._times.transactions.add(max(self.clock.at(now) - commit.stamp, 0.0))
@@ -380,14 +388,7 @@ class Leadership:
                 return True
         return False
 
-    # -- silence and the end ----------------------------------------------------------------
-
-    def _check_silence(self, now: float) -> None:
-        if self.dispatcher is None:
-            return
-        silent = self.dispatcher.expired(self._store, now)
-        if silent:
-            self.do(SetNodeStates(silent))
+    # -- deadlines and the end ---------------------------------------------------------------
 
     @property
     def is_deciding(self) -> bool:
@@ -408,19 +409,16 @@ class Leadership:
 
     def wake_at(self) -> float | None:
         """Return the monotonic time of the next deadline of a reconciler or a session."""
-        if self._unbuilt or (self._deciding is not None and not self._hands_over()):
+        if self._unbuilt or (self._deciding is not None and self._replica.transferee is None):
             return self._now
         if self._turn is not None or self._membership is not None:
             return None
-        times: list[float] = []
-        if (due := self._schedules.next()) is not None:
-            times.append(self.clock.monotonic_at(due))
-        at = self._reconcilers.wake_at()
-        if at is not None:
-            times.append(self.clock.monotonic(max(at, self._quiet_until)))
-        if self.dispatcher is not None and (silence := self.dispatcher.wake_at()) is not None:
-            times.append(silence)
-        return min(times) if times else None
+        first = self.dispatcher.wake_at() if self.dispatcher is not None else None
+        if (at := self._reconcilers.wake_at()) is not None:
+            first = earlier(first, self.clock.monotonic(max(at, self._quiet_until)))
+        if self._schedules.are_used and (due := self._schedules.next()) is not None:
+            first = earlier(first, self.clock.monotonic_at(due))
+        return first
 
     def close(self, reason: str) -> None:
         """End the leadership, and fail all waiting requests."""

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Sequence
+from functools import lru_cache
 
 import attrs
 
@@ -51,6 +52,7 @@ from pyswarm.model.session import (
 from pyswarm.node import control
 from pyswarm.node.admission import JOINED_AND_REMOVED, Removal, join_request
 from pyswarm.node.calls import Barrier, Calls, Done, HandOver, Leave
+from pyswarm.node.clock import earlier
 from pyswarm.node.config import NodeConfig, RecoveredLog
 from pyswarm.node.effects import DropLog, Halted, SaveBlob, WrapKeys
 from pyswarm.node.inputs import (
@@ -66,7 +68,6 @@ from pyswarm.node.inputs import (
     Stop,
     Wake,
 )
-from pyswarm.node.leadership import Leadership
 from pyswarm.node.manager import Manager
 from pyswarm.node.messages import (
     ForwardReply,
@@ -90,6 +91,8 @@ NEVER_FOUNDED = "This node stopped before its swarm was founded."
 FOUND_AGAIN = "remove its state directory and initialise the swarm again"
 
 HAND_OVER_S = 1.0  # how long a leader that stops waits for a successor, once its tasks have ended
+
+_address_of = lru_cache(maxsize=4096)(ManagerAddress)  # one is needed for every message
 
 
 class NodeMachine:
@@ -120,7 +123,7 @@ class NodeMachine:
         if config.log is not None and config.log.member_id:
             self._take_seat(config.log)
         self._leader_addr = ""
-        self._followed: tuple[object, ...] = ()
+        self._has_heard = False  # the agent or the replica may have news of this node's seat
         self._agent_at = self.agent.wake_at()
         self._has_told_managers = False
 
@@ -166,27 +169,30 @@ class NodeMachine:
 
     def wake_at(self) -> float | None:
         """Return the monotonic time of the next deadline, or None."""
-        first = self._agent_at if self.manager is None else self.manager.wake_at()
-        for at in (self._agent_at, self._calls.wake_at(), self._halt_by):
-            if at is not None and (first is None or at < first):
+        first = self._agent_at
+        if self.manager is not None:
+            at = self.manager.wake_at()
+            if first is None or at < first:
                 first = at
-        return first
+        if self._calls.forwarded:
+            first = earlier(first, self._calls.wake_at())
+        return first if self._halt_by is None else earlier(first, self._halt_by)
 
     def _take(self, input: NodeInput) -> None:
         match input:
+            case Persisted() | SnapshotSaved() | KeysWrapped():
+                if self.manager is not None:
+                    self.manager.disk_answered(input)
+            case Call():
+                self._call(input)
             case Wake(wall):
                 self._wall_ahead = wall - self._now
                 self._tell_known_managers()
                 if self.manager is not None:
                     self.manager.woken(wall, self._now)
-            case Call():
-                self._call(input)
             case CallBatch(calls):
                 for call in calls:
                     self._call(call)
-            case Persisted() | SnapshotSaved() | KeysWrapped():
-                if self.manager is not None:
-                    self.manager.disk_answered(input)
             case FromExecutor(event):
                 self._tell_agent(event)
             case SessionBroken(addr, reason, untrusted):
@@ -197,24 +203,30 @@ class NodeMachine:
 
     def _run(self) -> None:
         """Run all parts until none has work left."""
-        now = self._now
-        if self.manager is not None:
-            self.manager.advance_time(now)
-        self._calls.expire(now)
+        now, out, manager = self._now, self._out, self.manager
+        if manager is not None:
+            manager.advance_time(now)
+        if self._calls.forwarded:
+            self._calls.expire(now)
         if self._agent_at is not None and self._agent_at <= now:
             self._tell_agent(Tick())
         moved = True
-        while moved or self._out.to_self:
-            if self._out.to_self:
+        while moved or out.to_self:
+            if out.to_self:
                 self._deliver_to_self()
-            moved = False
-            if (manager := self.manager) is not None:
-                manager.work(now)
-                moved = manager.drain(now)
-                self._post_sessions(manager.leadership)
-                self._follow_leader()
-        self._check_founded()
-        self._check_seat()
+            if manager is None:
+                moved = False
+                continue
+            manager.work(now)
+            moved = not manager.replica.is_idle and manager.drain(now)
+            if manager.leadership is not None:
+                manager.leadership.post()
+            if manager.has_changed:
+                self._follow_leader(manager)
+        if manager is not None and not manager.store.has_swarm:
+            self._check_founded(manager)
+        if self._has_heard:
+            self._check_seat()
         if self._halt_by is not None and (now >= self._halt_by or not self.is_leader):
             self._halt(self._halt_reason)
 
@@ -232,11 +244,11 @@ class NodeMachine:
         if identity is None or identity.swarm_id != self.identity.swarm_id:
             self._out.observe("peer.refused", "warning", addr=addr)
             return
-        peer = ManagerAddress(identity.node_id, addr)
+        peer = _address_of(identity.node_id, addr)
         match message:
-            case RaftPacket(inner):
+            case RaftPacket():
                 if identity.role is Role.MANAGER:
-                    self._from_replica(peer, inner)
+                    self._from_replica(peer, message.message)
             case OpenSession() | Heartbeat() | ReportStatus():
                 self._from_agent(identity, addr, message)
             case ForwardRequest(number, request):
@@ -266,7 +278,7 @@ class NodeMachine:
         manager = self.manager
         if manager is not None:
             manager.received(peer, message)
-        if not self.agent.session_id and (manager is None or message.to != manager.replica.id):
+        if (manager is None or message.to != manager.replica.id) and not self.agent.session_id:
             # The sender believes that this node has a seat, which it does not know of: ask that
             # manager.
             self._tell_agent(ManagersKnown((peer,)))
@@ -291,11 +303,6 @@ class NodeMachine:
                 dispatcher.heartbeat(node_id, addr, session_id, self._now)
             case ReportStatus(session_id, sequence, statuses):
                 dispatcher.reported(node_id, addr, session_id, sequence, statuses)
-
-    def _post_sessions(self, leadership: Leadership | None) -> None:
-        if leadership is not None and leadership.dispatcher is not None:
-            for one in leadership.dispatcher.take():
-                self._out.send(one.node_id, one.addr, one.message)
 
     def _from_leader(self, peer: ManagerAddress, message: object) -> None:
         if isinstance(message, (SessionOpened, SessionChanged)):
@@ -412,7 +419,7 @@ class NodeMachine:
                     self._halt_by = self._now + (HAND_OVER_S if hands_over else 0.0)
                 case _:
                     self._out.add(effect)
-        self._agent_at = self.agent.wake_at()
+        self._agent_at, self._has_heard = self.agent.wake_at(), True
 
     def _tell_known_managers(self) -> None:
         """Give the agent, as its first input, the managers' addresses of the node's last run."""
@@ -420,16 +427,11 @@ class NodeMachine:
             self._has_told_managers = True
             self._tell_agent(ManagersKnown(self._managers))
 
-    def _follow_leader(self) -> None:
+    def _follow_leader(self, manager: Manager) -> None:
         """Tell a manager's agent of a new leader: the replica knows it before any refusal comes."""
-        if self.manager is None:
-            return
-        replica = self.manager.replica
-        seen = (replica, replica.leader, replica.configuration, self.manager.leadership)
-        if seen == self._followed:
-            return
-        leader = self.manager.leader
-        if replica.role.name == "LEADER" and self.manager.leadership is None:
+        replica, leader = manager.replica, manager.leader
+        self._has_heard = True
+        if replica.role.name == "LEADER" and manager.leadership is None:
             return
         addr = leader.addr if leader is not None else ""
         if addr and addr != self._leader_addr:
@@ -439,8 +441,10 @@ class NodeMachine:
             if leader is not None and leader not in known:
                 known = (*known, leader)
             self._tell_agent(ManagersKnown(known, addr))
-        if replica.leader is not None and replica.configuration.get(replica.leader) is not None:
-            self._followed = seen
+        # A leader that the log does not list yet may still turn up at another address.
+        manager.has_changed = (
+            replica.leader is not None and replica.leader not in replica.configuration
+        )
 
     # -- seat and record --------------------------------------------------------------------
 
@@ -457,11 +461,10 @@ class NodeMachine:
             # A session may know newer managers, but these are worth a try too.
             self._tell_agent(ManagersKnown(managers))
 
-    def _check_founded(self) -> None:
+    def _check_founded(self, manager: Manager) -> None:
         """Halt with an error if this founder stopped before its swarm was on disk: no other node
         has the swarm, so this one would wait for ever."""
-        manager = self.manager
-        if manager is None or self.config.bootstrap is not None or manager.store.has_swarm:
+        if self.config.bootstrap is not None:
             return
         others = any(one.node_id != self.node_id for one in self._managers)
         is_alone = not others and not manager.replica.configuration.members
@@ -470,7 +473,7 @@ class NodeMachine:
 
     def _check_seat(self) -> None:
         """Join or leave the Raft group, as the leader's last session message says."""
-        manager, node = self.manager, self.agent.node
+        manager, node, self._has_heard = self.manager, self.agent.node, False
         if manager is not None:
             if manager.replica.removed:
                 self._leave_seat()
@@ -480,27 +483,17 @@ class NodeMachine:
         if node is None:
             return
         seat = node.manager
-        if self._has_lost_seat(seat) and self.agent.session_id:
+        if (
+            self.manager is not None
+            and _has_lost_seat(self.manager, seat)
+            and self.agent.session_id
+        ):
             self._leave_seat()
         if self.manager is None and seat is not None and seat.member_id not in self._left_seats:
             self.identity = Identity(self.node_id, Role.MANAGER, self.identity.swarm_id)
             self._take_seat(RecoveredLog(seat.member_id, HardState(epoch=seat.epoch)))
             self._save_record()
             self._out.observe("seat.taken", member=seat.member_id)
-
-    def _has_lost_seat(self, seat: ManagerStatus | None) -> bool:
-        """Return whether the leader of the session has removed this member from the Raft group.
-
-        A replica usually learns that from the log, or from other members. It cannot if the log
-        never reached it, or if all members that it knows have left. A replica that follows a leader
-        keeps its seat, even if another swarm, recreated by force from one member, says otherwise.
-        """
-        if self.manager is None:
-            return False
-        replica = self.manager.replica
-        if seat is not None and (seat.member_id == replica.id or seat.epoch != replica.epoch):
-            return False
-        return self.manager.leader is None
 
     def _leave_seat(self) -> None:
         manager, self.manager = self.manager, None
@@ -562,6 +555,19 @@ class NodeMachine:
         self._calls.close()
         self.halted = True
         self._out.add(Halted(reason, error))
+
+
+def _has_lost_seat(manager: Manager, seat: ManagerStatus | None) -> bool:
+    """Return whether the leader of the session has removed this member from the Raft group.
+
+    A replica usually learns that from the log, or from other members. It cannot if the log
+    never reached it, or if all members that it knows have left. A replica that follows a leader
+    keeps its seat, even if another swarm, recreated by force from one member, says otherwise.
+    """
+    replica = manager.replica
+    if seat is not None and (seat.member_id == replica.id or seat.epoch != replica.epoch):
+        return False
+    return manager.leader is None
 
 
 def _nobody(value: object, error: SwarmError | None) -> None:

@@ -88,6 +88,11 @@ class Manager:
         self._reads: dict[int, _Read] = {}
         self._next_read = 0
         self._peers: dict[int, ManagerAddress] = {}
+        self._seated: Configuration | None = None
+        self._holders: dict[int, ManagerAddress] = {}  # of that configuration's seats
+        self._standing: tuple[object, ...] = ()
+        self.has_changed = True
+        """Set when the replica's ``standing`` or the leadership changes; the node resets it."""
         self._heard: dict[int, float] = {}
         self._began = now
         self.store = restore(log.snapshot.chunks) if log.snapshot else Store()
@@ -125,8 +130,8 @@ class Manager:
 
     def received(self, peer: ManagerAddress, message: Message) -> None:
         """Take a peer's Raft message, if the peer holds the seat that it speaks for."""
-        member = self.replica.configuration.get(message.from_)
-        if member is not None and holder(member).node_id != peer.node_id:
+        seated = self._seats().get(message.from_)
+        if seated is not None and seated.node_id != peer.node_id:
             self.out.observe("peer.refused", "warning", addr=peer.addr, node=peer.node_id)
             return
         self._peers[message.from_] = peer
@@ -145,10 +150,11 @@ class Manager:
         clock. This comes before any input that depends on the time."""
         if now < self._next_tick or not (quiet := self.replica.quiet_ticks()):
             return
-        while quiet and now >= self._next_tick:
-            self.replica.tick()
+        passed = 0
+        while passed < quiet and now >= self._next_tick:
             self._next_tick += self.config.tick_s
-            quiet -= 1
+            passed += 1
+        self.replica.skip_ticks(passed)
         if (late := now - self._next_tick) >= 0 and self.replica.role is not LEADER:
             # A follower that slept too long first reads what its leader sent meanwhile.
             self._slept(late)
@@ -158,8 +164,8 @@ class Manager:
         """Run the next tick that has work, once it is due; skip those that the node slept
         through."""
         self._now = now
-        tick_s = self.config.tick_s
         if now >= self._next_tick:
+            tick_s = self.config.tick_s
             if (late := now - self._next_tick) > tick_s:
                 self._slept(late)
             self._next_tick = max(self._next_tick + tick_s, now + tick_s / 2)
@@ -178,10 +184,10 @@ class Manager:
 
     def wake_at(self) -> float:
         """Return the monotonic time of the next deadline or tick that has work."""
-        if self.snapshots.is_taking or self.is_restoring:
+        if self.snapshots.is_taking or self._restorer is not None:
             return self._now
-        tick_s, nap = self.config.tick_s, self.replica.quiet_ticks()
-        if nap and self.replica.role is not LEADER:
+        tick_s, nap, leadership = self.config.tick_s, self.replica.quiet_ticks(), self.leadership
+        if nap and leadership is None and self.replica.role is not LEADER:
             nap -= 1  # `catch_up` says why
         at = self._next_tick + nap * tick_s
         if at > (latest := self._woken_at + NAP_TICKS_MAX * tick_s):
@@ -190,8 +196,8 @@ class Manager:
             at = min(at, next(iter(self._reads.values())).deadline)
         if (retry_at := self._pipeline.retry_at) is not None:
             at = min(at, retry_at)
-        if self.leadership is not None and (due := self.leadership.wake_at()) is not None:
-            at = min(at, due)
+        if leadership is not None and (due := leadership.wake_at()) is not None and due < at:
+            at = due
         return at
 
     def disk_answered(self, answer: Persisted | SnapshotSaved | KeysWrapped) -> None:
@@ -199,8 +205,8 @@ class Manager:
         if not isinstance(answer, KeysWrapped) and answer.seat != self.replica.id:
             return  # an answer about the log of a former seat
         match answer:
-            case Persisted(number, _, None):
-                self._persisted(number)
+            case Persisted() if answer.error is None:
+                self._persisted(answer.number)
             case Persisted(_, _, error, is_final):
                 assert error is not None
                 self._refused(error, is_final)
@@ -225,7 +231,8 @@ class Manager:
 
     def _keep_promises(self, number: int) -> None:
         for ready in self._pipeline.safe(number):
-            self._post(ready.messages_after_sync)
+            if ready.messages_after_sync:
+                self._post(ready.messages_after_sync)
             self.replica.advance(ready)
 
     def _write(self, readies: Iterable[Ready]) -> None:
@@ -237,31 +244,45 @@ class Manager:
     def drain(self, now: float) -> bool:
         """Carry out the replica's instructions; return True if there is more work at once."""
         self._now = now
-        leadership, did = self.leadership, False
-        while (ready := self.replica.ready()) is not None:
-            did = did or bool(ready.committed or ready.reads or ready.aborted_reads)
-            self._post(ready.messages)
+        replica, leadership, did = self.replica, self.leadership, False
+        while not replica.is_idle and (ready := replica.ready()) is not None:
+            if ready.messages:
+                self._post(ready.messages)
             for id in ready.lost_disks:
                 self.out.observe("peer.disk-lost", "warning", error=str(DiskLost(id, is_copy=True)))
-            if self._pipeline.take(ready):
+            if self._pipeline.is_clear(ready):
+                if ready.messages_after_sync:
+                    self._post(ready.messages_after_sync)
+                replica.advance(ready)
+            elif self._pipeline.take(ready):
                 self._write((ready,))
             else:
                 self._keep_promises(0)
-            self._apply(ready)
-        self._follow_role()
+            has_results = bool(ready.committed or ready.reads or ready.aborted_reads)
+            if has_results or ready.restore is not None:
+                did = did or has_results
+                self._apply(ready)
+        if (standing := replica.standing) != self._standing:
+            self._standing, self.has_changed = standing, True
+            self._follow_role()
+        elif did and leadership is None:
+            self._follow_role()  # a new leader takes office once its first entry is applied
         return did or self.leadership is not leadership
 
     def _post(self, messages: Iterable[Message]) -> None:
+        seats = self._seats()
         for message in messages:
-            peer = self._peer(message.to)
+            peer = seats.get(message.to) or self._peers.get(message.to)
             if peer is not None:
                 self.out.send(peer.node_id, peer.addr, RaftPacket(message))
 
-    def _peer(self, member_id: int) -> ManagerAddress | None:
-        """Return a member's address: from the log, or else the one from which its last message
-        came."""
-        member = self.replica.configuration.get(member_id)
-        return holder(member) if member is not None else self._peers.get(member_id)
+    def _seats(self) -> dict[int, ManagerAddress]:
+        """Return the holders of the seats by member id, as the log has them. Other members are
+        reached at the address from which their last message came."""
+        if (configuration := self.replica.configuration) is not self._seated:
+            self._seated = configuration
+            self._holders = {member.id: holder(member) for member in configuration.members}
+        return self._holders
 
     @property
     def disk_lost(self) -> DiskLost | None:
@@ -277,8 +298,11 @@ class Manager:
 
     def _apply(self, ready: Ready) -> None:
         """Apply ``ready``, after all that waits for an earlier snapshot."""
-        self._unapplied.append(ready)
-        self._apply_waiting()
+        if self._restorer is None and ready.restore is None:
+            self._apply_now(ready)
+        else:
+            self._unapplied.append(ready)
+            self._apply_waiting()
 
     def _apply_waiting(self) -> None:
         while self._unapplied and self._restorer is None:
@@ -301,27 +325,24 @@ class Manager:
             self._follow_role()
 
     def _apply_now(self, ready: Ready) -> None:
+        for entry in ready.committed:
+            if entry.kind is NORMAL:
+                self._install(entry)
+            elif entry.kind is EntryKind.MEMBERSHIP and self.leadership is not None:
+                self.leadership.membership_applied(entry.index)
         if ready.committed:
-            for entry in ready.committed:
-                self._apply_entry(entry)
             self._wrap_keys()
         for number, _ in ready.reads:
             self._end_read(number, None)
         for number in ready.aborted_reads:
             self._end_read(number, self.no_leader())
 
-    def _apply_entry(self, entry: Entry) -> None:
-        if entry.kind is NORMAL:
-            self._install(entry)
-        elif entry.kind is EntryKind.MEMBERSHIP and self.leadership is not None:
-            self.leadership.membership_applied(entry.index)
-
     def _install(self, entry: Entry) -> None:
         """Install a committed entry: the leader installs the transaction that it decided, other
         members apply the entry."""
-        leadership = self.leadership if self._still_leads() else None
+        leadership = self.leadership
         tx = leadership.settles(entry.index, entry.term) if leadership is not None else None
-        if leadership is not None and tx is not None:
+        if leadership is not None and tx is not None and self._still_leads():
             commit = self.store.install(tx)
             self.out.add(Published(commit))
             leadership.settled(commit, self._now)
@@ -363,12 +384,14 @@ class Manager:
             wall=self._now + self._wall_ahead,
             times=self.times,
         )
+        self.has_changed = True
         self.out.observe("leader.elected", term=term)
 
     def resign(self, reason: str) -> None:
         """Drop the leadership; waiting requests fail."""
         leadership, self.leadership = self.leadership, None
         if leadership is not None:
+            self.has_changed = True
             self.out.observe("leader.resigned", term=leadership.term, reason=reason)
             leadership.close(reason)
 
@@ -379,7 +402,8 @@ class Manager:
             self._restore_on(self._restorer)
             return
         leadership = self.leadership
-        if leadership is not None and self._still_leads():  # else `drain` ends it
+        # Whatever ends a leadership gives the replica work, and then `drain` notices it.
+        if leadership is not None and (self.replica.is_idle or self._still_leads()):
             try:
                 leadership.work(now)
             except Exception as problem:
@@ -393,8 +417,7 @@ class Manager:
         """Wrap the disk's keys with the unlock key of the swarm object, if it has changed. This
         also happens at every start, since the node may have stopped before the keys were
         wrapped."""
-        if self.store.has_swarm and self.store.swarm.unlock_key != self._wrapped_by:
-            swarm = self.store.swarm
+        if self.store.has_swarm and (swarm := self.store.swarm).unlock_key != self._wrapped_by:
             self._wrapped_by = swarm.unlock_key
             self.out.add(WrapKeys(swarm.unlock_key, swarm.version))
 
@@ -459,7 +482,7 @@ class Manager:
     def leader(self) -> ManagerAddress | None:
         """The node that leads, as far as this member knows."""
         leader = self.replica.leader
-        return None if leader is None else self._peer(leader)
+        return None if leader is None else self._seats().get(leader) or self._peers.get(leader)
 
     def close(self) -> None:
         """Resign, and fail all requests and reads that still wait for this member."""

@@ -72,6 +72,7 @@ class Snapshots:
     def __init__(self, replica: Replica, out: Outbox, index: int) -> None:
         self.index = index  # the last log index that the latest snapshot covers
         self.count = 0  # snapshots taken since the start
+        self.is_taking = False  # there is a slice to encode
         self._replica = replica
         self._out = out
         self._taker: SnapshotTaker | None = None
@@ -80,11 +81,6 @@ class Snapshots:
         self._not_before = float("-inf")
         self._looked_at = -1
         self._keep_entries = 0
-
-    @property
-    def is_taking(self) -> bool:
-        """True while there is a slice to encode."""
-        return self._taker is not None
 
     def need(self, index: int) -> None:
         """Take a snapshot as soon as ``index`` is applied."""
@@ -95,19 +91,19 @@ class Snapshots:
         """Begin a snapshot if one is due, or encode the next slice."""
         taker = self._taker
         if taker is None:
-            is_new = self._replica.applied_index != self._looked_at
-            if is_new and self._saving is None and self._is_due(store, now):
-                self._taker = SnapshotTaker(store, self._replica.applied_index)
+            applied = self._replica.applied_index
+            is_new = applied != self._looked_at
+            if is_new and self._saving is None and self._is_due(store, applied, now):
+                self._taker, self.is_taking = SnapshotTaker(store, applied), True
         elif taker.step():
-            self._taker = None
+            self._taker, self.is_taking = None, False
             self._saving = self._replica.snapshot_at(taker.index, taker.chunks)
             settings = store.swarm.spec.raft
             self._keep_entries = settings.log_entries_for_slow_followers
             keep_old = settings.keep_old_snapshots
             self._out.add(SaveSnapshot(self._saving, self._replica.id, keep_old))
 
-    def _is_due(self, store: Store, now: float) -> bool:
-        applied = self._replica.applied_index
+    def _is_due(self, store: Store, applied: int, now: float) -> bool:
         if now < self._not_before or not store.has_swarm:
             return False
         self._looked_at = applied  # only a new entry can make a snapshot due
@@ -138,6 +134,7 @@ class Snapshots:
     def replaced(self, index: int) -> None:
         """Note that the leader's snapshot at ``index`` replaces the whole store."""
         self._taker = self._saving = None
+        self.is_taking = False
         self._now_at(index)
 
     def _now_at(self, index: int) -> None:

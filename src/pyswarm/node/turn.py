@@ -52,11 +52,6 @@ class Turn:
     tx: Transaction
     answers: list[Answer]
 
-    @property
-    def version(self) -> int:
-        """The log index at which its entry must be committed."""
-        return self.tx.version
-
 
 def decide(
     store: Store,

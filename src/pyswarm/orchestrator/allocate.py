@@ -121,13 +121,18 @@ class Allocator:
                 self._on_node(change)
             elif change.kind == "network":
                 self._on_network(change.old, change.new)
-        self._serve_networks(tx)
-        for service in [tx.service(id) for id in self._dirty["service"]]:
-            if service is not None and self._ports.give_up(service):
-                self._wake(_PORTS)
-        self._serve_all(tx, "service", self._serve_service)
-        self._serve_all(tx, "node", self._serve_node)
-        self._serve_tasks(tx)
+        dirty = self._dirty
+        if dirty["network"]:
+            self._serve_networks(tx)
+        if dirty["service"]:
+            for service in [tx.service(id) for id in dirty["service"]]:
+                if service is not None and self._ports.give_up(service):
+                    self._wake(_PORTS)
+            self._serve_all(tx, "service", self._serve_service)
+        if dirty["node"]:
+            self._serve_all(tx, "node", self._serve_node)
+        if dirty["task"] or self._tasks:
+            self._serve_tasks(tx)
 
     def obstacle(self, view: Reader, task: Task) -> SwarmError | None:
         """Return the error that keeps a NEW task from its addresses or ports, if there is one.
@@ -178,7 +183,8 @@ class Allocator:
 
     def _on_service(self, change: Change) -> None:
         if change.new is not None:
-            self._dirty["service"][change.id] = None
+            if change.old is not None or _asks_for_leases(change.new):
+                self._dirty["service"][change.id] = None
             return
         self._dirty["service"].pop(change.id, None)
         self._stuck.pop(("service", change.id), None)
@@ -294,7 +300,7 @@ class Allocator:
     def _serve_all(
         self, tx: Transaction, kind: str, serve: Callable[[Transaction, Any], None]
     ) -> None:
-        while tx.room > 0 and self._dirty[kind]:  # serving one may free what another needs
+        while self._dirty[kind] and tx.room > 0:  # serving one may free what another needs
             for one in sorted(self._take(kind, tx), key=_age):
                 if tx.room <= 0:
                     self._dirty[kind][one.id] = None
@@ -479,6 +485,10 @@ class Allocator:
                 return None
             attachments.append(NetworkAttachment(config.target, addresses, config.aliases))
         return tuple(attachments)
+
+
+def _asks_for_leases(service: Service) -> bool:
+    return bool(service.spec.endpoint or service.spec.task.networks or service.endpoint)
 
 
 def _vips(service: Service) -> tuple[VirtualIP, ...]:

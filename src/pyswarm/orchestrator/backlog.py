@@ -56,7 +56,7 @@ class Backlog(Generic[K]):
 
     def pop(self) -> K | None:
         """Remove and return the smallest key; None if there is none."""
-        key = self.first()
+        key = self.first() if self._noted else None
         if key is not None:
             heappop(self._heap)
             del self._noted[key]

@@ -39,7 +39,7 @@ class Deadlines(Generic[K]):
     def pop_due(self, now: float, most: int | None = None) -> list[K]:
         """Remove and return the keys due by ``now``, earliest first; ``most`` is their limit."""
         due: list[K] = []
-        while len(due) != most and (at := self.next()) is not None and at <= now:
+        while self._heap and len(due) != most and (at := self.next()) is not None and at <= now:
             _, key = heappop(self._heap)
             del self._at[key]
             due.append(key)

@@ -97,9 +97,10 @@ class GlobalServices:
     def _on_service(self, tx: Transaction, change: Change) -> None:
         new: Service | None = change.new
         if new is None or not is_global(new):
-            self._services.pop(change.id, None)
-            self._beside.pop(change.id, None)
-            self._pairs.pop(change.id, None)
+            id = change.id
+            self._services.pop(id, None)
+            self._beside.pop(id, None)
+            self._pairs.pop(id, None)
         elif change.old is None or _is_relevant(change.old, new):
             self._enter(tx, new)
 

@@ -104,8 +104,9 @@ class Leases:
 
     def check_ports(self, tx: Transaction, spec: ServiceSpec, service_id: str) -> None:
         """Refuse ports that other services publish; see :func:`.ports.check_ports`."""
-        self.follow(tx)
-        check_ports(tx, self._published, spec, service_id)
+        if spec.endpoint is not None:
+            self.follow(tx)
+            check_ports(tx, self._published, spec, service_id)
 
     def ingress(self, tx: Transaction) -> str:
         self.follow(tx)
@@ -145,12 +146,10 @@ class Leases:
             self.undo(last, 0)
 
     def _catch_up(self, tx: Transaction) -> None:
-        if self._position == tx.mark():
-            return
-        for place, change in enumerate(tx.changes_since(self._position), self._position):
+        for change in tx.changes_since(self._position):
             if change[0] in ("network", "service", "swarm"):
-                self._take_in(place, change)
-        self._position = tx.mark()
+                self._take_in(self._position, change)
+            self._position += 1
 
     def _take_in(self, place: int, change: Change) -> None:
         mark = len(self._journal)

@@ -66,12 +66,12 @@ class Moves:
         for change in changed:
             if change.kind == "task":
                 self._on_task(tx, change)
-            elif change.kind == "service" and change.id in self._leaving:
+            elif change.kind == "service" and self._leaving and change.id in self._leaving:
                 self._due.add(change.id)
             elif change.kind == "node" and _may_drain(change):
                 for task in tx.tasks_of_node(change.id):
                     self._note(task)
-        while tx.room > 0 and (service_id := self._due.pop()) is not None:
+        while self._due and tx.room > 0 and (service_id := self._due.pop()) is not None:
             self._check(tx, service_id, now, rng)
 
     def _on_task(self, tx: Transaction, change: Change) -> None:

@@ -71,9 +71,12 @@ class Reaper:
                 self._on_service(tx, change)
             elif change.kind == "swarm":
                 self._on_swarm(tx, change)
-        self._mark_removed(tx)
-        self._delete_removed(tx)
-        self._trim(tx)
+        if self._gone:
+            self._mark_removed(tx)
+        if self._removed:
+            self._delete_removed(tx)
+        if self._slots:
+            self._trim(tx)
 
     def _queue(self, view: Reader, task: Task) -> None:
         name = self._slot_of(view, task)

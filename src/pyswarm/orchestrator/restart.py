@@ -86,10 +86,11 @@ class Restarts:
                 self._on_task(tx, change)
             elif change.kind == "node":
                 self._on_node(tx, change)
-            elif change.kind == "service":
+            elif change.kind == "service" and self._held:
                 self._check.update(self._held.pop(change.id, ()))
-        self._check.update(self._delays.pop_due(now))
-        while tx.room > 0 and (task_id := self._check.pop()) is not None:
+        for due in self._delays.pop_due(now):
+            self._check.add(due)
+        while self._check and tx.room > 0 and (task_id := self._check.pop()) is not None:
             task = tx.task(task_id)
             if task is not None and task.desired_state <= TaskState.COMPLETE:
                 self._check_task(tx, task, now, rng)

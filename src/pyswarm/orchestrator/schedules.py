@@ -47,17 +47,19 @@ schedule then begins anew from the present, or else the job might not run for ye
 class Schedules:
     """The times of the next runs, by the wall clock; a cache of the services."""
 
-    __slots__ = ("_due", "_seen")
+    __slots__ = ("_due", "_seen", "are_used")
 
     def __init__(self, services: Iterable[Service] = ()) -> None:
         self._due: Deadlines[str] = Deadlines()
         self._seen = 0.0
+        self.are_used = False  # whether any service has had a schedule; in most swarms none has
         for service in services:
             self.note(service.id, service)
 
     def note(self, service_id: str, service: Service | None) -> None:
         """Note the schedule of a service that changed, or was removed."""
         if service is not None and SCHEDULE in service.spec.labels:
+            self.are_used = True
             self._due.set(service_id, 0.0)  # `take_due` computes the next run
         else:
             self._due.discard(service_id)

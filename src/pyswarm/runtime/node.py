@@ -30,7 +30,7 @@ import trio
 from pyswarm.agent import AgentStopped, NetworksChanged, Perform, SaveTask, TrafficChanged
 from pyswarm.agent.abilities import OutlivesNodes
 from pyswarm.env import Clock, Entropy, Rng, system_entropy
-from pyswarm.errors import Cancelled, Compacted, DeadlineExceeded, SwarmError, Unavailable
+from pyswarm.errors import Cancelled, Compacted, DeadlineExceeded, Unavailable
 from pyswarm.ids import new_id
 from pyswarm.machine import Effect
 from pyswarm.model import Request, Sealed
@@ -320,17 +320,18 @@ class RunningNode:
 
     def _perform(self, effect: Effect) -> None:
         match effect:
-            case SendTo(node_id, addr, message):
-                self._send(f"{node_id} {addr}", message)
-            case PersistLog(ready, seat):
-                self._persist(ready, seat)
-            case Reply(token, value, error):
-                self._reply(token, value, error)
-            case Perform():
-                self.bridge.perform(effect)
+            case PersistLog():
+                self._persist(effect.ready, effect.seat)
             case Published():
                 for ring in tuple(self._news):
                     ring()
+            case Reply():
+                if (waiter := self._waiters.get(effect.token)) is not None:
+                    waiter.answer(effect.value, effect.error)
+            case SendTo():
+                self._send(f"{effect.node_id} {effect.addr}", effect.message)
+            case Perform():
+                self.bridge.perform(effect)
             case TrafficChanged(news):
                 self.mesh.learn(news)
             case NetworksChanged():
@@ -410,11 +411,6 @@ class RunningNode:
             self.driver.post(SnapshotSaved(snapshot.index, seat, text))
 
         self._disk.save_snapshot(snapshot, keep_old, done)
-
-    def _reply(self, token: int, value: Any, error: SwarmError | None) -> None:
-        waiter = self._waiters.get(token)
-        if waiter is not None:
-            waiter.answer(value, error)
 
     def _note_lag(self, late: float) -> None:
         self.lag_s = max(late, self.lag_s * 0.9)
