@@ -34,7 +34,8 @@ class SimulatedDisk(LogDisk):
         self._unsaved_tasks.clear()
 
     def _store(self, ready: Ready, entries_max: int | None = None) -> None:
-        self._catch_up()
+        if self._unsaved or self._unsaved_tasks:
+            self._catch_up()
         super()._store(ready, entries_max)
 
     def save(self, name: str, data: bytes | None) -> None:

@@ -38,30 +38,27 @@ class SimulatedNetwork:
 
     def arrivals(self, sender: str, to: str, now: float) -> list[float]:
         """Return the delays after which copies of a message arrive: none if it is lost."""
-        if (sender, to) in self._cuts:
+        link, faults, random = (sender, to), self.faults, self._rng.random
+        if link in self._cuts:
             self.counts["cut"] += 1
             return []
-        faults, rng = self.faults, self._rng
-        if faults.loss and rng.chance(faults.loss):
+        if faults.loss and random() < faults.loss:
             self.counts["lost"] += 1
             return []
-        delays = [self._delay(sender, to, now)]
-        if faults.duplication and rng.chance(faults.duplication):
-            self.counts["duplicated"] += 1
-            delays.append(delays[0] + rng.uniform(0.0, faults.slow_max_s))
-        return delays
-
-    def _delay(self, sender: str, to: str, now: float) -> float:
-        """Draw a delay. A link keeps messages in order, as a connection does, except slow ones."""
-        faults, rng, link = self.faults, self._rng, (sender, to)
-        if faults.slow and rng.chance(faults.slow):
+        least = faults.delay_min_s
+        if faults.slow and random() < faults.slow:
             self.counts["slow"] += 1
-            return rng.uniform(faults.delay_min_s, faults.slow_max_s)
-        arrives = now + rng.uniform(faults.delay_min_s, faults.delay_max_s)
-        if arrives < (last := self._last.get(link, 0.0)):
-            arrives = last
-        self._last[link] = arrives
-        return arrives - now
+            delay = self._rng.uniform(least, faults.slow_max_s)
+        else:  # a link keeps the other messages in order, as a connection does
+            arrives = now + (least + (faults.delay_max_s - least) * random())
+            if arrives < (last := self._last.get(link, 0.0)):
+                arrives = last
+            self._last[link] = arrives
+            delay = arrives - now
+        if faults.duplication and random() < faults.duplication:
+            self.counts["duplicated"] += 1
+            return [delay, delay + self._rng.uniform(0.0, faults.slow_max_s)]
+        return [delay]
 
     def cut(self, sender: str, to: str) -> None:
         """Lose all messages from ``sender`` to ``to`` from now on."""

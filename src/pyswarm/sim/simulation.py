@@ -16,7 +16,7 @@ import attrs
 
 from pyswarm.agent import NetworksChanged, TrafficChanged
 from pyswarm.env import Rng
-from pyswarm.machine import Because, Effect
+from pyswarm.machine import Effect
 from pyswarm.model import Role
 from pyswarm.model.formats import FORMAT
 from pyswarm.node import Observed, Published, SendTo
@@ -155,7 +155,7 @@ class Simulation:
         self._rules = RulesOfNodes()
         self._checkers = watching(self.world.host_at)
         self._trace = trace
-        self._texts: dict[int, tuple[list[Because], str]] = {}
+        self._texts: dict[int, tuple[object, str]] = {}
         self._digest = hashlib.sha256()
         self._calm = True
         self.world.observers.append(self._observe)
@@ -525,27 +525,29 @@ class Simulation:
 
     def _observe(self, now: float, host: Host, effect: Effect) -> None:
         kind: type = type(effect)
-        if isinstance(effect, SendTo):  # most effects are
-            message = effect.message
-            kind = type(message.message if isinstance(message, RaftPacket) else message)
-        elif isinstance(effect, Published):
+        if type(effect) is SendTo:  # most effects are
+            kind = type(effect.message)
+            if kind is RaftPacket:
+                kind = type(effect.message.message)
+        elif type(effect) is Published:
             if effect.restored:
                 self._count("snapshots received")
             if effect.commit is not None:
                 self._note(f"{host.name} commit {self._text_of(effect.commit)}")
-        elif isinstance(effect, Observed):
+        elif type(effect) is Observed:
             self._note(f"{host.name} {effect.event} {effect.fields.get('term', '')}")
             if effect.event == "turn.failed":
                 self._violated(Violation("turns", f"{host.name}: {effect.fields['error']}"))
-        elif isinstance(effect, TrafficChanged | NetworksChanged):
+        elif type(effect) is TrafficChanged or type(effect) is NetworksChanged:
             self._rules.learn(host, effect)
-        for checker in self._checkers.get(kind, ()):
-            for violation in checker.observe(now, host, effect):
-                self._violated(violation)
+        if kind in self._checkers:
+            for checker in self._checkers[kind]:
+                for violation in checker.observe(now, host, effect):
+                    self._violated(violation)
 
     def _text_of(self, commit: Commit) -> str:
         """Return a commit's text for the trace; cached, as all managers publish the commit."""
-        because = [change.because for change in commit.changes]
+        because = [(change.because.code, change.because.args) for change in commit.changes]
         first, text = self._texts.get(commit.version, (None, ""))
         if first != because:
             what = " ".join([f"{c.kind}:{c.id[:6]}:{c.because}" for c in commit.changes])

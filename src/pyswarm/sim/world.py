@@ -11,6 +11,7 @@ import heapq
 from collections.abc import Callable, Iterator
 from itertools import count
 from math import inf
+from operator import attrgetter
 from typing import Any
 
 import attrs
@@ -76,6 +77,11 @@ LOCAL_OFFSET_S = 1024.0
 
 NODE_RESOURCES = Resources(nano_cpus=4_000_000_000, memory_bytes=8 << 30)
 
+ONLY_OBSERVED = frozenset(
+    (Published, Observed, TrafficChanged, NetworksChanged, AgentStopped, WrapKeys)
+)
+"""Effects that change nothing on a simulated host."""
+
 
 @attrs.define(eq=False)
 class Host:
@@ -127,9 +133,9 @@ class World:
     ) -> None:
         self.tick_s = tick_s
         """The length of a Raft tick; longer ticks make long histories quicker to simulate."""
-        self.believes: Callable[[Host, Host], bool] = lambda host, sender: True
+        self.believes: Callable[[Host, Host], bool] = _always
         """Whether a host trusts its peer's certificate."""
-        self.identified: Callable[[Host], Identity | None] = lambda host: host.identity
+        self.identified: Callable[[Host], Identity | None] = attrgetter("identity")
         """The identity of a host, as its peers see it."""
         self.certified: Callable[[Host], TLSInfo | None] = lambda host: None
         """The certificate that a host reports."""
@@ -359,11 +365,11 @@ class World:
 
     def up(self) -> Iterator[Host]:
         """Return the hosts with a running node."""
-        return (host for host in self.hosts.values() if host.is_up)
+        return (host for host in self.hosts.values() if host.machine is not None)
 
     def managers(self) -> Iterator[Host]:
         """Return the hosts whose node runs a Raft member."""
-        return (host for host in self.up() if host.machine and host.machine.manager)
+        return (host for host in self.hosts.values() if host.machine and host.machine.manager)
 
     def host_at(self, addr: str) -> Host | None:
         """Return the host with this address."""
@@ -403,22 +409,22 @@ class World:
                 observer(self.now, host, effect)
             if type(effect) is SendTo:  # most effects are
                 self._transmit(host, effect.addr, effect.message)
-            else:
+            elif type(effect) not in ONLY_OBSERVED:
                 self._perform(host, effect)
                 if host.machine is not machine:
                     return
         host.identity = machine.identity
-        self._schedule_wake(host)
+        due, planned = machine.wake_at(), host.wake_at
+        if due is None or planned is None or not self.now <= planned <= due - LOCAL_OFFSET_S:
+            self._schedule_wake(host, due)
 
-    def _schedule_wake(self, host: Host) -> None:
-        machine, now, planned = host.machine, self.now, host.wake_at
-        due = machine.wake_at() if machine is not None else None
+    def _schedule_wake(self, host: Host, due: float | None) -> None:
+        """Wake the host's node when its clock shows ``due``, unless it wakes before."""
         if due is None:
             host.wake_at = None
             return
-        if (at := due - LOCAL_OFFSET_S) < now:
-            at = now
-        if planned is not None and now <= planned <= at:
+        at, planned = max(due - LOCAL_OFFSET_S, self.now), host.wake_at
+        if planned is not None and self.now <= planned <= at:
             return
         host.wake_at = at
         life = host.life
@@ -431,16 +437,14 @@ class World:
             if due is not None and due <= self.local(host):
                 self._step(host, Wake(self.wall(host)))
             else:  # the deadline has moved meanwhile
-                self._schedule_wake(host)
+                self._schedule_wake(host, due)
 
         self.at(at - self.now, wake)
 
     def _perform(self, host: Host, effect: Effect) -> None:
         match effect:
-            case Published() | Observed() | TrafficChanged() | NetworksChanged():
-                pass
-            case PersistLog(ready, seat):
-                self._persist(host, ready, seat)
+            case PersistLog():
+                self._persist(host, effect.ready, effect.seat)
             case Reply(token, value, error):
                 done = self._calls.pop((host.name, token), None)
                 if done is not None:
@@ -459,8 +463,6 @@ class World:
                 host.machine = host.executor = None
                 host.life += 1
                 host.wake_at = None
-            case AgentStopped() | WrapKeys():
-                pass
             case _:
                 raise AssertionError(f"nobody performs {effect!r}")
 
@@ -468,14 +470,15 @@ class World:
         to = self._by_addr.get(addr)
         if to is None:
             return
-        identity = None if isinstance(message, JoinRequest) else self.identified(sender)
+        identity = None if type(message) is JoinRequest else self.identified(sender)
         life = sender.life
 
         def arrive() -> None:
-            if isinstance(message, JoinReply):
+            if type(message) is JoinReply:
                 self._joined(to, message)
             elif to.machine is not None and (
-                identity is None
+                self.believes is _always
+                or identity is None
                 or sender is to
                 or (self.believes(sender, to) and self.believes(to, sender))
             ):
@@ -484,7 +487,7 @@ class World:
                 self._step(sender, SessionBroken(addr))
 
         for delay in self.network.arrivals(sender.name, to.name, self.now):
-            self.at(delay, arrive)
+            heapq.heappush(self._queue, (self.now + delay, next(self._tie), arrive))
 
     def _persist(self, host: Host, ready: Any, seat: int) -> None:
         done_at = host.disk.write(self.now, ready)
@@ -527,6 +530,10 @@ class World:
             self._step(host, FromExecutor(event))
 
         self.at(later.delay, answer)
+
+
+def _always(host: Host, sender: Host) -> bool:
+    return True
 
 
 def _ignore(value: Any, error: SwarmError | None) -> None:
