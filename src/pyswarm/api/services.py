@@ -8,6 +8,7 @@ or the previous spec.
 from __future__ import annotations
 
 from collections.abc import Generator
+from functools import partial
 from typing import Any, TypeAlias
 
 import attrs
@@ -54,10 +55,9 @@ AUTH_HEADER = "x-registry-auth"
 def create(request: HttpRequest) -> Conversation:
     """Create a service; returns its id, and warnings about its image."""
     body = GoStruct(decode(request, SERVICE_SPEC))
+    targets = _targets(body)
     # Only resolving network names needs a linearizable read.
-    spec: ServiceSpec = yield Read(
-        lambda reader, live: _converted(body, reader, live), stale=not _targets(body)
-    )
+    spec: ServiceSpec = yield Read(partial(_converted, body, targets), stale=not targets)
     if spec.task.generic is not None:
         kind = spec.task.generic.kind
         raise Refused(500, f'runtime type "{kind}" only supported in experimental')
@@ -87,12 +87,12 @@ def _named(spec: ServiceSpec, attempt: int) -> Generator[Any, Any, ServiceSpec]:
     return attrs.evolve(spec, name=name)
 
 
-def _converted(body: GoStruct, reader: Reader, live: Live) -> ServiceSpec:
+def _converted(body: GoStruct, targets: list[str], reader: Reader, live: Live) -> ServiceSpec:
     """Resolve the spec's networks to ids, with errors in the engine's order.
 
     This runs within a query, so that a worker reports that it is one before it checks the spec.
     """
-    ids = [_network_id(reader, live, target) for target in _targets(body)]
+    ids = [_network_id(reader, live, target) for target in targets]
     spec = service_spec_of(body)
     if not ids:
         return spec
@@ -192,7 +192,7 @@ def update(request: HttpRequest, reference: str) -> Conversation:
     version = version_of(request, "service")
 
     def question(reader: Reader, live: Live) -> tuple[ServiceSpec, Service]:
-        spec = _converted(body, reader, live)
+        spec = _converted(body, _targets(body), reader, live)
         return spec, find(reader, live, "service", reference)
 
     spec, current = yield Read(question)

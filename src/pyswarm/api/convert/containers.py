@@ -83,15 +83,15 @@ def container_of(data: GoStruct, pids: int) -> ContainerSpec:
     return ContainerSpec(
         **{"image": "", **data.plain(PLAIN)},
         privileges=_privileges_of(data.pointer("Privileges")),  # first, to report its errors first
-        configs=tuple(_config_of(one) for one in data.each("Configs")),
-        mounts=tuple(mount_of(one) for one in data.each("Mounts")),
-        secrets=tuple(_secret_of(one) for one in data.each("Secrets")),
+        configs=data.converted("Configs", _config_of),
+        mounts=data.converted("Mounts", mount_of),
+        secrets=data.converted("Secrets", _secret_of),
         stop_grace_period=seconds_or_none(data.given("StopGracePeriod")),
         healthcheck=HEALTH.of(data.pointer("Healthcheck")),
         dns=DNS.of(data.pointer("DNSConfig")),
         isolation=isolation if isolation in ISOLATIONS else "",
         pids_limit=pids,
-        ulimits=tuple(ULIMIT.made(one) for one in data.each("Ulimits")),
+        ulimits=data.converted("Ulimits", ULIMIT.made),
     )
 
 

@@ -6,7 +6,7 @@ keywords here, so that the code for an object reads like Go's struct.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import Enum
 from typing import Any, Generic, TypeVar
 
@@ -138,12 +138,19 @@ class GoStruct:
 
     def plain(self, names: Mapping[str, str]) -> dict[str, Any]:
         """Return the fields that are set, renamed by the mapping ``names``."""
-        fields = self._fields
-        return {name: _without_null(fields[key]) for key, name in names.items() if key in fields}
+        return {names[key]: _without_null(one) for key, one in self._fields.items() if key in names}
 
     def each(self, key: str) -> list[GoStruct]:
         found = self._fields.get(key)
         return [GoStruct(one or {}) for one in found] if found else []
+
+    def converted(self, key: str, convert: Callable[[GoStruct], T]) -> tuple[T, ...]:
+        """Return a list of structs, each converted."""
+        return tuple(map(convert, self.each(key))) if key in self._fields else ()
+
+    def present(self, keys: Iterable[str]) -> list[str]:
+        """Return those of ``keys`` whose fields are set."""
+        return list(filter(self._fields.__contains__, keys))
 
     def struct(self, key: str) -> GoStruct:
         """Return a struct by value, which is never None."""

@@ -135,7 +135,7 @@ def total_completions(job: ReplicatedJob) -> int:
 
 
 def _mode_of(data: GoStruct) -> ServiceMode:
-    given = [key for key in _MODES if data.pointer(key) is not None]
+    given = data.present(_MODES)
     if len(given) > 1:
         raise InvalidArgument("must specify only one service mode")
     said = data.struct(given[0]) if given else GoStruct({})

@@ -46,7 +46,6 @@ from pyswarm.runtime.front.streams import Stream
 from pyswarm.runtime.front.swarm import replace_settings
 from pyswarm.runtime.registry.pinning import prepared
 from pyswarm.runtime.registry.resolver import ImageResolver, Registries
-from pyswarm.store import Store
 from pyswarm.version import version
 
 logger = logging.getLogger("pyswarm.api")
@@ -174,13 +173,13 @@ class Engine:
         member = self.host.member()
         node = member.node
         store = node.store if ask.stale else await node.barrier()
-        live = self._live(member, store)
+        live = self._live(member)
         try:
             return ask.question(store, live)
         except SwarmError as error:
             raise _Own(error) from None
 
-    def _live(self, member: front.Member, store: Store) -> asks.Live:
+    def _live(self, member: front.Member) -> asks.Live:
         manager = member.node.machine.manager
         leader = manager.leader if manager is not None else None
         leader_id = leader.node_id if leader is not None else ""
