@@ -206,7 +206,7 @@ def test_a_busy_core_does_not_make_the_disk_slow(tmp_path, monkeypatch) -> None:
     class Queue:
         waited = 0.0
 
-        def seconds(self) -> float:
+        def seconds(self, since: float = 0.0) -> float:
             return self.waited
 
         def close(self) -> None: ...

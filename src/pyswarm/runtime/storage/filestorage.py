@@ -139,7 +139,9 @@ class FileStorage:
         """Return whether ``batch`` is one short write that fits into the current segment."""
         if batch.snapshot is not None or len(batch.entries) > PROMPT_ENTRIES_MAX:
             return False
-        size = sum([len(entry.data) for entry in batch.entries])
+        size = 0
+        for entry in batch.entries:
+            size += len(entry.data)
         return size <= PROMPT_BYTES_MAX and self._wal.has_room(size + RECORDS_BYTES)
 
     def save_snapshot(self, snapshot: Snapshot, done: Done, *, keep_old: int = 0) -> None:

@@ -34,7 +34,7 @@ class SyncTimes(Durations):
 
     def add(self, seconds: float, items: int = 1) -> None:
         """Count one group of ``items`` writes."""
-        super().add(seconds)
+        Durations.add(self, seconds)
         self.groups += 1
         self.items += items
 

@@ -25,8 +25,10 @@ import msgpack
 
 from pyswarm.raft.entry import Entry, HardState
 from pyswarm.raft.records import (
+    ENTRIES,
     FORMAT,
     HEADER_BYTES,
+    RECORD_BODY_BYTES_MAX,
     SEGMENT,
     FileHeader,
     LogState,
@@ -46,9 +48,13 @@ from pyswarm.runtime.storage.files import Files, remove_file, replace_file
 from pyswarm.runtime.storage.keys import KeyRing, codec_of, new_codec
 from pyswarm.runtime.storage.protocol import Batch, Identity
 
+FRAME_BYTES = 64  # more than a record adds to its body
 SEGMENT_BYTES = 16 * 1024 * 1024
 """The preallocated size of a segment. A new segment costs about a millisecond, every 50,000 small
 entries; after a snapshot, space is freed in whole segments."""
+BLOCK_BYTES, FILL_BYTES = 4096, 64 * 1024
+"""The first write into a preallocated block takes half as long again, since the file system must
+note that the block holds data. So a small write takes zeros along, for the next blocks."""
 MANIFEST = "manifest"
 MANIFEST_MAGIC = b"PYSWMMAN"
 _NAME = re.compile(r"([0-9a-f]{16})\.wal\Z")
@@ -142,6 +148,7 @@ class WriteAheadLog:
         self.fd = -1
         self.codec: RecordCodec | None = None
         self.offset = 0
+        self.filled = 0  # up to where the segment's blocks have been written, if only with zeros
         self.group = 0
 
     # -- reading
@@ -260,6 +267,8 @@ class WriteAheadLog:
 
         Raises ``DiskFull`` and ``WriteFailed``; then nothing of them counts.
         """
+        if len(batches) == 1 and self.append(batches[0]):
+            return
         undo = (self.hard_state, self.mark, self.terms)
         self.terms = self.terms.copy()
         try:
@@ -271,6 +280,34 @@ class WriteAheadLog:
             self.hard_state, self.mark, self.terms = undo
             self.close()
             raise
+
+    def append(self, batch: Batch) -> bool:
+        """Write the usual batch, which leaves nothing to undo: entries that continue the log in its
+        term and fit into the segment. Return False, without any effect, for another."""
+        entries, terms, codec = batch.entries, self.terms, self.codec
+        if not entries or batch.hard_state or batch.snapshot or codec is None:
+            return False
+        if entries[0].index != terms.last + 1 or entries[-1].term != terms.last_term:
+            return False
+        body = msgpack.packb(entries)
+        size = len(body)
+        if size > RECORD_BODY_BYTES_MAX or self.offset + size + FRAME_BYTES > self.segment_bytes:
+            return False
+        data = codec.encode_group(((ENTRIES, body),), self.offset, self.group + 1)
+        end = self.offset + len(data)
+        if end > self.filled and size < BLOCK_BYTES // 4:
+            self.filled = min(end - end % FILL_BYTES + FILL_BYTES, self.segment_bytes)
+            data += bytes(self.filled - end)
+        try:
+            self.files.write(self.fd, data, self.offset, sync=True)
+        except BaseException:
+            self.close()
+            with disk_errors("the log"):
+                raise
+        self.offset = end
+        self.group += 1
+        terms.last = entries[-1].index
+        return True
 
     def gather(self, batches: Sequence[Batch]) -> list[tuple[int, bytes]]:
         """Return the records of a group. Hard states collapse into the last one, which goes first;
@@ -320,7 +357,7 @@ class WriteAheadLog:
     def write_group(
         self, records: list[tuple[int, bytes]], before: tuple[HardState, SnapshotMark | None, Terms]
     ) -> None:
-        size = sum([len(body) for _, body in records]) + 64 * len(records)
+        size = sum([len(body) for _, body in records]) + FRAME_BYTES * len(records)
         full = self.offset + size > self.segment_bytes and self.group > 1
         if self.codec is None or full:
             self.begin_segment(*before)
@@ -367,7 +404,7 @@ class WriteAheadLog:
             raise
         self.close()
         self.fd, self.codec = fd, codec
-        self.offset, self.group = HEADER_BYTES + len(group), 1
+        self.offset, self.filled, self.group = HEADER_BYTES + len(group), 0, 1
 
     def prepare_directory(self) -> None:
         """Prepare the directory before the first write of a run."""

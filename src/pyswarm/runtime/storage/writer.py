@@ -21,6 +21,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Generator
 from logging import getLogger
+from math import inf
 from queue import Empty, SimpleQueue
 from time import perf_counter
 from typing import Any, Protocol
@@ -34,6 +35,9 @@ SCHEDSTAT = "/proc/thread-self/schedstat"
 """This thread's nanoseconds on a core, nanoseconds of waiting for one, and number of time
 slices."""
 _BYTES = 64
+FRESH_SECONDS = 0.004
+"""A reading this young counts as the state before a sync, since a new one costs a fiftieth of a
+commit. A sync that seems long is followed by a new reading."""
 
 
 class CoreWait:
@@ -43,19 +47,22 @@ class CoreWait:
     times as long as a sync.
     """
 
-    __slots__ = ("_fd",)
+    __slots__ = ("_fd", "_read_at", "_seconds")
 
     def __init__(self) -> None:
+        self._seconds, self._read_at = 0.0, -inf
         try:
             self._fd = os.open(SCHEDSTAT, os.O_RDONLY | os.O_CLOEXEC)
         except OSError:
             self._fd = -1
 
-    def seconds(self) -> float:
-        """Return the sum of the thread's waits so far."""
-        if self._fd < 0:
-            return 0.0
-        return int(os.pread(self._fd, _BYTES, 0).split()[1]) * 1e-9
+    def seconds(self, since: float = inf) -> float:
+        """Return the sum of the thread's waits so far. The last reading serves if it was taken
+        after ``since`` (by ``perf_counter``)."""
+        if self._fd >= 0 and self._read_at <= since:
+            self._seconds = int(os.pread(self._fd, _BYTES, 0).split()[1]) * 1e-9
+            self._read_at = perf_counter()
+        return self._seconds
 
     def close(self) -> None:
         """Close the kernel's file."""
@@ -242,7 +249,8 @@ class DiskThread:
     ) -> tuple[BaseException | None, float]:
         """Write ``items`` as one group, on the thread of ``waits``. Return the error, and the
         seconds that the disk took."""
-        waited, started = waits.seconds(), perf_counter()
+        started = perf_counter()
+        waited = waits.seconds(started - FRESH_SECONDS)
         error = self._attempt(writer, items)
         seconds = perf_counter() - started
         self.times.add(seconds, len(items))
