@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import socket
 import ssl
+from collections.abc import Callable
 from contextlib import suppress
 
 import trio
@@ -65,7 +66,7 @@ class Channel:
         if self.tls is not None:
             with suppress(ssl.SSLError, ValueError):
                 self.tls.unwrap()
-            self._write(self.outgoing.read())
+            self.push()
         self.failure = ConnectionAbortedError("the connection was closed here")
         trio.lowlevel.notify_closing(self.sock)
         self.sock.close()
@@ -91,7 +92,7 @@ class Channel:
         except ssl.SSLWantReadError:
             return False
         finally:
-            self._write(self.outgoing.read())  # after an error too: the alert tells the peer why
+            self.push()  # after an error too: the alert tells the peer why
 
     @property
     def peer_certificate(self) -> bytes:
@@ -105,19 +106,24 @@ class Channel:
 
     def send(self, data: bytes) -> bool:
         """Send ``data``; False if ``drain`` must send the rest or raise an error."""
+        self.queue(data)
+        return self.push()
+
+    def queue(self, data: bytes) -> None:
+        """Encrypt ``data`` for the next :meth:`push`."""
         if self.tls is None:
-            return self._write(data)
+            self.pending += data
+            return
         try:
             taken = self.tls.write(data)
             while taken < len(data):  # one call takes at most one TLS record
                 taken += self.tls.write(memoryview(data)[taken:])
         except ssl.SSLError as failure:
             self.failure = failure
-        return self._write(self.outgoing.read())
 
-    def _write(self, data: bytes) -> bool:
-        if self.pending:
-            data = self.pending + data
+    def push(self) -> bool:
+        """Send all that is queued; False if ``drain`` must send the rest or raise an error."""
+        data = self.pending + self.outgoing.read()
         try:
             taken = self.sock.send(data)
         except BlockingIOError:
@@ -135,7 +141,7 @@ class Channel:
             if self.failure is not None:
                 raise BrokenPipeError("the connection has failed") from self.failure
             await trio.lowlevel.wait_writable(self.sock)
-            self._write(b"")
+            self.push()
 
     async def receive(self) -> bytes:
         """Return the bytes that have arrived; none at the end of the stream. Raises ``OSError``."""
@@ -149,13 +155,34 @@ class Channel:
             data = self._decrypted(self.tls)
         return data
 
+    async def pass_on(self, take: Callable[[bytes], None]) -> None:
+        """Call ``take`` with all that :meth:`receive` would return, until the stream ends. This
+        saves two coroutines for each read. Raises ``OSError``, and what ``take`` raises."""
+        sock, wire, tls = self.sock, self.wire, self.tls
+        if tls is not None and self.incoming.pending and (data := self._decrypted(tls)):
+            take(data)  # it came with the handshake
+        while not self.ended:
+            await trio.lowlevel.wait_readable(sock.fileno())
+            try:
+                size = sock.recv_into(wire)
+            except BlockingIOError:
+                continue
+            if not size:
+                return
+            if tls is None:
+                take(bytes(wire[:size]))
+                continue
+            self.incoming.write(wire[:size])
+            if data := self._decrypted(tls):
+                take(data)
+
     def _decrypted(self, tls: ssl.SSLObject) -> bytes:
         """Return the content of all whole records that have arrived."""
         incoming = self.incoming
         parts: list[bytes] = []
         try:
-            while incoming.pending or tls.pending():  # reading without data costs an exception
-                part = tls.read(RECORD_BYTES)
+            while incoming.pending:  # reading without data costs an exception
+                part = tls.read(RECORD_BYTES)  # a whole record, so that none stays in part
                 if not part:
                     self.ended = True
                     break
@@ -165,7 +192,7 @@ class Channel:
         except ssl.SSLZeroReturnError:
             self.ended = True
         if self.outgoing.pending:  # TLS itself answers, as when keys change
-            self._write(self.outgoing.read())
+            self.push()
         return b"".join(parts)
 
     async def _take_in(self) -> bool:

@@ -286,7 +286,8 @@ class RaftNode:
         self._clock.refresh()
         for frame in frames:
             self._take(frame)
-        self._poll_disk()
+        if self._pipeline.waiting:
+            self._poll_disk()
         if self.replica.is_idle and not self._peers.has_unsent:
             return  # another follower's answer sufficed
         if len(self._waiting) <= LONE_WAITERS:
@@ -316,8 +317,7 @@ class RaftNode:
     def _fail(self, failure: DiskLost | MachineFailed) -> None:
         """Stop this member: its disk has lost promises, or its state machine failed."""
         self.failure, self._is_driven, self._pipeline = failure, False, Pipeline(self.replica)
-        self._stopped.set()
-        self._wakeup.wake()
+        self._stop()
 
     # -- driving the replica
 
@@ -348,9 +348,12 @@ class RaftNode:
         while not self._stopped.is_set():
             if self._wakeup.is_pending:
                 self._pump()
-            if self._has_slices():
+            if self._late or self._snapshots.is_at_work:
                 await trio.lowlevel.cancel_shielded_checkpoint()  # other tasks run first
-                self._guard(self._catch_up)
+                try:
+                    self._catch_up()
+                except Exception as problem:
+                    self._break(problem)
                 continue
             await self._wakeup.wait()
             if self.replica.has_news and not self._wakeup.is_pending:  # the loop would sleep
@@ -381,41 +384,40 @@ class RaftNode:
         if not self._is_driven:
             return
         self._wakeup.is_pending = False
-        self._guard(self._pump_all)
-        if self._stopped.is_set():
-            self._wakeup.wake()
-
-    def _has_slices(self) -> bool:
-        """Return whether a snapshot, or entries behind one, need work."""
-        return bool(self._late) or self._snapshots.is_at_work
-
-    def _guard(self, do: Callable[[], None]) -> None:
         try:
-            do()
-        except (DiskLost, MachineFailed) as failure:
-            self._fail(failure)
+            self._pump_all()
         except Exception as problem:
+            self._break(problem)
+
+    def _break(self, problem: Exception) -> None:
+        if isinstance(problem, DiskLost | MachineFailed):
+            self._fail(problem)
+        else:
             self._problem = self._problem or problem
-            self._stopped.set()
+            self._stop()
+
+    def _stop(self) -> None:
+        self._stopped.set()
+        self._wakeup.wake()
 
     def _pump_all(self) -> None:
-        self._proposed = 0
-        if (ready := self.replica.ready()) is not None:
+        replica, self._proposed = self.replica, 0
+        if not replica.is_idle:
             self._is_pumping = True
             try:
-                while ready is not None:
+                while not replica.is_idle and (ready := replica.ready()) is not None:
                     self._do(ready)
-                    ready = self.replica.ready()
             finally:
                 self._is_pumping = False
             if not self._late:
                 self._snapshots.take_if_due(self._applied)
-            if self._has_slices():
+            if self._late or self._snapshots.is_at_work:
                 self._wakeup.wake()
-        self._peers.flush()
-        before, self._led_by = self._led_by, self.replica.leader
-        if before is not None and before != self._led_by:
-            self._lose_waiters(before == self.replica.id)
+        if self._peers.has_unsent:
+            self._peers.flush()
+        before, self._led_by = self._led_by, replica.leader
+        if before != self._led_by and before is not None:
+            self._lose_waiters(before == replica.id)
         self._clock.hurry(watchful=self._is_watchful())
 
     def _do(self, ready: Ready) -> None:
@@ -426,7 +428,12 @@ class RaftNode:
             self._peers.post(ready.messages)
         if ready.lost_disks:
             self._peers.note_losses(ready.lost_disks)
-        if not self._pipeline.take(ready):
+        if self._pipeline.is_clear(ready):
+            if ready.messages_after_sync:
+                self._peers.post(ready.messages_after_sync)
+            self.replica.advance(ready)
+            self._carry_out(ready)
+        elif not self._pipeline.take(ready):
             if ready.messages_after_sync:
                 self._poll_disk()
             self._keep_promises(0)
@@ -438,7 +445,7 @@ class RaftNode:
             self._write(ready)
             self._carry_out(ready)
         if ready.removed:
-            self._stopped.set()
+            self._stop()
 
     def _write(self, ready: Ready) -> None:
         batch = Batch(ready.hard_state, ready.entries, ready.snapshot)
@@ -464,7 +471,7 @@ class RaftNode:
         pipeline = self._pipeline
         if isinstance(error, WriteFailed):
             self.failure = error  # only a restart can tell what is on the disk
-            self._stopped.set()
+            self._stop()
         if error is not None:
             pipeline.refused(trio.current_time())
         else:
@@ -506,7 +513,7 @@ class RaftNode:
     def _carry_out(self, ready: Ready) -> None:
         if self._late or ready.restore is not None:
             self._late.append(ready)
-        else:
+        elif ready.committed or self._reading:
             self._carry_out_now(ready)
 
     def _carry_out_now(self, ready: Ready) -> None:

@@ -9,7 +9,7 @@ the news.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from enum import IntEnum
 from types import MappingProxyType
 from typing import Any
@@ -57,7 +57,15 @@ MESSAGE, _HANDSHAKE, _REFUSAL = int(Frame.MESSAGE), int(Frame.HANDSHAKE), int(Fr
 class Peers:
     """The connections of one member to its peers."""
 
-    __slots__ = ("_address", "_addresses", "_handshakes", "has_unsent", "_replica", "_transport")
+    __slots__ = (
+        "_address",
+        "_addresses",
+        "_handshakes",
+        "has_unsent",
+        "_pack",
+        "_replica",
+        "_transport",
+    )
 
     def __init__(
         self, replica: Replica, transport: RaftTransport, addresses: Addresses, storage: LogStorage
@@ -68,6 +76,7 @@ class Peers:
         self._transport = transport
         self._addresses = addresses
         self._address = transport.address
+        self._pack: Callable[[object], bytes] = msgpack.Packer().pack
         self.has_unsent = False
 
     def send(self, address: str, kind: int, content: Any, *, to: MemberID | None = None) -> None:
@@ -76,10 +85,10 @@ class Peers:
         met = self._handshakes.met
         if address in met or (to is not None and to in met.values()):
             self.has_unsent = True
-            self._transport.send(address, msgpack.packb((self._address, kind, content)))
+            self._transport.send(address, self._pack((self._address, kind, content)))
         else:
             self._find_itself()
-            self._handshakes.hold(address, msgpack.packb((self._address, kind, content)))
+            self._handshakes.hold(address, self._pack((self._address, kind, content)))
             self._request_handshake(address)
             if other := self._addresses.other(to, address):
                 self._request_handshake(other)
@@ -91,7 +100,7 @@ class Peers:
     def _introduce(self, address: str, kind: Frame, content: Any) -> None:
         self._find_itself()
         self.has_unsent = True
-        self._transport.send(address, msgpack.packb((self._address, kind, content)))
+        self._transport.send(address, self._pack((self._address, kind, content)))
 
     def _find_itself(self) -> None:
         """Set the address at which peers reach this member, as far as it is known by now."""
@@ -153,17 +162,16 @@ class Peers:
                 self._transport.send(address, frame)
 
     def post(self, messages: tuple[Message, ...]) -> None:
-        """Send a replica's messages. One peer's leave before the next peer's are packed, since the
-        network takes longer than packing."""
-        before = messages[0].to
+        """Send a replica's messages."""
+        transport, configuration = self._transport, self._replica.configuration
         for message in messages:
-            if message.to != before:
-                self.flush()
-                before = message.to
-            address = self._addresses.of(message.to, self._replica.configuration)
-            if address is not None:
+            address = self._addresses.of(message.to, configuration)
+            if address in self._handshakes.met:
+                transport.send(address, self._pack((self._address, MESSAGE, to_form(message))))
+            elif address is not None:
                 self.send(address, MESSAGE, to_form(message), to=message.to)
-        self.flush()
+        self.has_unsent = False
+        transport.flush()
 
     def flush(self) -> None:
         """Send all queued frames."""

@@ -105,6 +105,7 @@ class Link:
         self.frames: list[bytes] = []  # each with its length before it
         self.waiting_bytes = 0
         self.channel: Channel | None = None
+        """None without a connection, and while it takes no more."""
         self.stuck = trio.Event()
         """Wakes the link's task: the peer takes no more, or the connection has failed."""
 
@@ -114,14 +115,18 @@ class Link:
         self.frames += (_LENGTH.pack(len(frame)), frame)
         self.waiting_bytes += len(frame)
 
-    def flush(self) -> None:
-        """Send what waits, unless the task is sending."""
-        channel = self.channel
-        if channel is None or self.stuck.is_set() or not self.frames:
-            return
-        data = b"".join(self.frames)
-        self.drop()
-        if not channel.send(data):
+    def seal(self) -> bool:
+        """Encrypt what waits for :meth:`push`. Return False if nothing can be sent now."""
+        if self.channel is None or not self.frames:
+            return False
+        self.channel.queue(b"".join(self.frames))
+        self.frames, self.waiting_bytes = [], 0
+        return True
+
+    def push(self) -> None:
+        """Send what is sealed; the link's task sends what the kernel does not take."""
+        if self.channel is not None and not self.channel.push():
+            self.channel = None
             self.stuck.set()
 
     def drop(self) -> None:
@@ -131,10 +136,11 @@ class Link:
 
     async def feed(self, channel: Channel) -> None:
         """Send to a slow peer, until the connection fails."""
-        self.channel = channel
         try:
             while True:
-                self.flush()
+                self.channel = channel
+                if self.seal():
+                    self.push()
                 await self.stuck.wait()
                 await channel.drain()
                 self.stuck = trio.Event()
@@ -202,9 +208,14 @@ class TcpTransport:
 
     def flush(self) -> None:
         """See :class:`RaftTransport`."""
+        # A send may give this core to a process that it wakes, after which the caches are cold. So
+        # the sends follow each other.
+        sealed = []
         for link in self._links.values():
-            if link.frames:
-                link.flush()
+            if link.frames and link.seal():
+                sealed.append(link)
+        for link in sealed:
+            link.push()
 
     async def run(
         self, receive: Receive, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -236,15 +247,22 @@ class TcpTransport:
     async def _serve(self, stream: trio.SocketStream, receive: Receive) -> None:
         """Serve one incoming connection, until it ends or sends something that is not a frame."""
         buffer = bytearray()
+
+        def take(chunk: bytes) -> None:
+            size = len(chunk) - _LENGTH_BYTES
+            if not buffer and size > 0 and _LENGTH.unpack_from(chunk)[0] == size:
+                receive((chunk[_LENGTH_BYTES:],))  # one whole frame, as most chunks are
+                return
+            buffer.extend(chunk)
+            if frames := take_frames(buffer):
+                receive(frames)
+
         with contextlib.suppress(OSError, trio.TooSlowError, InvalidArgument):
             self._learn_address(stream)
             with Channel(stream, self._server_tls, server=True) as channel:
                 with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
                     await channel.handshake()
-                while chunk := await channel.receive():
-                    buffer += chunk
-                    if frames := take_frames(buffer):
-                        receive(frames)
+                await channel.pass_on(take)
 
     async def _deliver(self, address: str, place: tuple[str, int], link: Link) -> None:
         """Connect, and reconnect while frames wait; frames of a failed connection are lost."""
