@@ -117,6 +117,8 @@ def search(chosen: argparse.Namespace) -> tuple[int, list[Finding]]:
                 continue
             ran += run.tests
             found += run.findings
+            for finding in run.findings:  # a search takes hours: these can be looked at meanwhile
+                print(f"failed: {repeat(finding)}", file=sys.stderr)
             print(
                 f"{time.monotonic() - begin:6.0f} s, {number} of {len(runs)}: {run.what}, "
                 f"{run.tests} tests; {len(smallest(found))} have failed so far",
