@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import ssl
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 
@@ -86,6 +88,44 @@ async def test_what_a_slow_peer_does_not_take_waits_and_no_more_than_so_much(con
         one.flush()
         await until(lambda: got[-1] == b"last")
         assert set(got) == {b"first", megabyte, b"last"}
+        nursery.cancel_scope.cancel()
+
+
+async def test_frames_can_be_polled_before_the_loop_finds_them(contexts) -> None:
+    here, there = (f"127.0.0.1:{port}" for port in free_ports(2))
+    one, other = TcpTransport(here, **contexts), TcpTransport(there, **contexts)
+    got = Mailbox()
+    async with trio.open_nursery() as nursery:
+        await nursery.start(other.run, got)
+        await nursery.start(one.run, Mailbox())
+        one.send(there, b"first")
+        await got.holds(1)
+        one.send(there, b"second")
+        one.flush()
+        deadline = time.monotonic() + 100
+        while len(got) < 2 and time.monotonic() < deadline:  # no other task runs meanwhile
+            other.poll()
+        assert got == [b"first", b"second"]
+        one.send(there, b"third")
+        one.flush()
+        await got.holds(3)
+        assert got == [b"first", b"second", b"third"]
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_poll_ends_a_connection_that_carries_no_frames() -> None:
+    [port] = free_ports(1)
+    transport, got = TcpTransport(f"127.0.0.1:{port}"), Mailbox()
+    async with trio.open_nursery() as nursery:
+        await nursery.start(transport.run, got)
+        async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
+            await stream.send_all(b"\0\0\0\2hi")
+            await got.holds(1)
+            os.write(stream.socket.fileno(), b"GET / HTTP/1.1\r\n")
+            transport.poll()
+            assert await stream.receive_some() == b""
+        transport.poll()
+        assert got == [b"hi"]
         nursery.cancel_scope.cancel()
 
 

@@ -41,7 +41,7 @@ class Channel:
     ) -> None:
         self.pending = b""  # bytes that the kernel has not taken yet
         self.failure: OSError | None = None  # why sending failed; `drain` raises it
-        self.ended = False  # the peer has closed its side of TLS
+        self.ended = False  # the peer has closed its side of TLS, or of the connection
         self.wire = memoryview(bytearray(READ_BYTES))
         self.incoming = ssl.MemoryBIO()
         self.outgoing = ssl.MemoryBIO()
@@ -145,36 +145,42 @@ class Channel:
 
     async def receive(self) -> bytes:
         """Return the bytes that have arrived; none at the end of the stream. Raises ``OSError``."""
-        if self.tls is None:
-            return bytes(self.wire[: await self._take()])
-        data = self._decrypted(self.tls) if self.incoming.pending else b""  # with the handshake
-        while not data and not self.ended:
-            if not (size := await self._take()):
-                return b""
-            self.incoming.write(self.wire[:size])
+        data = b""
+        if self.tls is not None and self.incoming.pending:  # it came with the handshake
             data = self._decrypted(self.tls)
+        while not data and not self.ended:
+            await self._readable()
+            data = self.receive_now()
         return data
 
     async def pass_on(self, take: Callable[[bytes], None]) -> None:
         """Call ``take`` with all that :meth:`receive` would return, until the stream ends. This
         saves two coroutines for each read. Raises ``OSError``, and what ``take`` raises."""
-        sock, wire, tls = self.sock, self.wire, self.tls
-        if tls is not None and self.incoming.pending and (data := self._decrypted(tls)):
+        if self.tls is not None and self.incoming.pending and (data := self._decrypted(self.tls)):
             take(data)  # it came with the handshake
         while not self.ended:
-            await trio.lowlevel.wait_readable(sock.fileno())
-            try:
-                size = sock.recv_into(wire)
-            except BlockingIOError:
-                continue
-            if not size:
-                return
-            if tls is None:
-                take(bytes(wire[:size]))
-                continue
-            self.incoming.write(wire[:size])
-            if data := self._decrypted(tls):
+            await trio.lowlevel.wait_readable(self.sock.fileno())
+            if data := self.receive_now():
                 take(data)
+
+    def receive_now(self) -> bytes:
+        """Return the bytes that have arrived, if any, without waiting; ``ended`` tells whether more
+        may come. Raises ``OSError``."""
+        try:
+            size = self.sock.recv_into(self.wire)
+        except BlockingIOError:
+            return b""
+        self.ended = self.ended or not size
+        if self.tls is None:
+            return bytes(self.wire[:size])
+        self.incoming.write(self.wire[:size])
+        return self._decrypted(self.tls)
+
+    def give_up(self) -> None:
+        """End the stream here, so that the task that waits for it wakes."""
+        self.ended = True
+        with suppress(OSError):
+            self.sock.shutdown(socket.SHUT_RDWR)
 
     def _decrypted(self, tls: ssl.SSLObject) -> bytes:
         """Return the content of all whole records that have arrived."""
@@ -196,18 +202,15 @@ class Channel:
         return b"".join(parts)
 
     async def _take_in(self) -> bool:
-        """Read bytes into TLS; False at the end."""
-        size = await self._take()
-        self.incoming.write(self.wire[:size])
-        return size > 0
-
-    async def _take(self) -> int:
-        """Read bytes into ``wire``; return their number."""
+        """Read bytes of the handshake into TLS; False at the end."""
         while True:
-            if self.sock.fileno() < 0:
-                raise trio.ClosedResourceError("the connection was closed here")
-            await trio.lowlevel.wait_readable(self.sock)
-            try:
-                return self.sock.recv_into(self.wire)
-            except BlockingIOError:
-                continue
+            await self._readable()
+            with suppress(BlockingIOError):
+                size = self.sock.recv_into(self.wire)
+                self.incoming.write(self.wire[:size])
+                return size > 0
+
+    async def _readable(self) -> None:
+        if self.sock.fileno() < 0:
+            raise trio.ClosedResourceError("the connection was closed here")
+        await trio.lowlevel.wait_readable(self.sock)

@@ -68,7 +68,7 @@ from pyswarm.runtime.raftnode.outcomes import (
 from pyswarm.runtime.raftnode.peers import LONE_WAITERS, MESSAGE, PUMP_ENTRIES, Frame, Peers
 from pyswarm.runtime.raftnode.snapshots import Snapshots
 from pyswarm.runtime.raftnode.statemachine import AnyStateMachine, MachineFailed, check_machine
-from pyswarm.runtime.raftnode.transport import RaftTransport
+from pyswarm.runtime.raftnode.transport import PolledTransport, RaftTransport
 from pyswarm.runtime.storage.errors import DiskFull, WriteFailed
 from pyswarm.runtime.storage.protocol import Batch, LogStorage, PolledStorage, Timed
 
@@ -133,6 +133,7 @@ class RaftNode:
         self._clock = TickClock(self.replica, tick_seconds)
         self._pipeline = Pipeline(replica)
         self._polled = storage if isinstance(storage, PolledStorage) else None
+        self._polled_peers = transport if isinstance(transport, PolledTransport) else None
         self._waiting: dict[int, Waiter] = {}  # by index
         self._forwarder = Forwarder(replica, self._peers)
         self._reading: dict[int, Waiter] = {}
@@ -263,6 +264,8 @@ class RaftNode:
         self._proposed += 1
         if self._proposed >= PUMP_ENTRIES or (self._answered <= 1 and len(self._waiting) == 1):
             self._pump()
+            if self._polled_peers is not None and self._is_driven and not self._pipeline.waiting:
+                self._polled_peers.poll()  # near followers have answered while this member wrote
         elif not self._wakeup.is_pending:
             self._wakeup.notify()
         return waiter

@@ -13,10 +13,11 @@ other tasks and trio's own TLS stream costs more than a sync of the disk.
 from __future__ import annotations
 
 import contextlib
+import select
 import ssl
 from collections.abc import Callable, Sequence
 from struct import Struct
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 import trio
 
@@ -60,6 +61,15 @@ class RaftTransport(Protocol):
         self, receive: Receive, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         """Pass arriving frames to ``receive``, until cancelled."""
+        ...
+
+
+@runtime_checkable
+class PolledTransport(Protocol):
+    """A transport that can be asked for frames before its own task finds them."""
+
+    def poll(self) -> None:
+        """Pass the frames that have arrived to ``receive``. Never waits, never raises."""
         ...
 
 
@@ -175,6 +185,8 @@ class TcpTransport:
         self._client_tls = client_tls
         self._server_hostname = server_hostname
         self._links: dict[str, Link] = {}
+        self._incoming: dict[int, tuple[Channel, Callable[[bytes], None]]] = {}  # by descriptor
+        self._readable = select.poll() if hasattr(select, "poll") else None
         self._nursery: trio.Nursery | None = None
 
     @property
@@ -216,6 +228,29 @@ class TcpTransport:
                 sealed.append(link)
         for link in sealed:
             link.push()
+
+    def poll(self) -> None:
+        """See :class:`PolledTransport`."""
+        for fd, _ in self._readable.poll(0) if self._readable is not None else ():
+            channel, take = self._incoming[fd]
+            try:
+                if data := channel.receive_now():
+                    take(data)
+            except (OSError, InvalidArgument):
+                channel.give_up()
+
+    async def _listen(self, channel: Channel, take: Callable[[bytes], None]) -> None:
+        """Pass on what arrives, by this task or by :meth:`poll`, until the connection ends."""
+        fd = channel.sock.fileno()
+        self._incoming[fd] = channel, take
+        if self._readable is not None:
+            self._readable.register(fd, select.POLLIN)
+        try:
+            await channel.pass_on(take)
+        finally:
+            del self._incoming[fd]
+            if self._readable is not None:
+                self._readable.unregister(fd)
 
     async def run(
         self, receive: Receive, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -262,7 +297,7 @@ class TcpTransport:
             with Channel(stream, self._server_tls, server=True) as channel:
                 with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
                     await channel.handshake()
-                await channel.pass_on(take)
+                await self._listen(channel, take)
 
     async def _deliver(self, address: str, place: tuple[str, int], link: Link) -> None:
         """Connect, and reconnect while frames wait; frames of a failed connection are lost."""
