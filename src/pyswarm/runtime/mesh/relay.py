@@ -1,9 +1,9 @@
 """Joins two sockets: data received from one is sent to the other.
 
-Data goes straight to the other side's socket from one buffer that all connections share. Only data
-that a slow reader does not accept is copied, once, and nothing more is read for that reader until
-this data is sent. One side may end while the other continues; the relay ends with the second, or
-with the first error.
+Data goes straight to the other side's socket, large reads from one buffer that all connections
+share. Only data that a slow reader does not accept is copied, once, and nothing more is read for
+that reader until this data is sent. One side may end while the other continues; the relay ends with
+the second, or with the first error.
 """
 
 from __future__ import annotations
@@ -11,8 +11,9 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from os import read, write
 
-from pyswarm.runtime.mesh.loop import IN, OUT, READ_BYTES, PollLoop
+from pyswarm.runtime.mesh.loop import IN, OUT, READ_BYTES, SCARCE_BYTES, PollLoop
 
 IDLE_S = 900.0
 """The idle timeout of a connection, the same as in the kernel's own load balancer (IPVS)."""
@@ -24,6 +25,10 @@ CROWDED_IDLE_S, SCARCE_STALL_S = 60.0, 5.0
 readers: clients that send or read nothing must not keep others out for long."""
 
 SWEEP_S = 5.0  # the interval between searches for such connections
+
+SMALL_BYTES = SCARCE_BYTES
+"""Messages below this size are read as new bytes, which costs less than a view of the shared
+buffer."""
 
 Bytes = bytes | memoryview
 
@@ -42,6 +47,7 @@ class Side:
         "rest",
         "room",
         "send",
+        "sends_much",
         "since",
         "sock",
     )
@@ -59,12 +65,44 @@ class Side:
         self.events = 0
         self.has_ended = False  # the peer sends nothing more
         self.is_finished = False  # the peer was told that it receives nothing more
+        self.sends_much = False  # the last read brought more than a small message
         self.rest = b""  # data that the socket has not accepted yet
         self.room = READ_BYTES  # how much may be sent at once
         self.since = 0.0  # when the socket last accepted some of ``rest``
 
     def ready(self, event: int) -> None:
-        """Handle an event of the loop."""
+        """Handle an event of the loop. Most are a small message that the other side takes at once:
+        that needs two system calls and no other call."""
+        other = self.other
+        is_usual = event == IN == self.events and not (self.sends_much or other.rest)
+        if not is_usual or other.room < SMALL_BYTES:
+            self.handle(event)
+            return
+        try:
+            data = read(self.fd, SMALL_BYTES)
+        except BlockingIOError:
+            return
+        except OSError:
+            self.relay.close()
+            return
+        self.relay.at = self.loop.now
+        if not data:
+            self.end()
+            return
+        self.sends_much = len(data) == SMALL_BYTES
+        if type(other) is not Side:
+            other.put(data)
+            return
+        try:
+            if (sent := write(other.fd, data)) < len(data):
+                other._keep(data[sent:])
+        except BlockingIOError:
+            other._keep(data)
+        except OSError:
+            self.relay.close()
+
+    def handle(self, event: int) -> None:
+        """Handle any event."""
         if event & OUT and self.rest:
             self._flush()
         if self.events & IN:
@@ -83,7 +121,7 @@ class Side:
         except OSError:
             relay.close()
             return
-        relay.at = self.loop.now
+        relay.at, self.sends_much = self.loop.now, size >= SMALL_BYTES
         if size:
             self.other.put(window[:size])
         else:

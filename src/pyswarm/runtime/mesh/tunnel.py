@@ -175,7 +175,7 @@ class Tunnel:
             while self.waiting and not self.is_blocked and self.is_open:
                 stream = next(iter(self.waiting))
                 del self.waiting[stream]
-                stream.ready(OUT)
+                stream.handle(OUT)
         if event & ~OUT and self.is_open:
             self._pump()
 
@@ -197,7 +197,7 @@ class Tunnel:
 
     def _decipher(self) -> None:
         plain, incoming, tls, size = self.loop.plain, self._incoming, self._tls, 0
-        while self.is_open and (incoming.pending or tls.pending()):  # empty reads cost an exception
+        while self.is_open and incoming.pending:  # empty reads cost an exception
             try:
                 got = int(tls.read(RECORD_BYTES, plain[size:]))
             except ssl.SSLWantReadError:
