@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from pyswarm.errors import InvalidArgument, SwarmError
@@ -90,18 +90,17 @@ PARTS = st.lists(
     min_size=1,
     max_size=4,
 )
-UNITS = {"h": 3600, "m": 60, "s": 1, "ms": 1e-3, "us": 1e-6, "ns": 1e-9}
+UNITS = {"h": 3600 * 10**9, "m": 60 * 10**9, "s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
 
 
 @settings(max_examples=150, deadline=None)
 @given(PARTS, st.booleans())
+@example([(312, "ms"), (504, "h"), (999, "h"), (999, "h")], False)
 def test_durations_add_up(parts: list[tuple[int, str]], negative: bool) -> None:
     text = "".join(f"{number}{unit}" for number, unit in parts)
-    total = sum(number * UNITS[unit] for number, unit in parts)
-    assert parse_duration(text) == pytest.approx(total, abs=1e-9)
-    assert parse_duration(f"-{text}" if negative else f"+{text}") == pytest.approx(
-        -total if negative else total, abs=1e-9
-    )
+    total = sum(number * UNITS[unit] for number, unit in parts) / 10**9
+    assert parse_duration(text) == total
+    assert parse_duration(f"-{text}" if negative else f"+{text}") == (-total if negative else total)
 
 
 @settings(max_examples=150, deadline=None)

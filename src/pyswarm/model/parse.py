@@ -18,15 +18,15 @@ from pyswarm.model.specs import Healthcheck, Mount, PortConfig, Preference
 from pyswarm.model.states import MountType, Protocol, PublishMode
 from pyswarm.model.value import INT_MAX
 
-_UNIT_SECONDS = {
-    "ns": 1e-9,
-    "us": 1e-6,
-    "µs": 1e-6,
-    "μs": 1e-6,
-    "ms": 1e-3,
-    "s": 1.0,
-    "m": 60.0,
-    "h": 3600.0,
+_UNIT_NANOSECONDS = {
+    "ns": 1,
+    "us": 1e3,
+    "µs": 1e3,
+    "μs": 1e3,
+    "ms": 1e6,
+    "s": 1e9,
+    "m": 60e9,
+    "h": 3600e9,
 }
 _duration_part = re.compile(r"([0-9]{1,18}\.?[0-9]{0,18}|\.[0-9]{1,18})(ns|us|µs|μs|ms|s|m|h)")
 _size = re.compile(
@@ -54,18 +54,18 @@ def parse_duration(text: str | float) -> float:
     sign, rest = (-1.0, text[1:]) if text.startswith("-") else (1.0, text.removeprefix("+"))
     if rest == "0":
         return 0.0
-    total, place = 0.0, 0
+    nanoseconds = place = 0  # whole ones, as Go has them, so that the sum is exact
     while place < len(rest):
         part = _duration_part.match(rest, place)
         if part is None:
             break
-        total += float(part[1]) * _UNIT_SECONDS[part[2]]
+        nanoseconds += round(float(part[1]) * _UNIT_NANOSECONDS[part[2]])
         place = part.end()
     if not rest or place < len(rest):
         raise InvalidArgument(
             f'time: invalid duration "{text}"', hint='write it like "1m30s" or "500ms"'
         )
-    return sign * round(total * 1e9) / 1e9  # whole nanoseconds, as Go has them
+    return sign * (nanoseconds / 10**9)
 
 
 def parse_bytes(text: str | int) -> int:
