@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from pyswarm.errors import InvalidArgument
@@ -506,6 +506,7 @@ ANYTHING = st.recursive(
         },
     )
 )
+@example({"services": [{"name": "s", "constraints": [False]}]})
 def test_any_document_is_read_or_refused_with_its_place(document: dict[str, Any]) -> None:
     try:
         parse_plan(document, "file")

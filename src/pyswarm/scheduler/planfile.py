@@ -129,7 +129,7 @@ def _reservation(place: Place) -> dict[str, int]:
 
 def _constraint(place: Place) -> str:
     text = place.text()
-    place.parse(Constraint.parse)
+    place.parse(lambda _: Constraint.parse(text))
     return text
 
 
