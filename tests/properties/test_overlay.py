@@ -157,7 +157,11 @@ def step(leader: Leader, what: str, *said: Any) -> None:
         case "service", name, address:
             spec = ServiceSpec(name, TaskSpec(networks=(NetworkAttachmentConfig("a"),)))
             vips = (VirtualIP("a", f"{address}/24"),) if address else ()
-            leader.commit(Service(name, spec, endpoint=Endpoint(virtual_ips=vips)))
+            endpoint = Endpoint(virtual_ips=vips)
+            # An address has one holder at a time: another one loses it in the same commit.
+            others = [one for one in leader.store.services() if one.id != name]
+            bare = [attrs.evolve(one, endpoint=Endpoint()) for one in others if address]
+            leader.commit(*bare, Service(name, spec, endpoint=endpoint))
         case "node", id, host, carries:
             old = leader.store.node(id)
             assert old is not None
@@ -178,6 +182,14 @@ def step(leader: Leader, what: str, *said: Any) -> None:
         ("node", "n1", 1, False),  # as a node that has just started
         ("service", "web", "10.0.0.9"),
         ("node", "n1", 1, True),
+    ]
+)
+@example(
+    [
+        ("task", 0, "n1", TaskState.RUNNING, ["a"], "web"),
+        ("service", "web", "10.0.0.9"),
+        ("service", "db", "10.0.0.9"),  # the address passes from one service to the other
+        ("service", "web", ""),
     ]
 )
 @given(st.lists(steps, max_size=20))
