@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from pyswarm.errors import AlreadyExists, Compacted, NotFound, OutOfSequence, SwarmError
@@ -382,6 +382,7 @@ def test_watches_resume_whole_or_not_at_all(
 
 @settings(max_examples=200)
 @given(st.binary(max_size=60), st.integers(0, 400), st.booleans())
+@example(b"\xd1", 359, False)  # an id becomes a number
 def test_garbage_is_refused_by_type(noise: bytes, place: int, header: bool) -> None:
     """Random bytes, and an entry or a snapshot damaged somewhere: an error of the tree or none."""
     world = _World()

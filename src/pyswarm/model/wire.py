@@ -22,6 +22,7 @@ import types
 import typing
 from collections.abc import Callable, Iterator, Mapping
 from enum import Enum
+from operator import index
 from sys import intern
 from typing import Any, TypeVar
 
@@ -230,6 +231,14 @@ def _refuse_field(cls: type, data: Mapping[Any, Any]) -> None:
 
 _AS_IT_IS: tuple[Any, ...] = (str, int, float, bool, bytes, Any)
 
+_KEYS: dict[tuple[str, Any], Function] = {
+    ("id", str): str.__str__,
+    ("name", str): str.__str__,
+    ("slot", int): index,
+}
+"""The fields by which a store files objects, with functions that refuse other types. Even trusted
+decoders check these: a wrong one would fail only while an entry is half installed."""
+
 
 def _options(hint: Any) -> tuple[bool, tuple[Any, ...]]:
     """Return whether ``hint`` allows None, and its other types."""
@@ -319,6 +328,8 @@ def _decode_one_of(classes: tuple[type, ...], trusted: bool) -> Function:
 
 
 def _decode_plain(hint: Any, name: str, trusted: bool) -> Function | None:
+    if trusted and (name, hint) in _KEYS:
+        return _KEYS[name, hint]
     if hint in _AS_IT_IS:
         # Ids and messages repeat in a hundred thousand tasks: let them share one string.
         return intern if hint is str and (name.endswith("_id") or name == "message") else None
