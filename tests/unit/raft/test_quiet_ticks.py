@@ -65,3 +65,17 @@ def test_a_read_that_waits_for_the_leader_is_sent_again_in_time() -> None:
             assert not settle(replica)
         replica.tick()
         assert settle(replica)
+
+
+@pytest.mark.parametrize("members", [1, 3])
+def test_quiet_ticks_given_at_once_equal_single_ones(members: int) -> None:
+    one, other = group_of(members), group_of(members)
+    for _ in range(5):
+        for _ in range(one.quiet_ticks()):
+            one.tick()
+        other.skip_ticks(other.quiet_ticks())
+        assert other.quiet_ticks() == 0
+        for replica in (one, other):
+            replica.tick()
+        assert settle(one) == settle(other)
+        assert one.status() == other.status()

@@ -13,6 +13,7 @@ import pytest
 import trio
 from storage_helpers import IDENTITY, batch, entries, entry, snapshot
 
+from pyswarm.raft import Entry, EntryKind
 from pyswarm.runtime.storage import DiskFull, DiskThread, FileStorage, writer
 from pyswarm.runtime.storage.files import SystemFiles
 from pyswarm.runtime.storage.filestorage import PROMPT_BYTES_MAX, PROMPT_ENTRIES_MAX
@@ -274,3 +275,19 @@ def test_ctrl_c_is_no_fault_of_the_disk(tmp_path) -> None:
     desk.put(batch(entry(2)))
     assert desk.answers == [None] * 3
     assert desk.indexes() == [1, 2]
+
+
+def test_small_writes_fill_the_blocks_ahead_of_them_seldom(tmp_path) -> None:
+    ends = []
+
+    class Watched(SystemFiles):
+        def write(self, fd, data, offset, *, sync) -> None:
+            if data.endswith(bytes(1000)):
+                ends.append(offset + len(data))
+            super().write(fd, data, offset, sync=sync)
+
+    desk = Desk(tmp_path, files=Watched(), segment_bytes=100_000)
+    for index in range(1, 221):
+        desk.put(batch(Entry(index, 1, EntryKind.NORMAL, b"x" * 500)))
+    assert ends == [65_536, 100_000, 65_536], "never beyond a segment, and anew in the next"
+    assert desk.indexes() == list(range(1, 221))
