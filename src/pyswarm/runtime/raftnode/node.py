@@ -185,9 +185,10 @@ class RaftNode:
         Raises what ``apply`` raised, ``Unavailable`` (``outcome`` tells whether it may be applied),
         ``ResourceExhausted``, and ``InvalidArgument`` if ``command`` is not bytes.
         """
-        self._clock.refresh()
-        deadline = self._clock.now + checked_timeout(timeout)
-        replica = self.replica
+        clock, replica = self._clock, self.replica
+        if not self._proposed:  # else another caller of this round has done so
+            clock.refresh()
+        deadline = clock.now + (timeout if timeout is PROPOSE_SECONDS else checked_timeout(timeout))
         try:  # the leader's fast path; errors take the slow one
             return await self._expect(replica.propose(command), replica.term, deadline).wait()
         except Unavailable as error:
@@ -258,7 +259,7 @@ class RaftNode:
     def _expect(self, index: int, term: int, deadline: float) -> Waiter:
         """Return the waiter for that result. An abandoned waiter stays until its entry is
         applied."""
-        if self._stopped.is_set():
+        if not self._is_driven and self._stopped.is_set():
             raise stopped(self.failure, outcome="unknown")
         waiter = self._waiting[index] = Waiter(term, deadline)
         self._proposed += 1
@@ -319,7 +320,7 @@ class RaftNode:
 
     def _fail(self, failure: DiskLost | MachineFailed) -> None:
         """Stop this member: its disk has lost promises, or its state machine failed."""
-        self.failure, self._is_driven, self._pipeline = failure, False, Pipeline(self.replica)
+        self.failure, self._pipeline = failure, Pipeline(self.replica)
         self._stop()
 
     # -- driving the replica
@@ -400,6 +401,7 @@ class RaftNode:
             self._stop()
 
     def _stop(self) -> None:
+        self._is_driven = False
         self._stopped.set()
         self._wakeup.wake()
 
@@ -566,6 +568,7 @@ class RaftNode:
 
     def end(self) -> None:
         """Fail all waiting callers: the member has stopped."""
+        self._is_driven = False
         self._stopped.set()
         for waiters in (self._waiting, self._forwarder.waiting, self._reading):
             for waiter in waiters.values():
