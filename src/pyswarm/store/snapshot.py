@@ -14,6 +14,8 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator, Mapping
+from itertools import compress, filterfalse
+from operator import is_not
 from typing import Any
 
 import msgpack
@@ -87,21 +89,21 @@ class Digest:
     """
 
     def __init__(self) -> None:
-        self._known: dict[str, dict[str, tuple[Any, int]]] = {}
+        self._known: dict[str, tuple[dict[str, Any], dict[str, int]]] = {}
+        """For each kind, the objects of the last call and their hashes, by id."""
 
     def of(self, rows: Mapping[str, Mapping[str, Any]]) -> str:
         """Return the digest of these objects, given by kind and id."""
         total = 0
         spec_digests: dict[int, bytes] = {}
         for kind, table in rows.items():
-            known = self._known.get(kind, {})
-            met = self._known[kind] = {}
-            for id, obj in table.items():
-                found = known.get(id)
-                if found is None or found[0] is not obj:
-                    found = obj, _object_hash(kind, obj, spec_digests)
-                met[id] = found
-                total += found[1]
+            hashed, hashes = self._known.get(kind) or ({}, {})
+            for id in filterfalse(table.__contains__, hashed):
+                del hashes[id]
+            for id in compress(table, map(is_not, table.values(), map(hashed.get, table))):
+                hashes[id] = _object_hash(kind, table[id], spec_digests)
+            self._known[kind] = dict(table), hashes
+            total += sum(hashes.values())
         return f"{total % 2**128:032x}"
 
 
