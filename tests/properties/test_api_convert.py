@@ -6,6 +6,7 @@ import json
 from typing import Any
 
 import attrs
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -288,3 +289,14 @@ def test_a_malformed_body_is_refused_and_nothing_else_happens(body: Any) -> None
         assert str(refused)
     else:
         assert read(show_service_spec(spec) and json.loads(fragment(show_service_spec(spec))))
+
+
+@pytest.mark.parametrize("empty", [None, {}])
+def test_a_field_that_a_body_lacks_has_the_zero_value(empty: Any) -> None:
+    container = {"Image": "web", "Ulimits": [empty, {"Name": "core"}]}
+    task = read({"TaskTemplate": {"ContainerSpec": container, "Networks": [empty]}}).task
+    assert [one.target for one in task.networks] == [""]
+    assert [(one.name, one.soft, one.hard) for one in task.container.ulimits] == [
+        ("", 0, 0),
+        ("core", 0, 0),
+    ]

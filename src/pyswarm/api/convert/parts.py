@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import Enum
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
+
+import attrs
 
 from pyswarm.api.rendering import time_text
 from pyswarm.model.labels import Labels, no_labels
@@ -17,6 +19,7 @@ E = TypeVar("E", bound=Enum)
 T = TypeVar("T")
 
 NANOSECONDS = 1_000_000_000
+_ZEROS: dict[Any, Any] = {"str": "", "int": 0}  # Go's zero values, by annotation
 
 
 def omitempty(**fields: Any) -> dict[str, Any]:
@@ -173,14 +176,16 @@ class Alike(Generic[T]):
         self._cls = cls
         self._names = names
         self._durations = durations
+        required = [one for one in attrs.fields(cast("Any", cls)) if one.default is attrs.NOTHING]
+        self._zeros = {one.name: _ZEROS[one.type] for one in required}
 
     def of(self, data: GoStruct | None) -> T | None:
         """Convert a decoded struct by pointer; None if it is missing."""
         return None if data is None else self.made(data)
 
     def made(self, data: GoStruct) -> T:
-        """Convert a decoded struct."""
-        found = data.plain(self._names)
+        """Convert a decoded struct; fields that it lacks have their zero values."""
+        found = self._zeros | data.plain(self._names)
         for name in self._durations:
             found[name] = seconds(found.get(name, 0))
         return self._cls(**found)
