@@ -5,16 +5,19 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import stat
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 import pyswarm
 from pyswarm.runtime.executors import sandbox
-from pyswarm.runtime.rootless.space import PROGRAMS, STACKS, missing
+from pyswarm.runtime.executors.capabilities import can_make_namespaces
+from pyswarm.runtime.rootless.space import PROGRAMS, STACKS, TUN, missing
 from swarms import WAIT_S
 
 NOBODY = 65534
@@ -135,6 +138,31 @@ pytestmark = [
     pytest.mark.skipif(not HAS_ALL, reason="needs what ordinary users need for networks"),
     pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user"),
 ]
+
+
+@pytest.fixture(autouse=True)
+def tun() -> Iterator[Path]:
+    """A device that every user may open, as on most hosts, among the mounts of this test run."""
+    device = Path(TUN)
+    if not (device.exists() and can_make_namespaces()):
+        pytest.skip(f"needs {TUN}, and mounts of its own")
+    number = device.stat().st_rdev
+    sandbox.mount("tmpfs", str(device.parent), "tmpfs", sandbox.MS_NOSUID, "mode=755")
+    try:
+        os.mknod(device, stat.S_IFCHR, number)
+        device.chmod(0o666)
+        yield device
+    finally:
+        subprocess.run(["umount", "--lazy", device.parent], check=True)
+
+
+def test_a_node_says_that_it_may_not_open_the_device_of_its_stack(tun: Path) -> None:
+    """Else it would promise networks, and none of its tasks would start."""
+    ask = "from pyswarm.runtime.rootless.space import missing; print(missing())"
+    interpreter = python()
+    assert as_nobody(interpreter, "-c", ask).stdout == "\n"
+    tun.chmod(0o600)
+    assert TUN in as_nobody(interpreter, "-c", ask).stdout
 
 
 def test_three_tasks_of_an_ordinary_user_listen_at_port_80_of_one_host() -> None:

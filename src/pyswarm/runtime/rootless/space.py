@@ -40,6 +40,8 @@ STACKS = {
 """The user-mode network stacks, which connect a network namespace to the host's network without
 privileges. The first that is installed is used. Neither reaches the host's loopback addresses."""
 
+TUN = "/dev/net/tun"  # both stacks open it; some hosts, and most containers, keep it from users
+
 PROBE = """
 ip link add one type veth peer name other
 nft add table ip probe
@@ -150,6 +152,8 @@ def missing() -> str:
         return f"networks of tasks need root, or the program {lacks[0]}"
     if not any(map(_found, STACKS)):
         return f"networks of tasks need root, or one of the programs {' and '.join(STACKS)}"
+    if not os.access(TUN, os.R_OK | os.W_OK):
+        return f"networks of tasks need root, or the right to read and write {TUN}"
     command = [*ENTER, "sh", "-ec", PROBE]
     done = subprocess.run(command, capture_output=True, text=True, check=False, env=_env())
     if done.returncode == 0:
