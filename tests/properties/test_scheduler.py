@@ -304,6 +304,25 @@ def test_decides_as_the_reference_when_it_forgets_early(data: st.DataObject) -> 
             assert world.twin().schedule(world.now) == []
 
 
+def test_a_task_that_waited_for_its_neighbour_comes_before_a_younger_one() -> None:
+    """So it does on a new leader, where all three are due."""
+    cpu = ResourceRequirements(reservations=Resources(nano_cpus=NANO))
+    specs = {
+        "cache": TaskSpec(),
+        "web": TaskSpec(resources=cpu, placement=Placement(constraints=("services==cache",))),
+        "batch": TaskSpec(resources=cpu),
+    }
+    scheduler = Scheduler()
+    for age, (name, spec) in enumerate(specs.items()):
+        scheduler.upsert_task(
+            Task(name, name, spec, created_at=NOW + age, slot=1, state=TaskState.PENDING)
+        )
+    assert not any(one.placed for one in scheduler.schedule(NOW))
+    description = NodeDescription("host", resources=Resources(nano_cpus=NANO))
+    scheduler.upsert_node(Node("n", description=description, state=NodeState.READY))
+    assert [one.new.id for one in scheduler.schedule(NOW) if one.placed] == ["cache", "web"]
+
+
 @settings(max_examples=30)
 @given(st.data(), st.integers(1, 3))
 def test_in_small_bites_nothing_is_lost(data: st.DataObject, limit: int) -> None:

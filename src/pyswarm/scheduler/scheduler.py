@@ -212,6 +212,16 @@ class Scheduler(ClusterState):
                 if newly_fits or any(map(verdicts.can_take, fewer_tasks)):
                     self.make_due(group)
         self.fewer_tasks.clear()
+        if self.on_neighbours and any(one.shape.needs.party for one in self.due.values()):
+            self._wake_neighbours()
+
+    def _wake_neighbours(self) -> None:
+        """Queue the pending groups that a due one may let fit. They then have their turn by their
+        age, as in a new scheduler, and not after all younger ones."""
+        for shape, pending in self.pending.items():
+            if shape.needs.party is not None:
+                for group in pending.groups.values():
+                    self.make_due(group)
 
     def _place_due(self, decisions: list[Decision], limit: int) -> None:
         queue, due = self.queue, self.due
