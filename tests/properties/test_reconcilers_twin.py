@@ -14,7 +14,7 @@ from typing import Any
 
 import attrs
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from pyswarm.model.specs import (
@@ -267,6 +267,14 @@ def _creating(name: st.SearchStrategy[str]) -> st.SearchStrategy[tuple[Any, ...]
 beginnings = st.tuples(*(_creating(st.just(name)) for name in NAMES[:2]))
 
 
+ONCE = RestartPolicy(condition=RestartCondition.NONE)
+
+
+@example(  # an ended task fills its slot, and is outdated once its node is gone
+    (("create", "a", Replicated(3), "good", ONCE, False),),
+    [("run", 1.0), ("change", "a", {"placement": PLACEMENTS[3]}), ("fail", 2), ("forget", "n3")],
+    None,
+)
 @settings(max_examples=60)
 @given(beginnings, st.lists(steps, min_size=8, max_size=40), st.sampled_from([None, None, 12]))
 def test_a_rebuilt_twin_decides_the_same(

@@ -135,9 +135,7 @@ class Updates:
             service = tx.service(task.service_id)
             if service is None or is_job(service) or service.update_status is not None:
                 continue
-            # An ended task of a global service counts again if its node now fits.
-            counts = is_wanted(task) or is_global(service)
-            if counts and task.spec_version != service.spec_version:
+            if task.spec_version != service.spec_version and _may_count(tx, task, service):
                 self._unread[service.id] = self._due[service.id] = None
 
     def _touch(self, task: Task) -> None:
@@ -228,6 +226,14 @@ class Updates:
             self._deadlines.set(service.id, wake)
         else:
             self._deadlines.discard(service.id)
+
+
+def _may_count(reader: Reader, task: Task, service: Service) -> bool:
+    """Return whether a task may stand for its slot. An ended one does if it is not restarted; that
+    of a global service counts again if its node now fits."""
+    if is_wanted(task) or is_global(service):
+        return True
+    return task in live_tasks(reader.tasks_of_slot(service.id, *slot_key(task)), service, reader)
 
 
 def _is_no_update(old: Service, new: Service) -> bool:
