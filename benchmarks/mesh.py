@@ -6,7 +6,10 @@ one has two hops with TLS between them, so two nginx which do the same stand bes
 turns in one run, on loopback, and the ratios count. A second task, ``iperf3``, takes one stream by
 the same ways.
 
-    python benchmarks/mesh.py [--seconds 3] [--rounds 3] [--connections 32] [--json]
+With ``--changes``, ``wrk`` asks three replicas on two nodes, with a new connection for each
+request, while they are updated in both orders and while a node is drained. No request may fail.
+
+    python benchmarks/mesh.py [--seconds 3] [--rounds 3] [--connections 32] [--changes] [--json]
 
 Needs ``wrk``, ``iperf3``, ``nginx-light`` and ``libnginx-mod-stream`` (Debian's names).
 """
@@ -16,14 +19,15 @@ from __future__ import annotations
 import argparse
 import json
 import re
+import signal
 import socket
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import AsyncIterator, Iterator
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -37,6 +41,7 @@ from pyswarm.runtime.tls import Credentials
 
 LOCAL, HERE, THERE = "127.0.0.1", "127.0.2.1", "127.0.2.2"
 BULK_BYTES = 64 * 1024 * 1024
+CHANGE_S = 120  # the longest that the load lasts for one change
 
 COMMON = """
 daemon off; worker_processes 1; pid {folder}/{name}.pid; error_log {folder}/{name}.log;
@@ -194,6 +199,60 @@ async def join(addr: str, token: str) -> None:
         await trio.sleep_forever()
 
 
+async def changes(folder: Path, connections: int) -> list[dict[str, Any]]:
+    """A row for each change of a service under load."""
+    template = configure(folder, "PORT", COMMON + WEB, port="PORT")
+    script = f"P=$PYSWARM_PORT_80_TCP; sed s/PORT/$P/g {template} > {folder}/$P.conf; "
+    image = Image(entrypoint=("sh", "-c", f"{script}exec nginx -c {folder}/$P.conf"))
+
+    def options(host: str) -> dict[str, Any]:
+        executor = OnHost(images={"web": image})
+        return {"network": TlsNetwork(), "listen_addr": f"{host}:0", "executor": executor}
+
+    port, rows = free_port(), []
+    async with Cluster.init(**options(HERE)) as cluster:
+        token = await cluster.join_token("worker")
+        async with Cluster.join([cluster.addr], token, **options(THERE)) as other:
+            web = await cluster.services.create(
+                "web", image="web", replicas=3, ports=[f"{port}:80"]
+            )
+            await web.wait_converged()
+            await answering(THERE, port)
+            for order in ("start-first", "stop-first"):
+                async with loaded(THERE, port, connections, f"update, {order}") as row:
+                    await web.update(env_add={"V": order}, update={"order": order, "monitor": 0.5})
+                    await web.wait_converged()
+                rows.append(row)
+            async with loaded(THERE, port, connections, "drain of the asked node") as row:
+                await (await cluster.nodes.get(other.node_id)).drain()
+                await web.wait_converged()
+                assert [one.node_id for one in await web.running()] == [cluster.node_id] * 3
+            rows.append(row)
+    return rows
+
+
+@asynccontextmanager
+async def loaded(
+    host: str, port: int, connections: int, what: str
+) -> AsyncIterator[dict[str, Any]]:
+    """``wrk`` asks during the block, and a second before and after; then the row is filled."""
+    command = ["wrk", "-t1", f"-c{connections}", f"-d{CHANGE_S}s", "--timeout", "10s", "--latency"]
+    command += ["-H", "Connection: close", f"http://{host}:{port}/"]
+    row: dict[str, Any] = {"change": what}
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as wrk:  # noqa: ASYNC220
+        try:
+            with trio.fail_after(CHANGE_S):
+                await trio.sleep(1)
+                yield row
+                await trio.sleep(1)
+        finally:
+            wrk.send_signal(signal.SIGINT)  # it then reports
+        said, _ = await trio.to_thread.run_sync(wrk.communicate)
+    errors = " ".join(re.findall(r"(?:Socket errors|responses):(.*)", said))
+    row["requests"] = int(re.search(r"(\d+) requests in", said)[1])  # type: ignore[index]
+    row["failed"] = sum(map(int, re.findall(r"\d+", errors)))
+
+
 def rounds(
     ways: dict[str, str], sink: dict[str, str], given: argparse.Namespace
 ) -> list[dict[str, Any]]:
@@ -217,11 +276,12 @@ def rounds(
 
 
 def main() -> None:
-    """Print the rows, each beside nginx."""
+    """Measure, and print the rows."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=float, default=3.0)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--connections", type=int, default=32)
+    parser.add_argument("--changes", action="store_true", help="count requests that fail in them")
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--join", nargs=2, help=argparse.SUPPRESS)
     given = parser.parse_args()
@@ -231,10 +291,23 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         folder.chmod(0o755)
-        rows = trio.run(measure, folder, given)
+        if given.changes:
+            rows = trio.run(changes, folder, given.connections)
+        else:
+            rows = trio.run(measure, folder, given)
     if given.json:
         json.dump(rows, sys.stdout, indent=1)
-        return
+    elif given.changes:
+        for row in rows:
+            print(f"{row['change']:26}{row['requests']:8} requests, {row['failed']} failed")
+    else:
+        show(rows)
+    if any(row.get("failed") for row in rows):
+        raise SystemExit(1)
+
+
+def show(rows: list[dict[str, Any]]) -> None:
+    """Print each way beside nginx."""
     beside = rows[1]
     print(
         f"{'':18}{'requests/s':>12}{'x nginx':>9}{'p99 ms':>9}{'MiB/s':>9}{'x nginx':>9}"
