@@ -72,6 +72,7 @@ def test_a_drain_without_a_gap(cli: Cli) -> None:
     cli("n2", f"node update {where} node-3")
     cli.until("n2", f"service ps steady {PLACES}", lambda text: text == "steady.1 node-3")
     with Cluster.connect(cli.folder / "n2" / "control.sock") as cluster:
+        cluster.services.get("steady").wait_converged(timeout=PATIENCE_S)  # else it does not stay
         node = cluster.nodes.get("node-3")
         with pytest.raises(FailedPrecondition, match=r"steady\.1 stays, as its successor has no"):
             node.drain(wait=True, timeout=PATIENCE_S)
