@@ -117,6 +117,17 @@ async def test_a_killed_supervisor_takes_its_task_along() -> None:
         await until(lambda: not any(map(is_alive, below)))
 
 
+async def test_a_killed_supervisor_spares_a_task_that_has_the_same_id() -> None:
+    """A spec may set the variable, and a program that makes its own tasks may repeat an id."""
+    spec = SHELL.shell("echo $$ $PPID; exec sleep 1000")
+    async with open_bench() as bench:
+        ids = [await bench.start(spec, env=(f"PYSWARM_TASK_ID={os.getpid()}",)) for _ in range(2)]
+        (_, supervisor), (other, _) = [(await first_line(bench, id)).split() for id in ids]
+        os.kill(int(supervisor), signal.SIGKILL)
+        await bench.executor.wait(ids[0])
+        assert is_alive(int(other))
+
+
 async def test_when_what_supervisors_are_forked_from_is_killed() -> None:
     """Its tasks end with it, and the next one starts as if nothing had been."""
     async with open_bench() as bench:

@@ -55,7 +55,7 @@ from pyswarm.runtime.executors.hostports import in_namespace, reached_at, reache
 from pyswarm.runtime.executors.images import HOST_IMAGES, command_line, find_image
 from pyswarm.runtime.executors.launcher import Launcher
 from pyswarm.runtime.executors.logfiles import LogReader, last_lines, log_limits
-from pyswarm.runtime.executors.supervised import Launch, Supervised
+from pyswarm.runtime.executors.supervised import MARK, Launch, Supervised
 from pyswarm.runtime.executors.surroundings import WORK, Place, Surroundings, surround
 from pyswarm.runtime.executors.thread import OwnThread
 from pyswarm.runtime.executors.usage import below, usage_below
@@ -508,7 +508,7 @@ class ProcessExecutor:
         env = {name: os.environ[name] for name in INHERITED if name in os.environ}
         env.setdefault("PATH", os.defpath)
         env |= {"HOME": user.home, "HOSTNAME": task.container.hostname or task.id[:12]}
-        return env | dict(image.env) | dict(places) | dict(task.env)
+        return env | dict(image.env) | dict(places) | dict(task.env) | {MARK: os.urandom(8).hex()}
 
 
 def check_directory(path: str) -> None:

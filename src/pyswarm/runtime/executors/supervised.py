@@ -36,6 +36,11 @@ DID_NOT_START = 128  # Docker's code when a step before the program's start fail
 UNSTARTED = re.compile(r"(\w+) (\d+) (.*)")
 """The supervisor's message about a step that failed before a program started."""
 
+MARK = "PYSWARM_MARK"
+"""A variable with a random value for each task, by which its processes are found if their
+supervisor was killed. The task's id would not do: a spec may set it, and a program may repeat
+it."""
+
 OUT_OF_MEMORY = "out of memory"
 EXHAUSTED = (errno.EAGAIN, errno.ENOMEM, errno.EMFILE, errno.ENFILE)
 """Errors that may pass when other processes release resources."""
@@ -148,7 +153,7 @@ class Supervised:
         one = cls(zygote, pid, line, at_end)
         one._program = launch.argv[0]
         one._check = "".join(launch.check[:1])
-        one._mark = f"PYSWARM_TASK_ID={launch.env.get('PYSWARM_TASK_ID')}".encode()
+        one._mark = f"{MARK}={launch.env.get(MARK)}".encode()
         trio.lowlevel.spawn_system_task(one._read, launcher, launch.directory)
         return one
 
