@@ -39,7 +39,8 @@ def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
     """Where the released package is imported from."""
     directory = tmp_path_factory.mktemp("release")
     with tarfile.open(request.param) as archive:
-        archive.extractall(directory, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # from 3.11.4 on
+        archive.extractall(directory)
     return directory
 
 

@@ -31,7 +31,8 @@ RELEASES = sorted(Path(__file__).parent.glob("*/stored.tar.xz"))
 @pytest.fixture(params=RELEASES, ids=lambda path: path.parent.name)
 def stored(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     with tarfile.open(request.param) as archive:
-        archive.extractall(tmp_path, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # from 3.11.4 on
+        archive.extractall(tmp_path)
     return tmp_path
 
 
