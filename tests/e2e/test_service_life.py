@@ -519,8 +519,12 @@ async def test_busy_processes_get_company() -> None:
             "busy", command=["/bin/sh", "-c", "while :; do :; done"]
         )
         await settled(busy)
-        (used,) = await busy.usage()
-        assert used.processes == 1 and used.memory_bytes > 0
+
+        async def has_memory() -> bool:  # a program that has just been executed has none yet
+            (used,) = await busy.usage()
+            return used.processes == 1 and used.memory_bytes > 0
+
+        await until(has_memory)
         async with cluster.autoscale(busy, by_cpu(0.01), max=2, every=0.2) as scaler:
             await until(lambda: "of their CPU, 1% is the target" in scaler.last)
         assert (await busy.refresh()).spec.mode.replicas == 2
