@@ -66,9 +66,9 @@ VIOLATIONS_MAX = 20
 """A history records no more violations than this."""
 
 
-COLLECT_EVERY = 600_000
-"""The number of new objects between two runs of the garbage collector: more than a history of
-twenty nodes leaves, so that it runs less than once a history. They take some 30 MB."""
+COLLECT_EVERY = 200_000
+"""The number of new objects between two runs of the garbage collector: more than one history
+leaves, so that it runs less than once a history. They take some 10 MB."""
 
 WORKLOADS: dict[str, type[Workload]] = {
     "mixed": Workload,
