@@ -329,7 +329,11 @@ def _stop_outdated(tx: Transaction, service: Service, keys: dict[Key, None]) -> 
         # A task that waited for a node when the update began may have found one that fits since.
         is_updated = newest.origin is TaskOrigin.UPDATED
         for task in tasks:
-            if task.created_at < newest.created_at and (is_updated or outdated(task, tx)):
+            if task.created_at < newest.created_at:
+                is_replaced = is_updated or outdated(task, tx)
+            else:  # a rollback may have kept a task that is older than the one which it replaces
+                is_replaced = task.created_at <= newest.start_after and outdated(task, tx)
+            if is_replaced:
                 reason = because("update-old-task", newest.id)
                 tx.update(with_desired(task, TaskState.SHUTDOWN), reason)
 

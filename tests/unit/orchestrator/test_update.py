@@ -593,3 +593,21 @@ def test_a_program_that_scales_disturbs_no_update() -> None:
     assert images(world) == ["app:1"] * 6
     with pytest.raises(OutOfSequence):
         world.scale_for_a_reason(WEB, 2, seen=before)
+
+
+def test_a_rollback_that_keeps_an_older_task_stops_the_newer_one() -> None:
+    """When the rollback comes to slot 2, its first task still starts, and its second one runs."""
+    world = World(1)
+    world.programs = {"slow": Program(prepare=20.0), "quick": Program(prepare=1.0)}
+    one_by_one = UpdateConfig(order=UpdateOrder.START_FIRST)
+    at_once = attrs.evolve(one_by_one, parallelism=0)
+    web = world.create(a_spec(image="slow", replicas=2, update=at_once, rollback=one_by_one))
+    world.run(0.5)
+    world.change(web, image="quick")
+    world.run(0.5)
+    world.rollback(web)
+    world.run(2.0)
+    world.report(world.tasks(web)[0], TaskState.RUNNING)
+    world.run(60)
+    wanted = [one for one in world.tasks(web) if one.desired_state <= TaskState.RUNNING]
+    assert [(one.slot, one.spec.container.image) for one in wanted] == [(1, "slow"), (2, "slow")]
