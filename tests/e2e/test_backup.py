@@ -116,6 +116,7 @@ async def test_without_a_leader_only_what_is_known_here(tmp_path: Path) -> None:
     async with LocalSwarm(3, 0, images=IMAGES) as swarm:
         last = swarm.managers[-1]
         await last.services.create("web", image="sleeper", replicas=0)
+        await last.services.get("web")  # the leader may answer before this member has the entry
         for node in swarm.managers[:2]:
             await swarm.crash(node)
         with pytest.raises(Unavailable):

@@ -140,6 +140,7 @@ async def test_without_a_majority_nothing_is_promised() -> None:
     async with local_swarm(3, 0) as swarm:
         last = swarm.managers[-1]
         await last.services.create("web", image="sleeper")
+        await last.services.get("web")  # the leader may answer before this member has the entry
         for name in ("node-1", "node-2"):
             await swarm.crash(name)
         with pytest.raises(Unavailable) as caught:
