@@ -115,11 +115,15 @@ class ImageReference:
         return attrs.evolve(self.tagged, digest="") == attrs.evolve(other.tagged, digest="")
 
 
-@lru_cache(maxsize=256)  # services share few images, and each update checks its image again
+# Services share few images, and each update checks its image again. A refused text, which may be of
+# any size, raises and so is not kept.
+_parsed = lru_cache(maxsize=256)(ImageReference.parse)
+
+
 def is_image_reference(text: str) -> bool:
     """Return whether a text is a valid image reference."""
     try:
-        ImageReference.parse(text)
+        _parsed(text)
     except InvalidArgument:
         return False
     return True

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import gc
+import weakref
+
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
@@ -108,3 +111,17 @@ def test_any_text_is_a_reference_or_refused(text: str) -> None:
     except InvalidArgument:
         return
     assert ImageReference.parse(str(image)) == image
+
+
+def test_a_refused_text_is_not_kept() -> None:
+    """It may be as long as a whole request."""
+
+    class Text(str):
+        """A text that can be referred to weakly."""
+
+    text = Text("a" * 100_000)
+    kept = weakref.ref(text)
+    assert not is_image_reference(text)
+    del text
+    gc.collect()
+    assert kept() is None
