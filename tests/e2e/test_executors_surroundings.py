@@ -16,12 +16,13 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
+import attrs
 import pytest
 import trio
 
 from e2e.apart import MS_SHARED, groups_of, mounted
 from pyswarm.agent import Exited, Started, TaskFailed, TaskRejected, task_context
-from pyswarm.agent.executor import TaskFile
+from pyswarm.agent.executor import Attachment, TaskFile
 from pyswarm.errors import FailedPrecondition, NotFound
 from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
 from pyswarm.model.engine import Command
@@ -193,6 +194,22 @@ async def test_a_bound_directory_that_another_mount_hides() -> None:
         bound = Mount("/tmp/x/y", place, type=MountType.BIND)
         found = await lines(sh("cat /tmp/x/y/f; ls /tmp", mounts=(bound, hides)))
         assert found[0] == "there" and "x" in found and len(found) == 3
+
+
+@AS_ROOT
+async def test_a_task_inherits_no_descriptor_of_its_namespace() -> None:
+    container = sh("ls /proc/$$/fd; true")
+    task = task_context(Task("t1", "s1", TaskSpec(container)), hostname="here")
+    with open("/proc/self/ns/net") as namespace:
+
+        async def attach() -> Attachment:
+            return Attachment(namespace.fileno(), "127.0.0.1")
+
+        async with ProcessExecutor() as executor:
+            await executor.prepare(attrs.evolve(task, attach=attach))
+            await executor.start("t1")
+            await executor.wait("t1")
+            assert [line.data async for line in executor.logs("t1")] == [b"0", b"1", b"2"]
 
 
 @AS_ROOT

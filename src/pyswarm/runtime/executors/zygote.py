@@ -42,11 +42,11 @@ class Zygote:
     def serve(self) -> None:
         """Serve requests until the node closes the socket."""
         while True:
-            packet, descriptors, _, _ = socket.recv_fds(
-                self.line, 100, DESCRIPTORS_MAX, socket.MSG_CMSG_CLOEXEC
-            )
+            packet, descriptors, _, _ = socket.recv_fds(self.line, 100, DESCRIPTORS_MAX)
             if not packet:
                 return
+            for descriptor in descriptors:
+                os.set_inheritable(descriptor, False)  # recv_fds ignores MSG_CMSG_CLOEXEC
             verb, *words = packet.decode().split()
             if verb == "start":
                 answer = self.start(descriptors[0], descriptors[1:])

@@ -80,7 +80,7 @@ def obey(verb: str, words: "list[Any]", given: "list[int]", home: int) -> "list[
 def serve(line: socket.socket) -> None:
     home, guarded = os.open(OWN, os.O_RDONLY), []
     while True:
-        packet, given, _, _ = socket.recv_fds(line, PACKET_BYTES_MAX, 1, socket.MSG_CMSG_CLOEXEC)
+        packet, given, _, _ = socket.recv_fds(line, PACKET_BYTES_MAX, 1)
         if not packet:
             break
         (verb, *words), made, error = json.loads(packet), [], ""

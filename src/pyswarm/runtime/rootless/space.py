@@ -351,9 +351,9 @@ class Space:
             if self._is_closed and line:
                 raise OSError("the node has stopped")
             socket.send_fds(self._lines[line], [json.dumps(request).encode()], descriptors)
-            answer, found, _, _ = socket.recv_fds(
-                self._lines[line], PACKET_BYTES_MAX, SOCKETS_KEPT, socket.MSG_CMSG_CLOEXEC
-            )
+            answer, found, _, _ = socket.recv_fds(self._lines[line], PACKET_BYTES_MAX, SOCKETS_KEPT)
+        for descriptor in found:
+            os.set_inheritable(descriptor, False)  # recv_fds ignores MSG_CMSG_CLOEXEC
         error = json.loads(answer) if answer else KEEPER_GONE
         if error:
             raise OSError(f"networks of tasks: {error}")
