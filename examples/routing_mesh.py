@@ -1,7 +1,8 @@
 """The routing mesh on one computer: 10 nodes, 3 tasks of a web server, port 8080 on every node.
 
 Each node has a loopback address of its own, as if it were a host. ``--keep`` leaves the swarm
-running, so that you can try it: ``curl 127.0.1.7:8080``.
+running, so that you can try it: ``curl 127.0.1.7:8080``. macOS lacks these addresses until you add
+them: ``for n in $(seq 10); do sudo ifconfig lo0 alias 127.0.1.$n; done``.
 """
 
 import argparse

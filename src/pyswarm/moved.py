@@ -52,6 +52,7 @@ MOVED = {
     "runtime.local": "runtime.engine.local",
     "runtime.parts": "runtime.storage.staging",
     "runtime.raftaddresses": "runtime.raftnode.addresses",
+    "runtime.executors.usage": "runtime.executors.processtable",
     "runtime.raftclock": "runtime.raftnode.clock",
     "runtime.raftgreeting": "runtime.raftnode.handshake",
     "runtime.raftmetrics": "runtime.raftnode.metrics",

@@ -22,7 +22,7 @@ from pyswarm.runtime.executors import Image
 from pyswarm.runtime.executors.credentials import User, stop_signal
 from pyswarm.runtime.executors.directories import Directories, sweep
 from pyswarm.runtime.executors.process import ProcessExecutor
-from pyswarm.runtime.executors.usage import children_of
+from pyswarm.runtime.executors.processtable import children_of
 from pyswarm.testing.executors import Bench, ShellBehaviours
 
 AS_ROOT = pytest.mark.skipif(os.geteuid() != 0, reason="only root may become another user")

@@ -200,7 +200,7 @@ async def test_a_bound_directory_that_another_mount_hides() -> None:
 async def test_a_task_inherits_no_descriptor_of_its_namespace() -> None:
     container = sh("ls /proc/$$/fd; true")
     task = task_context(Task("t1", "s1", TaskSpec(container)), hostname="here")
-    with open("/proc/self/ns/net") as namespace:
+    with open("/proc/self/ns/net") as namespace:  # noqa: ASYNC230
 
         async def attach() -> Attachment:
             return Attachment(namespace.fileno(), "127.0.0.1")

@@ -43,7 +43,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "runtime": VOCABULARY
     | PURE
     | {"version", "trio", "cryptography", "dnslib", "msgpack", "h11", "pyroute2"}
-    | {"prometheus_client", "opentelemetry"},
+    | {"prometheus_client", "opentelemetry", "psutil"},
     "cluster": VOCABULARY | {"runtime", "model", "scheduler", "sim", "trio"},
     "blocking": VOCABULARY | {"cluster", "model", "trio"},
     "testing": None,

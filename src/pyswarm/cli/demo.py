@@ -12,7 +12,6 @@ import signal
 import sys
 import tempfile
 import threading
-from pathlib import Path
 from typing import Any
 
 import trio
@@ -21,6 +20,7 @@ from pyswarm.cli.screen import Screen
 from pyswarm.cluster import Blocked, Cluster, Drain
 from pyswarm.model import TaskState
 from pyswarm.node.calls import HandOver
+from pyswarm.runtime.executors.processtable import is_alive
 from pyswarm.runtime.front.nodes import NodeHandle
 from pyswarm.runtime.front.services import ServiceHandle
 from pyswarm.runtime.front.tasks import TaskHandle
@@ -234,15 +234,6 @@ class Story:
     async def is_ready(self, name: str) -> bool:
         """Whether the node is ready again."""
         return str((await self.cluster.nodes.get(name)).state) == "ready"
-
-
-def is_alive(pid: int) -> bool:
-    """Whether a process of this id runs; a zombie does not."""
-    try:
-        stat = Path(f"/proc/{pid}/stat").read_text()
-    except OSError:
-        return False
-    return stat.rpartition(")")[2].split()[0] != "Z"
 
 
 async def tell(screen: Screen, pids: set[int]) -> None:

@@ -12,6 +12,7 @@ import sys
 from contextlib import suppress
 
 LIMIT = resource.RLIMIT_NOFILE
+OPEN_MAX = 10_240  # macOS allows so many where its hard limit is "unlimited", see setrlimit(2)
 
 _former: list[tuple[int, int]] = []  # the limits from before they were raised
 
@@ -20,9 +21,10 @@ def raise_limit() -> int:
     """Raise the soft limit to the hard one, if the system lets it, and return the limit now in
     force."""
     soft, hard = resource.getrlimit(LIMIT)
-    if soft != hard:
-        with suppress(OSError, ValueError):  # macOS has a third limit, beneath "unlimited"
-            resource.setrlimit(LIMIT, (hard, hard))
+    wanted = max(soft, min(hard, OPEN_MAX)) if sys.platform == "darwin" else hard
+    if soft != wanted:
+        with suppress(OSError, ValueError):
+            resource.setrlimit(LIMIT, (wanted, hard))
             _former.append((soft, hard))
     soft = resource.getrlimit(LIMIT)[0]
     return sys.maxsize if soft == resource.RLIM_INFINITY else soft

@@ -29,7 +29,7 @@ from pyswarm.model.engine import Image, Volume
 from pyswarm.runtime import front
 from pyswarm.runtime.engine.execs import Execs
 from pyswarm.runtime.executors.images import command_line, find_image
-from pyswarm.runtime.executors.usage import host_cpu_seconds
+from pyswarm.runtime.executors.processtable import host_cpu_seconds
 from pyswarm.runtime.node import RunningNode
 from pyswarm.templating import expand_task
 

@@ -1,6 +1,6 @@
 """Executors, which run tasks, and the bridge that connects them to the agent.
 
-:class:`ProcessExecutor` runs operating system processes (Linux), :class:`CallableExecutor` runs
+:class:`ProcessExecutor` runs operating system processes (Unix), :class:`CallableExecutor` runs
 async Python functions anywhere. Both implement :class:`pyswarm.agent.Executor`, as any other class
 may; :mod:`pyswarm.testing.executors` is its conformance test.
 """

@@ -8,6 +8,7 @@ import pwd
 import re
 import resource
 import signal
+import sys
 from collections.abc import Iterable, Sequence
 
 import attrs
@@ -100,7 +101,7 @@ def stop_signal(name: str) -> int:
     text = name.upper().removeprefix("SIG") or "TERM"
     if text.isdecimal():
         number = int(text)
-    elif found := _REAL_TIME.fullmatch(text):
+    elif sys.platform != "darwin" and (found := _REAL_TIME.fullmatch(text)):
         up, down = found.groups()
         number = signal.SIGRTMIN + int(up) if up else signal.SIGRTMAX - int(down)
     else:

@@ -123,6 +123,15 @@ FUNCTIONS = _table(
     }
 )
 
+WITHOUT_LINUX = _table(
+    {
+        Honour.CARRIED: "oom_score_adj resources.limits.memory_bytes",
+        Honour.REFUSED: "privileges.no_new_privileges",
+    }
+)
+"""Where processes of other systems differ. Memory would be limited by the address space, of which
+each process of macOS has hundreds of gigabytes from its start."""
+
 EXECUTORS = {"ProcessExecutor": PROCESSES, "CallableExecutor": FUNCTIONS}
 
 HARMLESS: Mapping[str, tuple[object, ...]] = {

@@ -11,9 +11,9 @@ from __future__ import annotations
 import os
 import socket
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from contextlib import suppress
-from ipaddress import IPv4Address, IPv6Address, ip_address
+from ipaddress import IPv4Address, ip_address
 from random import Random
 from zlib import crc32
 
@@ -23,6 +23,7 @@ from pyswarm.agent import TaskContext, parse_environment
 from pyswarm.model import PortConfig, PublishMode, Task
 from pyswarm.model.states import Protocol
 from pyswarm.network.loopback import is_of_network
+from pyswarm.runtime.executors.processtable import listening
 
 FIRST_PORT, LAST_PORT = 20_000, 29_999
 """The range of the ports given to tasks: below those that a swarm publishes by itself (from 30000)
@@ -32,12 +33,14 @@ OWN_NETWORK = int(IPv4Address("127.64.0.0"))
 OWN_BITS = 22  # addresses of tasks are 127.64.0.0/10: away from those that people give to nodes
 ADDRESS = "PYSWARM_LISTEN_ADDR"
 DNS = "PYSWARM_DNS"  # the variable with the address and port of the task's DNS server
-_LISTENS = {"tcp": " 0A ", "udp": " 07 "}  # the state of a socket that listens, in ``/proc/net``
+
+HAS_LOOPBACK_NETWORK = sys.platform == "linux"
+"""Whether this host has all of 127.0.0.0/8. Others have 127.0.0.1 alone, unless root adds more."""
 
 
 def own_address(task_id: str) -> str:
     """Return the task's own loopback address; two tasks of a host hardly ever share one."""
-    if sys.platform != "linux":
+    if not HAS_LOOPBACK_NETWORK:
         return "127.0.0.1"
     number = crc32(task_id.encode()) % (2**OWN_BITS - 2) + 1
     return str(IPv4Address(OWN_NETWORK + number))
@@ -139,7 +142,7 @@ def reached_at(
     own = [p for p in ports if p.target_port == number and str(p.protocol) == protocol]
     named = env.get(f"PYSWARM_PORT_{number}_{protocol.upper()}", "")
     told = int(named) if named.isdecimal() else number
-    if not os.path.isdir("/proc/self/net"):
+    if sys.platform == "linux" and not os.path.isdir("/proc/self/net"):
         return "127.0.0.1", told
     found = listening(pids, protocol)
     address = env.get(ADDRESS, "")
@@ -150,50 +153,6 @@ def reached_at(
         if hosts and (is_alone or port == told):
             return connectable(hosts[0]), port
     return None
-
-
-def listening(pids: Iterable[int], protocol: str) -> list[tuple[str, int]]:
-    """Return the addresses and ports at which these processes listen."""
-    found: dict[tuple[str, int], None] = {}
-    for pid in pids:
-        inodes = _sockets_of(pid)
-        if not inodes:
-            continue
-        for table in (protocol, f"{protocol}6"):
-            found.update(dict.fromkeys(_entries(f"/proc/{pid}/net/{table}", protocol, inodes)))
-    return list(found)
-
-
-def _sockets_of(pid: int) -> dict[str, None]:
-    inodes: dict[str, None] = {}
-    with suppress(OSError):
-        for fd in os.listdir(f"/proc/{pid}/fd"):
-            with suppress(OSError):
-                target = os.readlink(f"/proc/{pid}/fd/{fd}")
-                if target.startswith("socket:["):
-                    inodes[target[8:-1]] = None
-    return inodes
-
-
-def _entries(path: str, protocol: str, inodes: Mapping[str, None]) -> Iterable[tuple[str, int]]:
-    state = _LISTENS[protocol]
-    try:
-        with open(path, encoding="ascii") as table:
-            lines = [line for line in table if state in line]
-    except OSError:
-        return
-    for line in lines:
-        words = line.split()
-        if words[9] in inodes:
-            host, _, port = words[1].partition(":")
-            yield _address(host), int(port, 16)
-
-
-def _address(text: str) -> str:
-    """Decode the kernel's form of an address: words of four bytes in the machine's order."""
-    words = [bytes.fromhex(text[at : at + 8]) for at in range(0, len(text), 8)]
-    packed = b"".join(word[::-1] if sys.byteorder == "little" else word for word in words)
-    return str(IPv4Address(packed) if len(packed) == 4 else IPv6Address(packed))
 
 
 def connectable(host: str) -> str:

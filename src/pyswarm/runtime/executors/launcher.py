@@ -2,8 +2,8 @@
 
 That process (:mod:`pyswarm.runtime.executors.zygote`) is started with the first task, from a thread
 that lives as long as the executor: its parent-death signal is bound to the *thread* that started
-it. If it is killed, its supervisors and their tasks end with it, and the next start creates
-another.
+it. If it is killed, the next start creates another; on Linux its supervisors and their tasks end
+with it.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from functools import cache
 from importlib.resources import files
 
 from pyswarm.agent.executor import TaskFailed
+from pyswarm.runtime.executors.execution import framed
 from pyswarm.runtime.executors.thread import OwnThread
 from pyswarm.runtime.openfiles import restore_limit
 
@@ -47,7 +48,7 @@ class Zygote:
     """One zygote process. Methods block for some milliseconds."""
 
     def __init__(self, python: str) -> None:
-        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        ours, theirs = socket.socketpair()
         try:
             with theirs:
                 self._process = subprocess.Popen(
@@ -64,7 +65,7 @@ class Zygote:
         self._line = ours
         restore_limit(self._process.pid)
         with suppress(OSError):  # it ended at once: the first request will fail
-            ours.send(b"\0".join(source(module).encode() for module in PROGRAMS))
+            ours.sendall(framed([source(module) for module in PROGRAMS]))
 
     def start(self, frame: bytes, given: Sequence[int] = ()) -> tuple[int, socket.socket]:
         """Start a supervisor; return its process id and our end of its socket.
@@ -104,7 +105,10 @@ class Zygote:
 
     def _ask(self, request: str, *descriptors: int) -> str:
         try:
-            socket.send_fds(self._line, [request.encode()], descriptors)
+            if descriptors:
+                socket.send_fds(self._line, [request.encode()], descriptors)
+            else:
+                self._line.sendall(request.encode())
             answer = self._line.recv(100)
         except OSError as error:
             raise ZygoteGone(error.errno or 0, "the zygote is gone") from error

@@ -20,7 +20,8 @@ from pyswarm.errors import SwarmError
 from pyswarm.model import PortConfig, PublishMode, Task
 from pyswarm.model.session import WIDE
 from pyswarm.model.states import Protocol
-from pyswarm.runtime.executors.hostports import ADDRESS, DNS, listening, port_name
+from pyswarm.runtime.executors.hostports import ADDRESS, DNS, port_name
+from pyswarm.runtime.executors.processtable import listening
 
 FIRST_S, LAST_S = 0.05, 5.0  # between two polls, at first and at last
 EPHEMERAL = 32_768  # from here on, the kernel gives UDP ports to clients

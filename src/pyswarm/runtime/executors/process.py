@@ -47,6 +47,7 @@ from pyswarm.runtime.executors.execution import CommandFailed, Execution, Start,
 from pyswarm.runtime.executors.honours import (
     NEEDS_ROOT,
     PROCESSES,
+    WITHOUT_LINUX,
     Honour,
     as_ordinary_user,
     refuse,
@@ -55,10 +56,10 @@ from pyswarm.runtime.executors.hostports import in_namespace, reached_at, reache
 from pyswarm.runtime.executors.images import HOST_IMAGES, command_line, find_image
 from pyswarm.runtime.executors.launcher import Launcher
 from pyswarm.runtime.executors.logfiles import LogReader, last_lines, log_limits
+from pyswarm.runtime.executors.processtable import below, usage_below
 from pyswarm.runtime.executors.supervised import MARK, Launch, Supervised
 from pyswarm.runtime.executors.surroundings import WORK, Place, Surroundings, surround
 from pyswarm.runtime.executors.thread import OwnThread
-from pyswarm.runtime.executors.usage import below, usage_below
 from pyswarm.runtime.executors.volumemounts import Hold, VolumeMounts, VolumeUse
 from pyswarm.runtime.executors.volumeoptions import needs_mount, problem_of
 from pyswarm.runtime.storage.files import checked_path
@@ -69,6 +70,8 @@ CLOSE_SECONDS = 5.0
 
 INHERITED = ("PATH", "LANG", "LC_ALL", "LC_CTYPE", "TZ")
 """What a task sees of the host's environment; all else may hold secrets of the host."""
+
+HONOURS = PROCESSES if sys.platform == "linux" else {**PROCESSES, **WITHOUT_LINUX}
 
 PLUGINS = (
     *(Plugin("Log", name) for name in ("json-file", "local", "none")),
@@ -135,7 +138,7 @@ class ProcessExecutor:
     @property
     def honours(self) -> Mapping[str, Honour]:
         """How this executor treats each field of a spec."""
-        return PROCESSES if self._confined else as_ordinary_user(PROCESSES)
+        return HONOURS if self._confined else as_ordinary_user(HONOURS)
 
     @property
     def joins_networks(self) -> bool:
@@ -162,7 +165,7 @@ class ProcessExecutor:
             task = task.on_host() if task.attach is None else in_namespace(task)
             image = find_image(self._images, task.container.image)
             argv = command_line(image, task)
-            refuse(task.container, PROCESSES, confined=self._confined)
+            refuse(task.container, HONOURS, confined=self._confined)
             check_directory(task.container.dir)
             try:
                 self._tasks[task.id] = await self._files.run(self._make, task, image, argv)
@@ -528,7 +531,8 @@ def limits_of(task: TaskContext) -> ResourceRequirements:
 
 def address_limits(wanted: ResourceRequirements) -> tuple[tuple[int, int, int], ...]:
     """Return limits without control groups: memory per process, processes per user."""
-    memory, pids = wanted.limits.memory_bytes, wanted.limits.pids
+    pids = wanted.limits.pids
+    memory = wanted.limits.memory_bytes if sys.platform == "linux" else 0
     found = ((resource.RLIMIT_AS, memory, memory), (resource.RLIMIT_NPROC, pids, pids))
     return tuple(limit for limit in found if limit[1])
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 import errno
 import os
 import re
-import signal
 import socket
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 
@@ -29,6 +29,7 @@ from pyswarm.runtime.executors.execution import (
 )
 from pyswarm.runtime.executors.execution import KILLED as KILLED_CODE
 from pyswarm.runtime.executors.launcher import Launcher, Zygote
+from pyswarm.runtime.executors.processtable import kill_rest
 
 KILLED = Exited(KILLED_CODE)
 DID_NOT_START = 128  # Docker's code when a step before the program's start failed
@@ -129,7 +130,7 @@ class Supervised:
         self._executed = 0
         self._program = ""
         self._check = ""
-        self._mark = b""
+        self._mark = ""
 
     @classmethod
     async def launch(
@@ -153,7 +154,7 @@ class Supervised:
         one = cls(zygote, pid, line, at_end)
         one._program = launch.argv[0]
         one._check = "".join(launch.check[:1])
-        one._mark = f"{MARK}={launch.env.get(MARK)}".encode()
+        one._mark = f"{MARK}={launch.env.get(MARK)}"
         trio.lowlevel.spawn_system_task(one._read, launcher, launch.directory)
         return one
 
@@ -289,9 +290,12 @@ class Supervised:
                 self._news.set()
 
     def _bury(self) -> None:
-        """Reap the supervisor. If it was killed, kill the rest of its session."""
-        if self.exited is None and self._error is None:
+        """Reap the supervisor. Kill the rest of its task if it was killed, or could not adopt
+        the task's orphans, which only Linux allows."""
+        was_killed = self.exited is None and self._error is None
+        if was_killed:
             self._zygote.kill(self.supervisor_pid)
+        if was_killed or sys.platform != "linux":
             kill_rest(self.supervisor_pid, self._mark)
         self._zygote.bury(self.supervisor_pid)
 
@@ -362,31 +366,3 @@ def reason(step: str, number: int, program: str, directory: str, said: str) -> s
         case _:
             why = f"{step}: {os.strerror(number).lower() if number else 'invalid value'}"
     return why
-
-
-def kill_rest(session: int, mark: bytes) -> None:
-    """Kill every process of a session, or with ``mark`` in its environment, until none is left."""
-    while pids := [pid for pid in _running() if _belongs(pid, session, mark)]:
-        for pid in pids:
-            with suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
-
-
-def _running() -> list[int]:
-    return [int(name) for name in os.listdir("/proc") if name.isdecimal()]
-
-
-def _belongs(pid: int, session: int, mark: bytes) -> bool:
-    """Return whether a process is in the session or has the mark, and can be killed; a zombie
-    cannot."""
-    try:
-        with open(f"/proc/{pid}/stat", "rb") as stat:
-            words = stat.read().rpartition(b")")[2].split()
-        if words[0] in b"ZX" or pid == session:
-            return False
-        if int(words[3]) == session:
-            return True
-        with open(f"/proc/{pid}/environ", "rb") as environ:
-            return mark in environ.read().split(b"\0")
-    except (OSError, IndexError, ValueError):
-        return False  # it ended, or is another user's

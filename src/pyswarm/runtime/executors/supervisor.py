@@ -10,6 +10,9 @@ standard library alone, and little of it. The supervisor
 - has its task end with itself: the task's process asks for a parent-death signal too;
 - writes what the task prints to log files that are rotated by size (:mod:`.logwriter`).
 
+Only Linux has subreapers and parent-death signals. Elsewhere the supervisor kills the process
+groups that it has started, and its node kills what has left them.
+
 Descriptor 0 is the socket to the node. The node first sends a frame (four bytes of length, then
 fields with NUL between, see :func:`read_frame`), then commands, one a line:
 
@@ -31,6 +34,7 @@ import resource
 import select
 import signal
 import socket
+import sys
 import time
 
 TYPE_CHECKING = False
@@ -40,6 +44,7 @@ if TYPE_CHECKING:
 
     from pyswarm.runtime.executors.logwriter import Log  # the zygote defines it here
 
+IS_LINUX = sys.platform == "linux"
 CHUNK_BYTES = 65536
 PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER, PR_SET_NO_NEW_PRIVS = 1, 36, 38
 PROBE_BYTES_MAX = 1000  # of a health check's output
@@ -51,9 +56,10 @@ CANNOT_RUN = 126  # the code of shells and Docker for a program that cannot run
 
 def prctl(option: int, value: int) -> None:
     """Set an attribute of this process (Linux only). Refusals are ignored."""
-    import ctypes
+    if IS_LINUX:
+        import ctypes
 
-    ctypes.CDLL(None).prctl(option, value, 0, 0, 0)
+        ctypes.CDLL(None).prctl(option, value, 0, 0, 0)
 
 
 class Supervisor:
@@ -88,7 +94,6 @@ class Supervisor:
         self.beside: dict[int, str] = {}
         self.line = socket.socket(fileno=CONTROL)
         self.received: list[int] = []
-        self.poll = select.poll()
 
     # -- the task
 
@@ -115,7 +120,6 @@ class Supervisor:
         for stream, fd in ((1, out_r), (2, err_r)):
             os.set_blocking(fd, False)
             self.outputs[fd] = stream
-            self.poll.register(fd, select.POLLIN)
         self.say(f"pid {self.main}")
         return True
 
@@ -138,7 +142,6 @@ class Supervisor:
             self.become_task(self.check, into, into, into, self.join)
         os.close(into)
         os.set_blocking(out, False)
-        self.poll.register(out, select.POLLIN)
         said = self.outputs[out] = bytearray()
         self.probes[pid] = number, out, said
 
@@ -150,10 +153,7 @@ class Supervisor:
 
     def end_probe(self, number: str) -> None:
         for pid in [pid for pid in self.probes if self.probes[pid][0] == number]:
-            try:
-                os.killpg(pid, signal.SIGKILL)
-            except OSError:
-                os.kill(pid, signal.SIGKILL)  # it has no group of its own yet; not reaped either
+            kill_with_group(pid)
 
     def execute(self, number: str) -> None:
         """Run a program beside the task, with the received descriptors."""
@@ -264,7 +264,7 @@ class Supervisor:
             resource.setrlimit(number, (soft, hard))
 
     def set_oom_score(self) -> None:
-        if self.oom_score != "0":
+        if self.oom_score != "0" and IS_LINUX:
             with open("/proc/self/oom_score_adj", "w") as file:
                 file.write(self.oom_score)
 
@@ -286,12 +286,11 @@ class Supervisor:
         signal.set_wakeup_fd(wake_w)
         signal.signal(signal.SIGCHLD, lambda *_: None)
         signal.signal(signal.SIGTERM, self.on_terminate)
-        self.poll.register(wake_r, select.POLLIN)
-        self.poll.register(CONTROL, select.POLLIN)
         if not self.start():
             return
         while self.status is None and not self.dying:
-            for fd, _ in self.poll.poll():
+            # The descriptors are few and low, and the `poll` of macOS refuses terminals.
+            for fd in select.select([wake_r, CONTROL, *self.outputs], [], [])[0]:
                 if fd == CONTROL:
                     self.listen()
                 elif fd in self.outputs:
@@ -357,7 +356,6 @@ class Supervisor:
         except OSError:  # a terminal that no process has open any more
             data = b""
         if not data:
-            self.poll.unregister(fd)
             os.close(fd)
             del self.outputs[fd]
             return False
@@ -389,8 +387,10 @@ class Supervisor:
 
     def kill_all(self) -> None:
         """Kill all descendants. Orphans become children of this process meanwhile."""
+        if not IS_LINUX:
+            self.kill_groups()
         while True:
-            for pid in children():
+            for pid in children() if IS_LINUX else ():
                 try:
                     os.kill(pid, signal.SIGKILL)
                 except ProcessLookupError:
@@ -403,6 +403,13 @@ class Supervisor:
                 self.status = status
             if pid == 0:
                 time.sleep(0.001)
+
+    def kill_groups(self) -> None:
+        """Kill the processes that this one has started, and their groups."""
+        self.signal_task(signal.SIGKILL)
+        kill_group(self.main)  # a group keeps its number after its leader's end
+        for pid in (*self.probes, *self.beside):
+            kill_with_group(pid)
 
     def code(self) -> int:
         return 137 if self.status is None else exit_code(self.status)
@@ -446,6 +453,20 @@ class Supervisor:
                 os.rmdir(self.secrets_dir)
         except OSError:
             pass  # the node removes what is left, now or when it starts again
+
+
+def kill_group(leader: int) -> None:
+    """Kill a process group, if there is one."""
+    try:
+        os.killpg(leader, signal.SIGKILL)
+    except OSError:
+        pass
+
+
+def kill_with_group(child: int) -> None:
+    """Kill a child that is not reaped yet, and its group if it has made one by now."""
+    os.kill(child, signal.SIGKILL)
+    kill_group(child)
 
 
 def exit_code(status: int) -> int:

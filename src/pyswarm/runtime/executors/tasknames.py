@@ -46,7 +46,7 @@ from pyswarm.network.answers import TASKS
 from pyswarm.network.loopback import loopback_of
 from pyswarm.network.networks import Subject
 from pyswarm.runtime.executors.directories import locked_directory
-from pyswarm.runtime.executors.hostports import ADDRESS, DNS
+from pyswarm.runtime.executors.hostports import ADDRESS, DNS, HAS_LOOPBACK_NETWORK
 from pyswarm.runtime.executors.ownports import follow_ports
 from pyswarm.runtime.executors.surroundings import hosts_file
 
@@ -121,8 +121,8 @@ class TaskNames:
 
     def on_host(self, task: TaskContext) -> Mapping[str, str]:
         """Return the variables for a task that shares this host's network, and serve it; none
-        without a network."""
-        address = self._address(task.task)
+        without a network, or without loopback addresses to stand for the network's."""
+        address = self._address(task.task) if HAS_LOOPBACK_NETWORK else ""
         if self._nursery is None or not address:
             return {}
         if task.id not in self._given:

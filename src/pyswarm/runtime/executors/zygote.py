@@ -5,14 +5,14 @@ start time and memory for each task. The zygote has imported all that supervisor
 and only forks: a start takes a few milliseconds, and supervisors share their common memory.
 
 This file is given to Python as text (``python -I -S -c``), never imported. The zygote ends with its
-node: when the node closes the socket, or the thread that started it ends. Its supervisors then
-receive a parent-death signal, and end too.
+node: when the node closes the socket, or on Linux when the thread that started it ends. Its
+supervisors then receive a parent-death signal, and end too.
 
-Descriptor 0 is the socket to the node, which carries packets. The first packet is the text of the
-three programs, with a NUL between. Then each packet is a request, with one answer: ``start``, with
-the descriptors of the new supervisor's own socket and of mounts for its task (``pid N`` or ``error
-ERRNO``); ``kill N``; ``bury N``, which waits for its end, so that the number stays reserved until
-then (both: ``done``).
+Descriptor 0 is the socket to the node. The node first sends a frame: four bytes of length, and the
+text of the three programs, with a NUL between. Then it sends requests, each after the answer to the
+last: ``start``, with the descriptors of the new supervisor's own socket and of mounts for its task
+(``pid N`` or ``error ERRNO``); ``kill N``; ``bury N``, which waits for its end, so that the number
+stays reserved until then (both: ``done``).
 """
 
 import gc
@@ -26,8 +26,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 PR_SET_PDEATHSIG = 1
-PACKET_BYTES_MAX = 1 << 20
-DESCRIPTORS_MAX = 253  # the most that one packet brings
+DESCRIPTORS_MAX = 253  # the most that one request brings
 
 
 class Zygote:
@@ -36,18 +35,20 @@ class Zygote:
     def __init__(self, line: socket.socket) -> None:
         self.line = line
         self.supervisors: dict[int, None] = {}
-        log, self.supervisor, self.sandbox = map(loaded, line.recv(PACKET_BYTES_MAX).split(b"\0"))
+        size = int.from_bytes(line.recv(4, socket.MSG_WAITALL), "big")
+        programs = line.recv(size, socket.MSG_WAITALL).split(b"\0")
+        log, self.supervisor, self.sandbox = map(loaded, programs)
         self.supervisor["Log"] = log["Log"]  # programs that are text cannot import each other
 
     def serve(self) -> None:
         """Serve requests until the node closes the socket."""
         while True:
-            packet, descriptors, _, _ = socket.recv_fds(self.line, 100, DESCRIPTORS_MAX)
-            if not packet:
+            request, descriptors, _, _ = socket.recv_fds(self.line, 100, DESCRIPTORS_MAX)
+            if not request:
                 return
             for descriptor in descriptors:
                 os.set_inheritable(descriptor, False)  # recv_fds ignores MSG_CMSG_CLOEXEC
-            verb, *words = packet.decode().split()
+            verb, *words = request.decode().split()
             if verb == "start":
                 answer = self.start(descriptors[0], descriptors[1:])
                 for descriptor in descriptors:
@@ -98,7 +99,8 @@ def main(parent: int) -> None:
     import warnings  # noqa: F401
 
     os.setsid()
-    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
     if os.getppid() != parent:
         os._exit(1)
     zygote = Zygote(socket.socket(fileno=0))

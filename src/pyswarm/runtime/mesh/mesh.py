@@ -30,7 +30,7 @@ from pyswarm.model.states import Protocol as Transport
 from pyswarm.network import Forward, Port, Target, TrafficView, data_plane
 from pyswarm.network.networks import Subject
 from pyswarm.runtime.channel import Channel
-from pyswarm.runtime.executors.hostports import connectable, free_port
+from pyswarm.runtime.executors.hostports import HAS_LOOPBACK_NETWORK, connectable, free_port
 from pyswarm.runtime.mesh.datagrams import DatagramGate
 from pyswarm.runtime.mesh.doorways import Doorways
 from pyswarm.runtime.mesh.drain import drain
@@ -136,7 +136,7 @@ class Mesh:
 
     def follow(self, touched: Iterable[Subject]) -> None:
         """Apply the changes of these subjects in the networks of this node's tasks."""
-        if self.is_on:
+        if self.is_on and HAS_LOOPBACK_NETWORK:
             zone = YARD if self._networks.space is not None else ""
             self._doorways.follow(touched, self._tell, zone)
 

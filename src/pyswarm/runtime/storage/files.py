@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import sys
 from pathlib import Path
 from typing import Protocol
 
@@ -80,7 +81,10 @@ class SystemFiles:
         os.close(fd)
 
     def allocate(self, fd: int, size: int) -> None:
-        os.posix_fallocate(fd, 0, size)
+        if sys.platform == "darwin":  # nothing is reserved: a full disk shows at a write
+            os.ftruncate(fd, max(size, os.fstat(fd).st_size))
+        else:
+            os.posix_fallocate(fd, 0, size)
 
     def write(self, fd: int, data: bytes, offset: int, *, sync: bool) -> None:
         if sync and _DSYNC and os.pwritev(fd, (data,), offset, _DSYNC) == len(data):
@@ -97,7 +101,12 @@ class SystemFiles:
             self.sync(fd)
 
     def sync(self, fd: int) -> None:
-        os.fdatasync(fd)
+        if sys.platform == "darwin":  # its `fsync` leaves the data in the drive's cache
+            import fcntl
+
+            fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
+        else:
+            os.fdatasync(fd)
 
     def truncate(self, fd: int, size: int) -> None:
         os.ftruncate(fd, size)

@@ -52,7 +52,7 @@ def interfaces() -> tuple[Interface, ...]:
     if not hasattr(socket, "AF_NETLINK"):
         return ()
     try:
-        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, 0) as kernel:
+        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 0) as kernel:
             kernel.settimeout(_PATIENCE_S)
             links = list(_ask(kernel, _GET_LINK, _NEW_LINK, _LINK))
             addresses = list(_ask(kernel, _GET_ADDRESS, _NEW_ADDRESS, _ADDRESS))

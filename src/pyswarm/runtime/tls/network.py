@@ -6,6 +6,7 @@ Users pass a :class:`TlsNetwork` to :class:`pyswarm.Cluster`. Each of its nodes 
 
 from __future__ import annotations
 
+import errno
 import socket
 from collections.abc import Callable
 
@@ -75,9 +76,12 @@ def open_listener(address: addresses.Address) -> socket.socket:
         listener.setblocking(False)
     except OSError as error:
         listener.close()
-        if error.errno == 98 or "in use" in str(error):
+        if error.errno == errno.EADDRINUSE:
             raise AlreadyExists(f"listen tcp {address}: bind: address already in use") from None
-        raise InvalidArgument(f"listen tcp {address}: {error.strerror}") from None
+        hint = ""
+        if error.errno == errno.EADDRNOTAVAIL and address.host.startswith("127."):
+            hint = f"add the address to this host; on macOS: sudo ifconfig lo0 alias {address.host}"
+        raise InvalidArgument(f"listen tcp {address}: {error.strerror}", hint=hint) from None
     return listener
 
 

@@ -1,0 +1,33 @@
+"""What the system tells of processes: their descendants, what they use, and where they listen.
+
+Linux is asked through ``/proc``, at a cost that grows with the task alone. Other systems are asked
+through psutil, which goes through all processes of the host.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from contextlib import suppress
+
+if sys.platform == "linux":
+    from pyswarm.runtime.executors import procfs as _table
+else:
+    from pyswarm.runtime.executors import psutiltable as _table
+
+children_of = _table.children_of
+below = _table.below
+is_alive = _table.is_alive
+listening = _table.listening
+usage_below = _table.usage_below
+host_cpu_seconds = _table.host_cpu_seconds
+
+
+def kill_rest(session: int, mark: str) -> None:
+    """Kill every process of a session but its leader, and each with ``mark`` (``NAME=value``) in
+    its environment, until none is left."""
+    while pids := _table.belonging(session, mark):
+        for pid in pids:
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)

@@ -1,0 +1,133 @@
+"""The process table of Linux, from ``/proc``. A task's processes are all below its supervisor."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from ipaddress import IPv4Address, IPv6Address
+
+from pyswarm.agent.executor import Usage
+
+_TICKS = os.sysconf("SC_CLK_TCK")
+_PAGE = os.sysconf("SC_PAGE_SIZE")
+_LISTENS = {"tcp": " 0A ", "udp": " 07 "}  # the state of a socket that listens, in ``/proc/net``
+_ENDED = (b"Z", b"X")  # the states of a zombie
+
+
+def children_of(pid: int) -> list[int]:
+    """Return the direct children of a process, of all its threads."""
+    found: list[int] = []
+    try:
+        for thread in os.listdir(f"/proc/{pid}/task"):
+            with open(f"/proc/{pid}/task/{thread}/children", encoding="ascii") as file:
+                found += map(int, file.read().split())
+    except OSError:
+        pass  # it ended meanwhile
+    return found
+
+
+def below(pid: int) -> list[int]:
+    """Return all descendants of a process, nearest first."""
+    found = children_of(pid)
+    for process in found:
+        found += children_of(process)
+    return found
+
+
+def is_alive(pid: int) -> bool:
+    """Return whether a process of this id runs; a zombie does not."""
+    words = _stat(pid)
+    return bool(words) and words[0] not in _ENDED
+
+
+def belonging(session: int, mark: str) -> list[int]:
+    """Return the running processes of a session but its leader, and those with ``mark`` in their
+    environment."""
+    pids = [int(name) for name in os.listdir("/proc") if name.isdecimal()]
+    return [pid for pid in pids if pid != session and _belongs(pid, session, mark.encode())]
+
+
+def _belongs(pid: int, session: int, mark: bytes) -> bool:
+    words = _stat(pid)
+    if not words or words[0] in _ENDED:
+        return False
+    if int(words[3]) == session:
+        return True
+    try:
+        with open(f"/proc/{pid}/environ", "rb") as environ:
+            return mark in environ.read().split(b"\0")
+    except OSError:
+        return False  # it ended, or is another user's
+
+
+def _stat(pid: int) -> list[bytes]:
+    """Return the fields after a process's name, from its state on; none if it has gone."""
+    try:
+        with open(f"/proc/{pid}/stat", "rb") as file:
+            return file.read().rpartition(b")")[2].split()
+    except OSError:
+        return []
+
+
+def host_cpu_seconds() -> float:
+    """Return the time of all processors of this host since its start, idle time included."""
+    with open("/proc/stat", encoding="ascii") as file:
+        words = file.readline().split()
+    return sum(map(int, words[1:9])) / _TICKS  # guests' time is part of the others
+
+
+def usage_below(pid: int) -> Usage:
+    """Return CPU time (of ended children too), resident memory and number of the descendants."""
+    ticks = pages = count = 0
+    for process in below(pid):
+        if words := _stat(process):
+            ticks += sum(map(int, words[11:15]))
+            pages += int(words[21])
+            count += 1
+    return Usage(ticks / _TICKS, pages * _PAGE, count)
+
+
+def listening(pids: Iterable[int], protocol: str) -> list[tuple[str, int]]:
+    """Return the addresses and ports at which these processes listen, by ``tcp`` or ``udp``."""
+    found: dict[tuple[str, int], None] = {}
+    for pid in pids:
+        inodes = _sockets_of(pid)
+        if not inodes:
+            continue
+        for table in (protocol, f"{protocol}6"):
+            found.update(dict.fromkeys(_entries(f"/proc/{pid}/net/{table}", protocol, inodes)))
+    return list(found)
+
+
+def _sockets_of(pid: int) -> dict[str, None]:
+    inodes: dict[str, None] = {}
+    with suppress(OSError):
+        for fd in os.listdir(f"/proc/{pid}/fd"):
+            with suppress(OSError):
+                target = os.readlink(f"/proc/{pid}/fd/{fd}")
+                if target.startswith("socket:["):
+                    inodes[target[8:-1]] = None
+    return inodes
+
+
+def _entries(path: str, protocol: str, inodes: Mapping[str, None]) -> Iterable[tuple[str, int]]:
+    state = _LISTENS[protocol]
+    try:
+        with open(path, encoding="ascii") as table:
+            lines = [line for line in table if state in line]
+    except OSError:
+        return
+    for line in lines:
+        words = line.split()
+        if words[9] in inodes:
+            host, _, port = words[1].partition(":")
+            yield _address(host), int(port, 16)
+
+
+def _address(text: str) -> str:
+    """Decode the kernel's form of an address: words of four bytes in the machine's order."""
+    words = [bytes.fromhex(text[at : at + 8]) for at in range(0, len(text), 8)]
+    packed = b"".join(word[::-1] if sys.byteorder == "little" else word for word in words)
+    return str(IPv4Address(packed) if len(packed) == 4 else IPv6Address(packed))
