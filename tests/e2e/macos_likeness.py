@@ -17,7 +17,8 @@ import sys
 from types import SimpleNamespace
 
 LACKING = {
-    os: "fdatasync posix_fallocate memfd_create pidfd_open sched_getaffinity O_PATH RWF_DSYNC",
+    os: "fdatasync posix_fallocate memfd_create pidfd_open pipe2 splice sched_getaffinity "
+    "O_PATH RWF_DSYNC",
     resource: "prlimit",
     select: "epoll",
     signal: "SIGRTMIN SIGRTMAX",

@@ -19,6 +19,7 @@ from contextlib import suppress
 from itertools import count
 from typing import Any
 
+from pyswarm.runtime.mesh.pipe import Pipe
 from pyswarm.runtime.openfiles import raise_limit
 
 logger = logging.getLogger("pyswarm.mesh")
@@ -55,6 +56,7 @@ class PollLoop:
         self._buffer = memoryview(bytearray(READ_BYTES))
         self.window = self._buffer  # a shared buffer, which a handler may use until it returns
         self.plain = memoryview(bytearray(PLAIN_BYTES))  # the same for decrypted data
+        self.pipe = Pipe.open(READ_BYTES)
         self._waiting = 0
         self._handlers: dict[int, Handler] = {}
         self._inbox: deque[Callable[[], None]] = deque()
@@ -173,4 +175,6 @@ class PollLoop:
     def _close(self) -> None:
         if hasattr(self._poll, "close"):
             self._poll.close()
+        if self.pipe is not None:
+            self.pipe.close()
         os.close(self._read_fd)

@@ -1,9 +1,9 @@
 """Joins two sockets: data received from one is sent to the other.
 
-Data goes straight to the other side's socket, large reads from one buffer that all connections
-share. Only data that a slow reader does not accept is copied, once, and nothing more is read for
-that reader until this data is sent. One side may end while the other continues; the relay ends with
-the second, or with the first error.
+Data goes straight to the other side's socket. Large reads stay in the kernel where it can splice,
+or pass through one buffer that all connections share. Only data that a slow reader does not accept
+is copied, once, and nothing more is read for that reader until this data is sent. One side may end
+while the other continues; the relay ends with the second, or with the first error.
 """
 
 from __future__ import annotations
@@ -113,6 +113,8 @@ class Side:
 
     def pump(self) -> None:
         """Forward the available data to the other side."""
+        if self.sends_much and self.splice():
+            return
         relay, window = self.relay, self.loop.window
         try:
             size = self.sock.recv_into(window, min(len(window), self.other.room))
@@ -126,6 +128,18 @@ class Side:
             self.other.put(window[:size])
         else:
             self.end()
+
+    def splice(self) -> bool:
+        """Forward the available data inside the kernel; return False if none came that way."""
+        loop, other = self.loop, self.other
+        if loop.pipe is None or type(other) is not Side or other.rest:
+            return False
+        size, rest = loop.pipe.move(self.fd, other.fd, len(loop.window))
+        if size:
+            self.relay.at, self.sends_much = loop.now, size >= SMALL_BYTES
+        if rest:
+            other.put(rest)
+        return size > 0
 
     def put(self, data: Bytes) -> None:
         """Send data to this side's peer."""
