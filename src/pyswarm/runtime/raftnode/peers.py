@@ -18,8 +18,8 @@ import msgpack
 import trio
 
 from pyswarm.errors import SwarmError
-from pyswarm.raft import DiskLost, MemberID, Replica, UpdateMember
-from pyswarm.raft.message import Message
+from pyswarm.raft import DiskLost, Entry, MemberID, Replica, UpdateMember
+from pyswarm.raft.message import AppendEntries, Message
 from pyswarm.raft.wire import to_form
 from pyswarm.runtime.raftnode.addresses import Addresses, is_anywhere
 from pyswarm.runtime.raftnode.handshake import Handshake, Handshakes
@@ -33,6 +33,8 @@ one round of the loop and answer all their messages together."""
 PUMP_ENTRIES = 128
 """After so many proposals they are sent, even while more are being made, so that with very many
 callers the followers and the disks can begin with the first ones."""
+
+SHARED_ENTRIES_MIN = 8  # fewer entries are packed faster than they are shared
 
 
 class Frame(IntEnum):
@@ -164,14 +166,27 @@ class Peers:
     def post(self, messages: tuple[Message, ...]) -> None:
         """Send a replica's messages."""
         transport, configuration = self._transport, self._replica.configuration
+        shared: tuple[Entry, ...] = ()  # most followers get the same entries: they are packed once
+        packed = b""
         for message in messages:
             address = self._addresses.of(message.to, configuration)
-            if address in self._handshakes.met:
+            if address not in self._handshakes.met:
+                if address is not None:
+                    self.send(address, MESSAGE, to_form(message), to=message.to)
+            elif type(message) is AppendEntries and len(message.entries) >= SHARED_ENTRIES_MIN:
+                if message.entries != shared:
+                    shared, packed = message.entries, self._pack(message.entries)
+                transport.send(address, self._pack_around(message, packed))
+            else:
                 transport.send(address, self._pack((self._address, MESSAGE, to_form(message))))
-            elif address is not None:
-                self.send(address, MESSAGE, to_form(message), to=message.to)
         self.has_unsent = False
         transport.flush()
+
+    def _pack_around(self, message: AppendEntries, entries: bytes) -> bytes:
+        """Return the frame of an append whose entries are packed already."""
+        *head, _, commit = to_form(message)
+        start = self._pack((self._address, MESSAGE, (*head, None, None)))[:-2]  # None is one byte
+        return b"".join((start, entries, self._pack(commit)))
 
     def flush(self) -> None:
         """Send all queued frames."""

@@ -16,7 +16,7 @@ from __future__ import annotations
 import contextlib
 import re
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 from zlib import crc32
@@ -150,6 +150,7 @@ class WriteAheadLog:
         self.offset = 0
         self.filled = 0  # up to where the segment's blocks have been written, if only with zeros
         self.group = 0
+        self.pack: Callable[[object], bytes] = msgpack.Packer().pack  # `packb` makes one each time
 
     # -- reading
 
@@ -289,7 +290,7 @@ class WriteAheadLog:
             return False
         if entries[0].index != terms.last + 1 or entries[-1].term != terms.last_term:
             return False
-        body = msgpack.packb(entries)
+        body = self.pack(entries)
         size = len(body)
         if size > RECORD_BODY_BYTES_MAX or self.offset + size + FRAME_BYTES > self.segment_bytes:
             return False
