@@ -45,14 +45,14 @@ COLUMNS = ("requests/s", "us/request", "MiB/s", "us/MiB")
 def proxy(kind: str, port: int, target: int) -> None:
     """Forward ``port`` to ``target`` for ever; the kernel shares the port among processes."""
 
-    class Spliced(Side):
-        def ready(self, event: int) -> None:
-            if event != IN or not self.splice():
-                self.handle(event)
+    def splice_all(side: Side, event: int) -> None:
+        if event != IN or not side.splice():
+            side.handle(event)
 
-    side = Spliced if kind == "splice" else Side
     loop = PollLoop("proxy")
-    if kind == "copy":
+    if kind == "splice":
+        Side.ready = splice_all  # type: ignore[assignment, method-assign]
+    elif kind == "copy":
         loop.pipe = None
     listener = socket.create_server((LOCAL, port), reuse_port=True)
 
@@ -63,7 +63,7 @@ def proxy(kind: str, port: int, target: int) -> None:
 
         def join(task: socket.socket | None) -> None:
             assert task is not None
-            Relay(side(loop, client), side(loop, task), lambda _: None)
+            Relay(Side(loop, client), Side(loop, task), lambda _: None)
 
         connect(loop, (LOCAL, target), join)
 
