@@ -22,7 +22,7 @@ from pyswarm.model import ContainerSpec, Replicated, ServiceSpec, Task, TaskSpec
 from pyswarm.model.resources import Limits, ResourceRequirements
 from pyswarm.runtime.executors import ProcessExecutor
 from pyswarm.runtime.executors.capabilities import can_make_namespaces
-from pyswarm.runtime.executors.usage import below
+from pyswarm.runtime.executors.processtable import below
 
 STARTS = 30
 REPLICAS = 50
