@@ -16,6 +16,7 @@ import os
 import re
 import subprocess
 import time
+from collections.abc import Mapping
 from pathlib import Path
 
 import attrs
@@ -23,7 +24,7 @@ import attrs
 from recorded.daemons import Daemons
 from recorded.normal import normal
 from recorded.registry import Registries
-from recorded.script import BEFORE, PATIENCE_S, PREFIXES, STDIN
+from recorded.script import BEFORE, PATIENCE_S, PREFIXES, RENAMED, STDIN
 
 NETWORK = f"127.{os.getpid() % 250 + 1}.{os.getpid() // 250 % 250}."
 """Of this process alone: two that play at once on one machine must not meet."""
@@ -111,6 +112,11 @@ def _text(said: bytes | str | None) -> str:
     return said.decode(errors="replace") if isinstance(said, bytes) else said or ""
 
 
+def _renamed(text: str, names: Mapping[str, str]) -> str:
+    """``text`` with other words in place of these."""
+    return re.sub(r"\S+", lambda word: names.get(word[0], word[0]), text)
+
+
 class Player:
     """Plays records, and learns what the ids of the recording are called here."""
 
@@ -189,8 +195,10 @@ class Player:
             whole = next((one for one in self._names if one.startswith(prefix)), prefix)
             cmd = cmd.replace(prefix, self._names.get(whole, prefix)[: len(prefix)])
         stdin = self.keys.get(record.node, "") + "\n" if record.number in STDIN else ""
-        done = self._run(record.node, cmd, stdin)
-        return Outcome(record, done.returncode, done.stdout, done.stderr)
+        done = self._run(record.node, _renamed(cmd, RENAMED), stdin)
+        back = {ours: theirs for theirs, ours in RENAMED.items()}
+        stdout, stderr = _renamed(done.stdout, back), _renamed(done.stderr, back)
+        return Outcome(record, done.returncode, stdout, stderr)
 
     def _run(self, node: str, cmd: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         environment = {

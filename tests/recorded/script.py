@@ -94,6 +94,10 @@ BEFORE: Mapping[int, tuple[str, ...]] = {
 PREFIXES: Mapping[int, str] = {1277: "4qjx", 1280: "4qj"}
 """Calls that name an object by the beginning of its recorded id."""
 
+RENAMED: Mapping[str, str] = {"r4": "r-4"}
+"""Short names that calls must not find, and what stands for them here. Ids are random, and an
+object is also found by the beginning of its id; no id has a dash."""
+
 STDIN = frozenset({780, 990})
 """Calls that were given the node's unlock key."""
 
