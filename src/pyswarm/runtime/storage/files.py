@@ -120,7 +120,10 @@ class SystemFiles:
     def sync_directory(self, path: Path) -> None:
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(fd)
+            if sys.platform == "darwin":
+                self.sync(fd)
+            else:
+                os.fsync(fd)
         finally:
             os.close(fd)
 
