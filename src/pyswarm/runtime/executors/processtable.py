@@ -1,7 +1,7 @@
 """What the system tells of processes: their descendants, what they use, and where they listen.
 
-Linux is asked through ``/proc``, at a cost that grows with the task alone. Other systems are asked
-through psutil, which goes through all processes of the host.
+Linux is asked through ``/proc``, which lists a process's children. Other systems are asked through
+psutil, which finds them among all processes of the host, as :func:`kill_rest` does everywhere.
 """
 
 from __future__ import annotations
