@@ -22,7 +22,7 @@ from pyswarm.runtime.executors import Image
 from pyswarm.runtime.executors.credentials import User, stop_signal
 from pyswarm.runtime.executors.directories import Directories, sweep
 from pyswarm.runtime.executors.process import ProcessExecutor
-from pyswarm.runtime.executors.processtable import children_of
+from pyswarm.runtime.executors.processtable import children_of, is_alive
 from pyswarm.testing.executors import Bench, ShellBehaviours
 
 AS_ROOT = pytest.mark.skipif(os.geteuid() != 0, reason="only root may become another user")
@@ -41,15 +41,6 @@ async def first_line(bench: Bench, id: str) -> str:
         async for line in lines:
             return line.data.decode()
     raise AssertionError("it printed nothing")
-
-
-def is_alive(pid: int) -> bool:
-    """Whether this process exists and is no zombie."""
-    try:
-        with open(f"/proc/{pid}/stat") as file:
-            return file.read().rpartition(")")[2].split()[0] not in "ZX"
-    except OSError:
-        return False
 
 
 async def until(what: Callable[[], bool]) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,7 +13,7 @@ from textwrap import dedent, indent
 import pytest
 
 from pyswarm.runtime.executors.processtable import is_alive
-from swarms import WAIT_S, free_ports
+from swarms import WAIT_S, free_ports, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the likeness is made of Linux")
 
@@ -91,7 +90,7 @@ def test_no_process_survives_its_task_or_its_supervisor(tmp_path: Path, end: str
         assert [is_alive(pid) for pid in pids] == [False] * 4
 
 
-def test_a_tasks_group_ends_with_a_killed_node(tmp_path: Path) -> None:
+async def test_a_tasks_group_ends_with_a_killed_node(tmp_path: Path) -> None:
     body = """
     bench = Bench(ProcessExecutor(), SHELL)
     id = await bench.start(SHELL.shell("sleep 1000 & echo $$ $! $PPID; wait"))
@@ -101,10 +100,7 @@ def test_a_tasks_group_ends_with_a_killed_node(tmp_path: Path) -> None:
     with started(tmp_path, body) as node:
         pids = [int(pid) for pid in node.stdout.readline().split()]
         assert [is_alive(pid) for pid in pids] == [True] * 3
-    deadline = time.monotonic() + WAIT_S
-    while any(map(is_alive, pids)):
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
+    await until(lambda: not any(map(is_alive, pids)))
 
 
 def test_a_task_that_wants_no_new_privileges_is_not_run_with_them(tmp_path: Path) -> None:
