@@ -71,7 +71,12 @@ DIFFERENCES: tuple[Difference, ...] = (
     ),
     Difference(
         "timing: the recording looked earlier or later than the replay does",
-        (253, 424, 690, 1000, 1076, 1077, 1208, 1219, 1341, 1360),
+        (253, 424, 690, 1000, 1076, 1077, 1208, 1219, 1341),
+    ),
+    Difference(
+        "`service ls` counts no task of a node that is down; Docker counts them beside their "
+        "successors (`12/10`)",
+        (1122, 1360),
     ),
     Difference(
         "the default monitoring period is 30 s, so the update is not over yet",

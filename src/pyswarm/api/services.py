@@ -33,7 +33,7 @@ from pyswarm.api.rendering import answer, array, created, fragment
 from pyswarm.api.tasks import runtime_of
 from pyswarm.api.versions import as_recorded
 from pyswarm.errors import AlreadyExists
-from pyswarm.model import Service, ServiceSpec, TaskSpec
+from pyswarm.model import NodeState, Service, ServiceSpec, TaskSpec
 from pyswarm.model.references import with_container
 from pyswarm.model.requests import CreateService, RemoveService, UpdateService
 from pyswarm.model.specs import MODE_WORDS
@@ -168,7 +168,10 @@ def _is_wanted(service: Service, filters: Filters) -> bool:
 
 
 def _with_status(service: Service, reader: Reader, live: Live) -> bytes:
-    status = show_service_status(service, reader.tasks_of_service(service.id))
+    tasks = reader.tasks_of_service(service.id)
+    nodes = (reader.node(task.node_id) for task in tasks)
+    down = {node.id for node in nodes if node is not None and node.state is NodeState.DOWN}
+    status = show_service_status(service, tasks, down=down)
     shown = live.rendered.of(service, show_service)
     return shown[:-1] + b',"ServiceStatus":' + fragment(status) + b"}"
 

@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
-from pyswarm.model import TaskState, replace
+from pyswarm.model import NodeState, TaskState, replace
 from pyswarm.model.requests import CreateService, UpdateService
 from unit.api.door import Door
+from unit.api.test_tasks import task_of
 
 
 def body(name: str = "web", **fields: Any) -> dict[str, Any]:
@@ -252,8 +253,6 @@ def test_status_counts_tasks(door: Door) -> None:
     made = door.post("/services/create", body(Mode={"Replicated": {"Replicas": 3}}))
     service = door.desk.store.service(made["ID"])
     assert service is not None
-    from unit.api.test_tasks import task_of
-
     door.desk.put(replace(task_of(service, "t1"), state=TaskState.RUNNING))
     door.desk.put(replace(task_of(service, "t2"), state=TaskState.PENDING))
     (shown,) = door.get("/services?status=true")
@@ -261,6 +260,24 @@ def test_status_counts_tasks(door: Door) -> None:
     (shown,) = door.get("/services")
     assert "ServiceStatus" not in shown
     assert door.told("GET", "/services?status=x")[0] == 400
+
+
+@pytest.mark.parametrize("mode", [{"Replicated": {"Replicas": 1}}, {"Global": {}}], ids=str)
+@pytest.mark.parametrize(
+    ("state", "running"),
+    [(NodeState.DOWN, 1), (NodeState.UNKNOWN, 2), (NodeState.READY, 2)],
+    ids=str,
+)
+def test_status_counts_no_task_of_a_node_that_is_down(door: Door, mode, state, running) -> None:
+    service = door.desk.store.service(door.post("/services/create", body(Mode=mode))["ID"])
+    door.desk.node("here")
+    door.desk.put(replace(door.desk.node("there"), state=state))
+    task = replace(task_of(service, "new", node_id="here"), state=TaskState.RUNNING)
+    door.desk.put(task)
+    door.desk.put(replace(task, id="old", node_id="there", desired_state=TaskState.SHUTDOWN))
+    (shown,) = door.get("/services?status=true")
+    counts = shown["ServiceStatus"]
+    assert (counts["RunningTasks"], counts["DesiredTasks"]) == (running, 1)
 
 
 def test_an_ambiguous_prefix_is_refused(door: Door) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Any
 
 import attrs
@@ -104,11 +104,17 @@ def show_service_with_defaults(service: Service) -> dict[str, Any]:
     return show_service(attrs.evolve(service, spec=_with_defaults(service.spec)))
 
 
-def show_service_status(service: Service, tasks: Sequence[Task]) -> dict[str, Any]:
-    """Return the number of running, desired and completed tasks (``status=true``)."""
+def show_service_status(
+    service: Service, tasks: Sequence[Task], *, down: Container[str] = ()
+) -> dict[str, Any]:
+    """Return the number of running, desired and completed tasks (``status=true``).
+
+    ``down`` has the ids of the nodes that are down. Their tasks keep the state that was last
+    reported, and do not count as running, as in the docker CLI's own count for older engines.
+    """
     iteration = service.job_status.iteration if service.job_status is not None else None
     counted = [one for one in tasks if iteration is None or one.job_iteration == iteration]
-    running = sum(one.state is TaskState.RUNNING for one in counted)
+    running = sum(one.state is TaskState.RUNNING and one.node_id not in down for one in counted)
     completed = sum(one.state is TaskState.COMPLETE for one in counted)
     wanted = sum(one.desired_state is TaskState.RUNNING for one in counted)
     match service.spec.mode:

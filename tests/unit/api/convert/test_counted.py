@@ -23,7 +23,7 @@ from pyswarm.model.specs import ServiceMode
 SPEC = TaskSpec(ContainerSpec("x"))
 TASKS = [
     (TaskState.RUNNING, TaskState.RUNNING),
-    (TaskState.RUNNING, TaskState.SHUTDOWN),  # on a node that is down, say
+    (TaskState.RUNNING, TaskState.SHUTDOWN),  # it is being stopped
     (TaskState.READY, TaskState.READY),  # its restart is delayed
     (TaskState.FAILED, TaskState.SHUTDOWN),
     (TaskState.STARTING, TaskState.COMPLETE),
