@@ -1,0 +1,2 @@
+from pyswarm import ContainerSpec as ContainerSpec
+from pyswarm import TaskSpec as TaskSpec

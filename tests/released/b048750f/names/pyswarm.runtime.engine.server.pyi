@@ -1,0 +1,1 @@
+from pyswarm.runtime.engine import Engine as Engine

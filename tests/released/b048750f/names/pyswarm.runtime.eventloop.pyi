@@ -1,0 +1,1 @@
+from pyswarm.runtime import SystemClock as SystemClock

@@ -1,0 +1,3 @@
+class JsonFormatter():
+    def format(self, record): ...
+from pyswarm.runtime import Observer as Observer
