@@ -38,11 +38,11 @@ from pyswarm.agent import (
 from pyswarm.ca import JoinToken
 from pyswarm.env import Rng
 from pyswarm.errors import Unavailable
+from pyswarm.executors import CallableExecutor
 from pyswarm.model import NodeDescription, NodeState, Platform, Resources, TaskState
 from pyswarm.model.session import ManagerAddress, ToAgent
 from pyswarm.node.messages import JoinRequest
 from pyswarm.runtime import TlsNetwork
-from pyswarm.runtime.executors import CallableExecutor
 from pyswarm.runtime.tls import joining
 
 AGENTS_A_PROCESS = 250

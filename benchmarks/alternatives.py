@@ -25,6 +25,7 @@ from collections.abc import Sequence
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from overlay import BALANCERS, HOSTS, PORT, TASKS, hosts, round_trips, rules, vip
 
+from pyswarm.dataplane.overlay import namespaces
 from pyswarm.network.overlay import (
     INNER_PORT,
     Balance,
@@ -37,7 +38,6 @@ from pyswarm.network.overlay import (
     inner_address,
     mac_of,
 )
-from pyswarm.runtime.overlay import namespaces
 
 CHUNK = bytes(2**16)
 IPSEC = {

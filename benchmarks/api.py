@@ -43,12 +43,12 @@ async def daemon(directory: Path) -> None:
     """Ours, until it is killed."""
     import trio
 
-    from pyswarm.runtime import engine  # in every version that may be compared
-    from pyswarm.runtime.daemon import HostConfig, open_host
+    from pyswarm.daemon import HostConfig, open_host
+    from pyswarm.docker import server  # in every version that may be compared
 
     config = HostConfig(state_dir=directory / "state", name="node-1", tune_gc=True)
     async with open_host(config) as host, trio.open_nursery() as nursery:
-        nursery.start_soon(engine.serve, host, [f"unix://{directory}/api.sock"])
+        nursery.start_soon(server.serve, host, [f"unix://{directory}/api.sock"])
 
 
 def ours(directory: Path) -> list[str]:

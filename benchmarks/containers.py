@@ -20,7 +20,7 @@ from pathlib import Path
 import trio
 
 from pyswarm import Cluster, ContainerExecutor, service_spec
-from pyswarm.runtime.containers import EngineAddress, EngineClient
+from pyswarm.docker.client import EngineAddress, EngineClient
 
 TICKS = os.sysconf("SC_CLK_TCK")
 PORT = 24377

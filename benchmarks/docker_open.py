@@ -21,7 +21,7 @@ from typing import Any
 import trio
 
 from pyswarm import Cluster
-from pyswarm.api.convert import show_node, show_service, show_task
+from pyswarm.docker.api.convert import show_node, show_service, show_task
 from pyswarm.model import Node, NodeDescription, NodeState, Service, Task, TaskState
 from pyswarm.model.build import service_spec
 

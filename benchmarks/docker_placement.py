@@ -33,12 +33,12 @@ import trio
 from swarmkit_placement import as_placement, outcomes
 
 from pyswarm import AddService, Cluster, Unavailable
+from pyswarm.docker.client import EngineAddress, EngineClient
 from pyswarm.env import Rng
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import Replicated, ServiceSpec, Task, TaskState
 from pyswarm.model.build import service_spec
 from pyswarm.node.whatif import what_if
-from pyswarm.runtime.containers import EngineAddress, EngineClient
 from pyswarm.store import Change, Store
 
 PATIENCE_S = 60.0
@@ -169,7 +169,7 @@ def foreseen(store: Store, spec: ServiceSpec, now: float) -> Counter[str]:
 
 def copied(store: Store) -> Store:
     """The swarm as it is now."""
-    copy, because = Store(), Because("copied")
+    copy, because = Store(), Reason("copied")
     changes = {
         kind: {one.id: Change(kind, None, one, because) for one in store.all(kind)}
         for kind in ("swarm", "node", "service", "network", "secret", "config", "task")

@@ -27,8 +27,8 @@ import trio
 from pyswarm import Cluster
 from pyswarm.agent import TaskContext
 from pyswarm.errors import SwarmError
+from pyswarm.executors import CallableExecutor
 from pyswarm.runtime import TlsNetwork
-from pyswarm.runtime.executors import CallableExecutor
 
 PORT = 24377
 MANAGERS = 3

@@ -28,9 +28,9 @@ import trio
 from mesh import BULK_BYTES, COMMON, LOCAL, WEB, answering, ask, configure, free_port
 from raft_processes import cpu_seconds
 
-from pyswarm.runtime.mesh.loop import IN, PollLoop
-from pyswarm.runtime.mesh.relay import Relay, Side
-from pyswarm.runtime.mesh.sockets import connect, send_at_once
+from pyswarm.dataplane.mesh.loop import IN, PollLoop
+from pyswarm.dataplane.mesh.relay import Relay, Side
+from pyswarm.dataplane.mesh.sockets import connect, send_at_once
 
 CORES = len(os.sched_getaffinity(0))
 WAYS = {

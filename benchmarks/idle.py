@@ -28,7 +28,7 @@ import trio
 from mesh import HERE, THERE, OnHost
 
 from pyswarm import Cluster, TlsNetwork
-from pyswarm.runtime.executors import CallableExecutor, Image
+from pyswarm.executors import CallableExecutor, Image
 
 QUIET, DEAF, ASKS = b"q", b"d", b"a"
 

@@ -21,7 +21,7 @@ from pathlib import Path
 
 from pyswarm.env import Rng
 from pyswarm.ids import new_id
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import (
     ContainerSpec,
     NetworkAttachment,
@@ -35,7 +35,7 @@ from pyswarm.model import (
 from pyswarm.store import TURN_CHANGES_MAX, Store
 
 NODES = 1_000
-WHY = Because("benchmark")
+WHY = Reason("benchmark")
 
 
 def resident() -> int:

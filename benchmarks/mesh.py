@@ -35,8 +35,8 @@ import trio
 
 from pyswarm import Cluster, TlsNetwork
 from pyswarm.ca import RootCA
+from pyswarm.executors import CallableExecutor, Image, ProcessExecutor
 from pyswarm.model import Identity, Role
-from pyswarm.runtime.executors import CallableExecutor, Image, ProcessExecutor
 from pyswarm.runtime.tls import Credentials
 
 LOCAL, HERE, THERE = "127.0.0.1", "127.0.2.1", "127.0.2.2"

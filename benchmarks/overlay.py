@@ -33,10 +33,10 @@ from typing import Any
 from mesh import BULK_BYTES, COMMON, WEB, ask, configure
 from pyroute2 import IPRoute
 
+from pyswarm.dataplane.overlay import namespaces
+from pyswarm.dataplane.overlay.fabric import SETTINGS
+from pyswarm.dataplane.overlay.kernel import Kernel
 from pyswarm.network.overlay import Balance, Neighbour, OwnAddress, Rule, Segment, mac_of
-from pyswarm.runtime.overlay import namespaces
-from pyswarm.runtime.overlay.fabric import SETTINGS
-from pyswarm.runtime.overlay.kernel import Kernel
 
 HOSTS = ("192.168.7.1", "192.168.7.2")
 TASKS = ("10.0.0.11", "10.0.0.12")

@@ -32,11 +32,11 @@ import trio
 from api import Client, running
 from raft_processes import cpu_seconds
 
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import Node, NodeState, Replicated, ServiceSpec, TaskSpec, TaskState
 from pyswarm.model.objects import NodeDescription, Service, Task
-from pyswarm.runtime.front.events import Event
-from pyswarm.runtime.web import options, served
+from pyswarm.sdk.events import Event
+from pyswarm.web import options, served
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
@@ -79,7 +79,7 @@ class Changing:
             is_running = old.state is TaskState.RUNNING
             state = TaskState.STARTING if is_running else TaskState.RUNNING
             new = self._tasks[place] = attrs.evolve(old, state=state, version=number)
-            yield Event(number, 0.0, "task", "update", new.id, new.name, Because("x"), old, new)
+            yield Event(number, 0.0, "task", "update", new.id, new.name, Reason("x"), old, new)
 
 
 def swarm() -> Any:

@@ -24,8 +24,8 @@ from raft_callers import load
 from raft_measure import tls_contexts
 from raft_processes import answer, setup
 
-from pyswarm.runtime.channel import Channel
-from pyswarm.runtime.storage.writer import DiskThread
+from pyswarm.ioutil.channel import Channel
+from pyswarm.storage.writer import DiskThread
 
 FILE_BYTES = 256 * 1024 * 1024
 LEADER = "1"

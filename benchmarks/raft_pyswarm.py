@@ -13,11 +13,11 @@ from raft_callers import load
 from raft_measure import tls_contexts
 from raft_processes import answer, setup
 
-from pyswarm.runtime.raftnode import RaftNode, run_raft
-from pyswarm.runtime.storage import FileDirectory, Identity
+from pyswarm.raftnode import RaftNode, run_raft
+from pyswarm.storage import FileDirectory, Identity
 
 try:
-    from pyswarm.runtime.raftnode.transport import TcpTransport
+    from pyswarm.raftnode.transport import TcpTransport
 except ModuleNotFoundError:  # where it was in earlier versions, beside which ``cpu.py`` measures
     from pyswarm.runtime.rafttransport import TcpTransport  # type: ignore[no-redef]
 

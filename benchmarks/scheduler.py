@@ -23,7 +23,7 @@ from time import perf_counter, process_time
 from typing import Any
 
 from pyswarm.env import Rng
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model.objects import Network, NetworkAttachment, Node, NodeDescription, Plugin, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.resources import NANO, ResourceRequirements, Resources
@@ -34,7 +34,7 @@ from pyswarm.scheduler import BinPack, Explainer, Scheduler
 from pyswarm.store import Store
 
 NOW = 1_000_000.0
-WHY = Because("benchmark")
+WHY = Reason("benchmark")
 PLAIN = TaskSpec()
 # SwarmKit (Go) on a machine of this size, seconds by (nodes, tasks, services, constraints).
 SWARMKIT = {

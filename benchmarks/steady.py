@@ -20,7 +20,7 @@ from typing import Any
 
 from lone_leader import LoneLeader, description
 
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import (
     Identity,
     Node,
@@ -39,7 +39,7 @@ from pyswarm.store import Transaction
 
 SERVICES = 100
 FEW = 1_000
-WHY = Because("benchmark")
+WHY = Reason("benchmark")
 REPORTS = 1_000
 
 Rows = list[dict[str, object]]

@@ -21,7 +21,7 @@ from typing import Any
 
 from pyswarm.env import Rng
 from pyswarm.ids import new_id
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import (
     ContainerSpec,
     Node,
@@ -37,7 +37,7 @@ from pyswarm.model import (
 from pyswarm.store import TURN_CHANGES_MAX, SnapshotReader, Store, Transaction
 
 SERVICES, NODES = 100, 1_000
-CREATE, PLACE, REPORT = Because("scale-up"), Because("place"), Because("status")
+CREATE, PLACE, REPORT = Reason("scale-up"), Reason("place"), Reason("status")
 
 
 class Pauses:

@@ -18,11 +18,11 @@ import trio
 from pyswarm import Cluster
 from pyswarm.agent import TaskContext, task_context
 from pyswarm.agent.executor import TaskFile
+from pyswarm.executors import ProcessExecutor
+from pyswarm.ioutil.capabilities import can_make_namespaces
+from pyswarm.ioutil.process_table import below
 from pyswarm.model import ContainerSpec, Replicated, ServiceSpec, Task, TaskSpec
 from pyswarm.model.resources import Limits, ResourceRequirements
-from pyswarm.runtime.executors import ProcessExecutor
-from pyswarm.runtime.executors.capabilities import can_make_namespaces
-from pyswarm.runtime.executors.processtable import below
 
 STARTS = 30
 REPLICAS = 50

@@ -22,8 +22,8 @@ from pyswarm.machine import Effect
 from pyswarm.model import Role, Service, TaskState, UpdateState, service_spec
 from pyswarm.model.requests import CreateService, UpdateService
 from pyswarm.node import PersistLog
-from pyswarm.runtime.front.changes import changed
-from pyswarm.sim.world import Host, World
+from pyswarm.sdk.changes import changed
+from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store
 
 MANAGERS, WORKERS = 3, 20
@@ -48,7 +48,7 @@ class Swarm:
         self.wait(lambda: all(host.is_up for host in hosts))
         self.world.run(20.0)
 
-    def _observe(self, now: float, host: Host, effect: Effect) -> None:
+    def _observe(self, now: float, host: SimulatedHost, effect: Effect) -> None:
         if isinstance(effect, PersistLog) and host is self.world.leader():
             for entry in effect.ready.entries:
                 self.turns += 1

@@ -8,7 +8,7 @@ import sys
 import trio
 
 from pyswarm import Cluster, TlsNetwork
-from pyswarm.runtime.executors import Image, ProcessExecutor
+from pyswarm.executors import Image, ProcessExecutor
 
 DB = """
 import os, socket

@@ -13,8 +13,8 @@ import json
 import trio
 
 from pyswarm.errors import SwarmError
-from pyswarm.runtime import RaftNode, TcpTransport, run_raft
-from pyswarm.runtime.storage import FileDirectory, Identity
+from pyswarm.raftnode import RaftNode, TcpTransport, run_raft
+from pyswarm.storage import FileDirectory, Identity
 
 
 class ReplicatedDict(dict[str, str]):

@@ -13,7 +13,7 @@ from urllib.request import urlopen
 import trio
 
 from pyswarm import Cluster, TlsNetwork
-from pyswarm.runtime.executors import Image, ProcessExecutor
+from pyswarm.executors import Image, ProcessExecutor
 
 NODES = [f"127.0.1.{number}" for number in range(1, 11)]
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import trio
 
 from pyswarm import Cluster, ProcessExecutor
-from pyswarm.runtime.executors import Image
+from pyswarm.executors import Image
 
 FILE = """
 services:

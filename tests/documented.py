@@ -28,7 +28,7 @@ import pyswarm.errors
 from pyswarm import Cluster, Daemon, Event
 from pyswarm.ca import RootCA
 from pyswarm.errors import SwarmError, Unavailable
-from pyswarm.runtime.storage import FileDirectory
+from pyswarm.storage import FileDirectory
 from swarms import free_ports, one_node, until
 
 ROOT = Path(__file__).parents[1]

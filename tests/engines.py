@@ -27,9 +27,9 @@ import attrs
 import pytest
 import trio
 
+from pyswarm.docker.client import EngineAddress, EngineClient
+from pyswarm.docker.client.engine import EngineRefusal, NoSuchObject
 from pyswarm.errors import SwarmError
-from pyswarm.runtime.containers import EngineAddress, EngineClient
-from pyswarm.runtime.containers.client import EngineRefusal, NoSuchObject
 
 IMAGE = "localhost/busybox:latest"
 NAMES = ("docker", "podman")

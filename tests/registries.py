@@ -12,8 +12,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+from pyswarm.docker.registry.http import fetch
 from pyswarm.errors import Unavailable
-from pyswarm.runtime.registry.http import fetch
 from swarms import free_ports, until
 
 REGISTRY = shutil.which("docker-registry") or ""

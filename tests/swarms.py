@@ -12,8 +12,8 @@ import trio
 
 from pyswarm import Cluster
 from pyswarm.agent import TaskContext
+from pyswarm.executors import CallableExecutor
 from pyswarm.runtime import MemoryNetwork
-from pyswarm.runtime.executors import CallableExecutor
 
 WAIT_S = 100.0  # a guard, far above what anything here takes on a busy machine
 

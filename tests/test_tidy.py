@@ -40,6 +40,7 @@ from tidy.source import (
     parse,
     shadowed,
     strings,
+    unit_of,
     walk,
 )
 
@@ -69,7 +70,7 @@ def why_refused(unit: str, found: Import) -> str | None:
     """Why the map does not let ``unit`` import this, or None."""
     parts = found.target.split(".")
     own = parts[0] == "pyswarm"
-    other = parts[1] if own and len(parts) > 1 else "__init__" if own else parts[0]
+    other = unit_of(found.target) if own else parts[0]
     if (unit, other) in house.ONLY_INSIDE_FUNCTIONS and not found.inside:
         return "only inside a function"
     if (unit, found.target) in house.STDLIB_EXCEPTIONS or (own and other == unit):
@@ -203,9 +204,12 @@ def test_every_module_opens_with_its_theory() -> None:
 
 
 @pytest.mark.parametrize("name", sorted(n for n, module in modules().items() if module.is_init))
-def test_a_package_names_its_public_face(name: str) -> None:
+def test_a_package_is_public_or_says_that_it_is_internal(name: str) -> None:
     package = import_module(name)
-    assert hasattr(package, "__all__"), "no __all__"
+    if name not in house.PUBLIC_PACKAGES:
+        assert package.__doc__.startswith("Internal: ")
+        assert "__all__" not in vars(package)
+        return
     assert len(package.__all__) == len(set(package.__all__)), "a name stands twice"
     if name != "pyswarm":  # lazy; its names have a test of their own
         report([f"{name}.{item}" for item in package.__all__ if not hasattr(package, item)])
@@ -226,7 +230,7 @@ def test_the_version_is_that_of_the_distribution() -> None:
 def test_public_names_are_the_same_for_type_checkers() -> None:
     typed = {found.target for found in imports(modules()["pyswarm"]) if not found.inside}
     table = {f"{module}.{name}" for name, module in pyswarm._HOME.items()}
-    typed -= {"pyswarm.moved.MovedModules"}
+    typed -= {"pyswarm.moved"}
     assert {target for target in typed if target.startswith("pyswarm.")} == table
 
 

@@ -3,7 +3,7 @@
 ``async with Cluster.init() as cluster`` founds a swarm with this node as its first manager;
 ``Cluster.join`` makes this node part of one, ``Cluster.open`` restarts the node of a state
 directory. The swarm's objects are attributes (``cluster.services``) with methods of their own, and
-each method here is one call into :mod:`pyswarm.runtime.front`, which does the work.
+each method here is one call into :mod:`pyswarm.sdk`, which does the work.
 
 Leaving the block stops this node; it stays a member of its swarm (``await cluster.leave()`` ends
 its membership). All arguments are keyword-only and checked at once. Errors are those of
@@ -17,31 +17,35 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapp
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from pyswarm import sdk
+from pyswarm.daemon import HostVerbs, remote
+from pyswarm.docker import swarm as docker
 from pyswarm.model import Availability, Role, Swarm
-from pyswarm.runtime import docker, front
-from pyswarm.runtime.daemon import HostVerbs, remote
-from pyswarm.runtime.front import AddService as AddService
-from pyswarm.runtime.front import Blocked as Blocked
-from pyswarm.runtime.front import ChangeService as ChangeService
-from pyswarm.runtime.front import Converged as Converged
-from pyswarm.runtime.front import Drain as Drain
-from pyswarm.runtime.front import Event as Event
-from pyswarm.runtime.front import Failed as Failed
-from pyswarm.runtime.front import Lose as Lose
-from pyswarm.runtime.front import Rebalance as Rebalance
-from pyswarm.runtime.front import Remove as Remove
-from pyswarm.runtime.front import Scale as Scale
-from pyswarm.runtime.front import Status as Status
-from pyswarm.runtime.front import WhatIf as WhatIf
-from pyswarm.runtime.front import authority, resolution, scaling
-from pyswarm.runtime.front.rebalancing import Rebalanced, rebalanced
-from pyswarm.runtime.front.scaling import Load as Load
-from pyswarm.runtime.front.scaling import by_cpu as by_cpu
-from pyswarm.runtime.front.startup import Entrance
 from pyswarm.scheduler import Filter, Strategy
+from pyswarm.sdk import (
+    AddService as AddService,
+    Blocked as Blocked,
+    ChangeService as ChangeService,
+    Converged as Converged,
+    Drain as Drain,
+    Event as Event,
+    Failed as Failed,
+    Lose as Lose,
+    Rebalance as Rebalance,
+    Remove as Remove,
+    Scale as Scale,
+    Status as Status,
+    WhatIf as WhatIf,
+    authority,
+    resolution,
+    scaling,
+)
+from pyswarm.sdk.rebalancing import Rebalanced, rebalanced
+from pyswarm.sdk.scaling import Load as Load, by_cpu as by_cpu
+from pyswarm.sdk.startup import GuardedContext
 
 if TYPE_CHECKING:
-    from pyswarm.runtime.web import Page
+    from pyswarm.web import Page
 
 T = TypeVar("T")
 
@@ -49,15 +53,15 @@ T = TypeVar("T")
 class Cluster:
     """One node of a swarm, and through it the swarm. The class methods create it."""
 
-    def __init__(self, member: front.Member) -> None:
+    def __init__(self, member: sdk.Member) -> None:
         self._member = member
-        self.services = front.Services(member)
-        self.tasks = front.Tasks(member)
-        self.nodes = front.Nodes(member)
-        self.networks = front.Networks(member)
-        self.secrets = front.Secrets(member)
-        self.configs = front.Configs(member)
-        self.stacks = front.Stacks(member)
+        self.services = sdk.Services(member)
+        self.tasks = sdk.Tasks(member)
+        self.nodes = sdk.Nodes(member)
+        self.networks = sdk.Networks(member)
+        self.secrets = sdk.Secrets(member)
+        self.configs = sdk.Configs(member)
+        self.stacks = sdk.Stacks(member)
 
     # -- constructors
 
@@ -65,9 +69,9 @@ class Cluster:
     def init(
         cls,
         *,
-        state_dir: front.StateDir | None = None,
-        network: front.Network | None = None,
-        executor: front.Executor | None = None,
+        state_dir: sdk.StateDir | None = None,
+        network: sdk.Network | None = None,
+        executor: sdk.Executor | None = None,
         advertise_addr: str | None = None,
         listen_addr: str | None = None,
         data_path_addr: str | None = None,
@@ -79,8 +83,8 @@ class Cluster:
         labels: Mapping[str, str] | None = None,
         own_thread: bool = False,
         tune_gc: bool = False,
-        observer: front.Observer | None = None,
-        raft: front.RaftConfig | None = None,
+        observer: sdk.Observer | None = None,
+        raft: sdk.RaftConfig | None = None,
         strategy: Strategy | str | None = None,
         filters: Sequence[Filter] | None = None,
         root_cert: authority.Pem | None = None,
@@ -106,14 +110,14 @@ class Cluster:
         Raises ``InvalidArgument`` at once, ``FailedPrecondition`` if the directory holds a node.
         """
         given = locals()
-        settings = front.settings({key: given[key] for key in front.OPTIONS})
-        swarm = front.new_swarm(
+        settings = sdk.settings({key: given[key] for key in sdk.OPTIONS})
+        swarm = sdk.new_swarm(
             default_addr_pools=default_addr_pools,
             subnet_size=subnet_size,
             autolock=autolock,
             root_ca=authority.given_root(root_cert, root_key, settings.network),
         )
-        return cls._enter(settings, front.found(settings, swarm), front.until_ready)
+        return cls._enter(settings, sdk.init_swarm(settings, swarm), sdk.until_ready)
 
     @classmethod
     def join(
@@ -125,16 +129,14 @@ class Cluster:
         node has a session with the leader and, as a manager, its vote. Raises ``InvalidArgument``
         (a wrong token), ``Unavailable`` (no manager answers), ``FailedPrecondition``.
         """
-        settings = front.settings(options)
-        prepare = front.join(
-            settings, front.remotes(remote_addrs, options), front.checked_token(token)
-        )
-        return cls._enter(settings, prepare, front.until_joined)
+        settings = sdk.settings(options)
+        prepare = sdk.join(settings, sdk.remotes(remote_addrs, options), sdk.checked_token(token))
+        return cls._enter(settings, prepare, sdk.until_joined)
 
     @classmethod
     def open(
         cls,
-        state_dir: front.StateDir,
+        state_dir: sdk.StateDir,
         *,
         unlock_key: str | None = None,
         force_new_cluster: bool = False,
@@ -150,14 +152,14 @@ class Cluster:
         swarm has a leader again. Raises ``Locked``, and ``FailedPrecondition`` if the directory has
         no node or a state that must not be used (subclasses say why; nothing is changed then).
         """
-        settings = front.settings({**options, "state_dir": state_dir})
-        how = front.resuming(unlock_key, force_new_cluster)
-        return cls._enter(settings, front.reopen(settings, how), front.at_once)
+        settings = sdk.settings({**options, "state_dir": state_dir})
+        how = sdk.resuming(unlock_key, force_new_cluster)
+        return cls._enter(settings, sdk.reopen(settings, how), sdk.at_once)
 
     @classmethod
     def open_or_init(
         cls,
-        state_dir: front.StateDir,
+        state_dir: sdk.StateDir,
         *,
         default_addr_pools: Sequence[str] = ("10.0.0.0/8",),
         subnet_size: int = 24,
@@ -166,12 +168,12 @@ class Cluster:
         **options: Any,
     ) -> AbstractAsyncContextManager[Cluster]:
         """Restart the node of the directory, or found a swarm if it holds none."""
-        settings = front.settings({**options, "state_dir": state_dir})
-        swarm = front.new_swarm(
+        settings = sdk.settings({**options, "state_dir": state_dir})
+        swarm = sdk.new_swarm(
             default_addr_pools=default_addr_pools, subnet_size=subnet_size, autolock=autolock
         )
-        how = front.resuming(unlock_key)
-        return cls._enter(settings, front.reopen_or_found(settings, swarm, how), front.at_once)
+        how = sdk.resuming(unlock_key)
+        return cls._enter(settings, sdk.reopen_or_found(settings, swarm, how), sdk.at_once)
 
     @classmethod
     def connect(
@@ -194,7 +196,7 @@ class Cluster:
         if nothing answers, and ``FailedPrecondition`` or ``Locked`` if what answers is not a
         running manager (:class:`Daemon` can make pyswarm's daemon one).
         """
-        return Entrance("Cluster", cls._connected(url, write, certificates))
+        return GuardedContext("Cluster", cls._connected(url, write, certificates))
 
     @classmethod
     @asynccontextmanager
@@ -209,7 +211,7 @@ class Cluster:
             async with docker.docker_swarm(cls, engine, write=bool(write)) as cluster:
                 yield cluster
             return
-        async with remote.dialed(url, write=write is not False) as line:
+        async with remote.open_connection(url, write=write is not False) as line:
             cluster = remote.cluster_over(cls, line)
             if not line.is_in_swarm:
                 await cluster.status()  # raises why
@@ -217,16 +219,16 @@ class Cluster:
 
     @classmethod
     def _enter(
-        cls, settings: front.Settings, prepare: front.Prepare, wait: front.Wait
+        cls, settings: sdk.Settings, prepare: sdk.Prepare, wait: sdk.Wait
     ) -> AbstractAsyncContextManager[Cluster]:
-        return Entrance("Cluster", cls._entered(settings, prepare, wait))
+        return GuardedContext("Cluster", cls._entered(settings, prepare, wait))
 
     @classmethod
     @asynccontextmanager
     async def _entered(
-        cls, settings: front.Settings, prepare: front.Prepare, wait: front.Wait
+        cls, settings: sdk.Settings, prepare: sdk.Prepare, wait: sdk.Wait
     ) -> AsyncIterator[Cluster]:
-        async with front.entered(settings, prepare, wait) as member:
+        async with sdk.entered(settings, prepare, wait) as member:
             yield cls(member)
 
     # -- this node
@@ -252,17 +254,17 @@ class Cluster:
         return self._member.is_leader
 
     @property
-    def node(self) -> front.NodeHandle:
+    def node(self) -> sdk.NodeHandle:
         """This node, as the swarm last described it."""
-        return front.own_node(self._member)
+        return sdk.own_node(self._member)
 
-    async def status(self) -> front.Status:
+    async def status(self) -> sdk.Status:
         """Return this node's view of itself and the swarm, without waiting; on workers too."""
-        return await front.status(self._member)
+        return await sdk.status(self._member)
 
     async def wait_ready(self, *, timeout: float | None = None) -> None:
         """Wait until there is a leader and this node is ready. Raises ``DeadlineExceeded``."""
-        await front.wait_ready(self._member, timeout)
+        await sdk.wait_ready(self._member, timeout)
 
     async def wait_stopped(self) -> str:
         """Wait until the node has stopped by itself (left, or removed); return the reason."""
@@ -270,7 +272,7 @@ class Cluster:
 
     async def leave(self, *, force: bool = False) -> None:
         """Leave the swarm; the node stops and forgets it. A manager needs ``force``."""
-        await front.leave(self._member, force=force)
+        await sdk.leave(self._member, force=force)
 
     async def crash(self) -> None:
         """Stop this node and its tasks at once, as if its process had died, to test failures. Its
@@ -281,25 +283,25 @@ class Cluster:
 
     async def swarm(self) -> Swarm:
         """Return the swarm's own object: settings and pools, without keys and tokens."""
-        return await front.swarm_object(self._member)
+        return await sdk.swarm_object(self._member)
 
     async def join_token(self, role: Role | str = "worker") -> str:
         """Return the token that admits ``"worker"`` or ``"manager"`` nodes. It is a secret."""
-        return await front.join_token(self._member, role)
+        return await sdk.join_token(self._member, role)
 
     async def rotate_join_token(self, role: Role | str = "worker") -> str:
         """Replace the token and return the new one; the old one admits no more nodes."""
-        return await front.rotate_join_token(self._member, role)
+        return await sdk.rotate_join_token(self._member, role)
 
     async def unlock_key(self) -> str:
         """Return the key that unlocks a restarted manager while autolock is on, ``SWMKEY-1-…``; ""
         while it is off. Keep it outside the swarm, and handle it like a password."""
-        return await front.unlock_key(self._member)
+        return await sdk.unlock_key(self._member)
 
     async def rotate_unlock_key(self) -> str:
         """Replace the unlock key and return the new one; "" while autolock is off. A manager that
         is down now needs the previous key to restart."""
-        return await front.rotate_unlock_key(self._member)
+        return await sdk.rotate_unlock_key(self._member)
 
     async def rotate_ca(
         self,
@@ -326,9 +328,9 @@ class Cluster:
         """Change settings: ``autolock``, ``labels``, ``task_history_retention_limit``,
         ``heartbeat_period`` (seconds), ``default_log_driver``, ``node_cert_expiry`` (seconds),
         ``snapshot_interval``, ``keep_old_snapshots``, ``log_entries_for_slow_followers``."""
-        return await front.update(self._member, settings)
+        return await sdk.update(self._member, settings)
 
-    async def backup(self, path: str | os.PathLike[str], *, stale: bool = False) -> front.Backup:
+    async def backup(self, path: str | os.PathLike[str], *, stale: bool = False) -> sdk.Backup:
         """Write a backup of the swarm to the new directory ``path``, from this running manager: all
         that was settled at the time of the call (with ``stale``, as far as this member knows, which
         needs no leader). Commands continue meanwhile.
@@ -337,7 +339,7 @@ class Cluster:
         readable for the files' owner. ``pyswarm restore`` makes a state directory of it. Raises
         ``AlreadyExists``, ``ResourceExhausted`` (no room) and ``Unavailable``.
         """
-        return await front.backup(self._member, path, stale=stale)
+        return await sdk.backup(self._member, path, stale=stale)
 
     async def resolve(self, name: str) -> resolution.Resolved:
         """Return the addresses of a service, alias or task, as DNS gives them on its network.
@@ -348,8 +350,8 @@ class Cluster:
         return await resolution.resolve(self._member, name)
 
     def events(
-        self, after: front.After = None, *, kinds: Collection[str] | None = None
-    ) -> front.Stream[front.Event]:
+        self, after: sdk.After = None, *, kinds: Collection[str] | None = None
+    ) -> sdk.Stream[sdk.Event]:
         """Return a stream of all changes after ``after`` (None: this call), tasks included.
 
         To resume, pass the ``position`` of an event that ``is_last``, or its text. A plain version
@@ -357,14 +359,14 @@ class Cluster:
         the history does not reach back so far, for a position from before a restore, and for a
         reader that is too slow: then list the objects and watch again.
         """
-        return front.events(self._member, after, kinds)
+        return sdk.events(self._member, after, kinds)
 
     def web(
         self,
         address: str = "127.0.0.1:8090",
         *,
         token: str | None = None,
-        certificate: tuple[front.StateDir, front.StateDir] | None = None,
+        certificate: tuple[sdk.StateDir, sdk.StateDir] | None = None,
     ) -> AbstractAsyncContextManager[Page]:
         """Serve a page that shows the swarm in a browser, for the duration of the block:
         ``async with cluster.web() as page: print(page.url)``. Needs the extra ``web``.
@@ -374,13 +376,13 @@ class Cluster:
         address contains a secret ``token``. See docs/web.md. Raises ``InvalidArgument``,
         ``AlreadyExists`` and ``Unavailable`` for the address.
         """
-        return Entrance("Page", self._served(address, token, certificate))
+        return GuardedContext("Page", self._served(address, token, certificate))
 
     @asynccontextmanager
     async def _served(
         self, address: str, token: str | None, certificate: Any
     ) -> AsyncIterator[Page]:
-        from pyswarm.runtime.web import options, served
+        from pyswarm.web import options, served
 
         where = options(address, token=token, certificate=certificate)
         async with served(lambda: self, where) as page:
@@ -388,7 +390,7 @@ class Cluster:
 
     def autoscale(
         self,
-        service: str | front.ServiceHandle,
+        service: str | sdk.ServiceHandle,
         rule: scaling.Rule | None = None,
         *,
         min: int = 1,
@@ -406,7 +408,7 @@ class Cluster:
         change with its reason. If the rule raises, this is logged and the service stays as it is.
         """
         how = scaling.Scaling(rule, min, max, cooldown, every)
-        return Entrance("Autoscaler", scaling.autoscaled(self.services, service, how))
+        return GuardedContext("Autoscaler", scaling.autoscaled(self.services, service, how))
 
     def collector(self) -> Any:
         """Return a collector of this node's metrics for a program's own ``prometheus_client``
@@ -415,19 +417,19 @@ class Cluster:
         A scrape may come from any thread. Raises ``FailedPrecondition`` for a daemon's swarm: the
         daemon serves its metrics itself (``--web``).
         """
-        from pyswarm.runtime.web.metrics import collector
+        from pyswarm.web.metrics import collector
 
         return collector(self._member)
 
     async def plan(
         self,
-        change: front.Hypothesis | Sequence[front.Hypothesis] = (),
+        change: sdk.Hypothesis | Sequence[sdk.Hypothesis] = (),
         *,
         drain: str | Sequence[str] = (),
         lose: str | Sequence[str] = (),
         scale: Mapping[str, int] | None = None,
         remove: str | Sequence[str] = (),
-    ) -> front.WhatIf:
+    ) -> sdk.WhatIf:
         """Return what ``change`` would do at once, without doing it: :class:`Drain`, :class:`Lose`,
         :class:`Scale`, :class:`AddService`, :class:`ChangeService`, :class:`Remove`,
         :class:`Rebalance`.
@@ -435,8 +437,8 @@ class Cluster:
         The keywords are short for these: ``plan(drain="node-3", scale={"web": 9})``. Nodes are
         given by name or by a constraint: ``lose="node.labels.rack==3"``.
         """
-        changes = front.hypotheses(change, drain=drain, lose=lose, scale=scale, remove=remove)
-        return await front.plan(self._member, changes)
+        changes = sdk.hypotheses(change, drain=drain, lose=lose, scale=scale, remove=remove)
+        return await sdk.plan(self._member, changes)
 
     async def rebalance(
         self,
@@ -459,11 +461,11 @@ class Cluster:
     async def explain(self, what: Any) -> Any:
         """Explain why a task (a handle, a ``Task``, an id) is on its node or has none. For a
         service (also by name), return one :class:`Explanation` for each task it wants."""
-        return await front.explain(self._member, what)
+        return await sdk.explain(self._member, what)
 
-    async def check(self) -> list[front.Violation]:
+    async def check(self) -> list[sdk.Violation]:
         """Return the invariants that the swarm's state breaks; each is a bug of pyswarm."""
-        return await front.check(self._member)
+        return await sdk.check(self._member)
 
     def __repr__(self) -> str:
         return f"<Cluster node={self.node_id} addr={self.addr}>"
@@ -481,12 +483,12 @@ class Daemon(HostVerbs):
     @classmethod
     def connect(cls, url: str | os.PathLike[str]) -> AbstractAsyncContextManager[Daemon]:
         """Connect to the daemon at the control socket ``unix:///path``. Raises ``Unavailable``."""
-        return Entrance("Daemon", cls._connected(url))
+        return GuardedContext("Daemon", cls._connected(url))
 
     @classmethod
     @asynccontextmanager
     async def _connected(cls, url: str | os.PathLike[str]) -> AsyncIterator[Daemon]:
-        async with remote.dialed(url) as line:
+        async with remote.open_connection(url) as line:
             daemon = remote.daemon_over(cls, line)
             daemon.cluster = remote.cluster_over(Cluster, line)
             yield daemon
@@ -498,4 +500,4 @@ async def run_in_asyncio(main: Callable[..., Awaitable[T]], *args: Any) -> T:
     trio runs as a guest of asyncio's loop, in the same thread. Cancelling the asyncio task cancels
     ``main``, and waits for it.
     """
-    return await front.run_in_asyncio(main, *args)
+    return await sdk.run_in_asyncio(main, *args)

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar, runtime_checkable
 import attrs
 
 from pyswarm.env import Rng
+from pyswarm.moved import released_names
 
 if TYPE_CHECKING:
     from attrs import frozen as frozen
@@ -39,7 +40,7 @@ class Effect:
 
 
 @frozen
-class Because:
+class Reason:
     """The reason for a change, stored with it: a code and its arguments."""
 
     code: str
@@ -81,5 +82,9 @@ class Reconciler(Protocol[TxT, ChangeT]):
 
 
 def plain(value: Any) -> str | int | float:
-    """Convert a value to an argument of :class:`Because`."""
+    """Convert a value to an argument of :class:`Reason`."""
     return value if isinstance(value, (str, int, float)) else str(value)
+
+
+if not TYPE_CHECKING:
+    __getattr__ = released_names(__name__)

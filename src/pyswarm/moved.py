@@ -1,99 +1,346 @@
-"""Modules that moved since a release: their old paths import them, with a warning.
+"""Internal: keeps the import paths of earlier releases working.
 
-A program written against an earlier release keeps working. To move a module, add its row here.
+Everything that a release offered stays importable permanently, without a warning. ``MODULES`` maps
+old module paths to current ones, and ``NAMES`` lists the names that an old module had and its
+current counterpart lacks. All paths are relative to ``pyswarm``.
+
+Importing an old path creates a small module that forwards to the current one. A package that kept
+its path but lost a name sets ``__getattr__ = released_names(__name__)``.
 """
 
 from __future__ import annotations
 
 import sys
-import warnings
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import TYPE_CHECKING, cast
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from importlib.abc import Loader
+    from types import CodeType
 
-MOVED = {
+MODULES = {
+    "api": "docker.api",
+    "api.asks": "docker.api.operations",
+    "api.client.looks": "docker.api.client.read_set",
+    "api.client.marks": "docker.api.client.secret_digests",
+    "api.containerstats": "docker.api.container_stats",
+    "api.containerview": "docker.api.container_view",
+    "api.convert.taskobjects": "docker.api.convert.task_objects",
+    "api.facts": "docker.api.host_info",
+    "api.hosting": "docker.api.host_operations",
+    "api.netview": "docker.api.network_view",
+    "api.swarmspec": "docker.api.swarm_spec",
+    "cli.stackverbs": "cli.stack_commands",
+    "compose.things": "compose.resources",
+    "dispatch.networks": "dispatch.network_table",
+    "model.given": "model.specs",
+    "model.hostports": "model.host_ports",
+    "model.ownsettings": "model.label_settings",
+    "model.stepnotes": "model.step_notes",
+    "model.texts": "model.strings",
+    "model.twins": "model.fastcopy",
+    "network.doors": "network.loopback_rules",
+    "network.networks": "network.topology",
+    "network.proxyprotocol": "network.proxy_protocol",
+    "network.reach": "network.reachability",
+    "node.certified": "node.certificate_policy",
+    "node.constraints": "node.services",
     "node.custom": "node.extensions",
+    "node.notes": "node.explain",
     "node.office": "node.leadership",
-    "node.trap": "node.updateorder",
-    "runtime.asyncio_host": "runtime.eventloop.asyncio_host",
-    "runtime.clock": "runtime.eventloop.clock",
-    "runtime.collector": "runtime.eventloop.collector",
-    "runtime.company": "runtime.eventloop.concurrency",
-    "runtime.disk": "runtime.storage.nodedisk",
+    "node.seats": "node.membership",
+    "node.stackdiff": "node.stack_diff",
+    "node.stackrecord": "node.stack_record",
+    "node.stackrules": "node.stack_rules",
+    "node.stackundo": "node.stack_undo",
+    "node.times": "node.clock",
+    "node.together": "node.batch",
+    "node.trap": "node.update_order",
+    "node.updateorder": "node.update_order",
+    "orchestrator.firststart": "orchestrator.depends_on",
+    "orchestrator.networks": "orchestrator.address_usage",
+    "orchestrator.secrecy": "orchestrator.key_manager",
+    "orchestrator.sentences": "orchestrator.event_messages",
+    "orchestrator.trouble": "orchestrator.diagnosis",
+    "runtime.asyncio_host": "ioutil.asyncio_host",
+    "runtime.channel": "ioutil.channel",
+    "runtime.clock": "ioutil.clock",
+    "runtime.collector": "ioutil.collector",
+    "runtime.company": "ioutil.concurrency",
+    "runtime.containers": "executors.container",
+    "runtime.containers.addresses": "docker.client.addresses",
+    "runtime.containers.client": "docker.client.engine",
+    "runtime.containers.honours": "executors.container.field_support",
+    "runtime.containers.logs": "docker.client.logs",
+    "runtime.containers.oomkills": "executors.container.states",
+    "runtime.containers.output": "docker.client.output",
+    "runtime.containers.ssh": "docker.client.ssh",
+    "runtime.containers.taskfiles": "executors.container.task_files",
+    "runtime.daemon": "daemon",
+    "runtime.daemon.life": "daemon.node_runner",
+    "runtime.daemon.memory": "daemon.saved_addresses",
+    "runtime.daemon.verbs": "daemon.rpc_methods",
+    "runtime.disk": "runtime.node_disk",
+    "runtime.dns": "dataplane.dns",
+    "runtime.docker": "docker.swarm",
+    "runtime.docker.counterparts": "docker.swarm.adapters",
+    "runtime.docker.news": "docker.swarm.watch",
+    "runtime.docker.verbs": "docker.swarm.methods",
     "runtime.drive": "runtime.driver",
-    "runtime.drivers": "runtime.secretdrivers",
-    "runtime.errorgroups": "runtime.eventloop.errorgroups",
-    "runtime.execs": "runtime.engine.execs",
-    "runtime.executors.usage": "runtime.executors.processtable",
-    "runtime.executors.logoptions": "runtime.executors.logfiles",
-    "runtime.facts": "runtime.engine.hostinfo",
-    "runtime.following": "runtime.engine.feed",
-    "runtime.front.describing": "runtime.front.startup",
-    "runtime.front.entering": "runtime.front.startup",
-    "runtime.front.founding": "runtime.front.bootstrap",
-    "runtime.front.leaving": "runtime.front.departure",
-    "runtime.front.locking": "runtime.front.autolock",
-    "runtime.front.logdesk": "runtime.front.logbroker",
-    "runtime.front.logstatus": "runtime.front.raftstatus",
-    "runtime.front.options": "runtime.front.logs",
-    "runtime.front.pinning": "runtime.registry.pinning",
-    "runtime.front.places": "runtime.front.location",
-    "runtime.front.position": "runtime.front.events",
-    "runtime.front.replacing": "runtime.front.swarm",
-    "runtime.front.updating": "runtime.front.updatestatus",
-    "runtime.front.ways": "runtime.front.startup",
-    "runtime.http": "runtime.engine.http",
-    "runtime.images": "runtime.registry.resolver",
-    "runtime.keywrap": "runtime.storage.autolock",
-    "runtime.listen": "runtime.daemon.listener",
-    "runtime.local": "runtime.engine.local",
-    "runtime.parts": "runtime.storage.staging",
-    "runtime.raftaddresses": "runtime.raftnode.addresses",
-    "runtime.raftclock": "runtime.raftnode.clock",
-    "runtime.raftgreeting": "runtime.raftnode.handshake",
-    "runtime.raftmetrics": "runtime.raftnode.metrics",
-    "runtime.raftpeers": "runtime.raftnode.peers",
-    "runtime.raftrun": "runtime.raftnode.lifecycle",
-    "runtime.raftsnapshots": "runtime.raftnode.snapshots",
-    "runtime.raftstart": "runtime.raftnode.bootstrap",
-    "runtime.rafttls": "runtime.channel",
-    "runtime.rafttransport": "runtime.raftnode.transport",
-    "runtime.raftwaiter": "runtime.raftnode.outcomes",
-    "runtime.statemachine": "runtime.raftnode.statemachine",
-    "runtime.storage.disk": "runtime.storage.writer",
-    "runtime.top": "runtime.engine.local",
-    "runtime.waiter": "runtime.eventloop.waiter",
+    "runtime.drivers": "runtime.secret_drivers",
+    "runtime.engine": "docker.server",
+    "runtime.engine.http": "ioutil.httpserver",
+    "runtime.errorgroups": "ioutil.errorgroups",
+    "runtime.eventloop": "ioutil",
+    "runtime.eventloop.lag": "ioutil.clock",
+    "runtime.execs": "docker.server.execs",
+    "runtime.executors": "executors",
+    "runtime.executors.belonging": "executors.ownership",
+    "runtime.executors.callable": "executors.function",
+    "runtime.executors.capabilities": "ioutil.capabilities",
+    "runtime.executors.cgroups": "executors.process.cgroups",
+    "runtime.executors.execution": "executors.process.execution",
+    "runtime.executors.honours": "executors.field_support",
+    "runtime.executors.hostports": "dataplane.host_ports",
+    "runtime.executors.launcher": "executors.process.launcher",
+    "runtime.executors.lives": "executors.task_times",
+    "runtime.executors.logfiles": "executors.process.logfiles",
+    "runtime.executors.logoptions": "executors.process.logfiles",
+    "runtime.executors.logwriter": "executors.process.logwriter",
+    "runtime.executors.ownports": "dataplane.port_discovery",
+    "runtime.executors.process": "executors.process.executor",
+    "runtime.executors.processtable": "ioutil.process_table",
+    "runtime.executors.procfs": "ioutil.procfs",
+    "runtime.executors.psutiltable": "ioutil.psutil_table",
+    "runtime.executors.sandbox": "executors.process.sandbox",
+    "runtime.executors.supervised": "executors.process.supervised",
+    "runtime.executors.supervisor": "executors.process.supervisor",
+    "runtime.executors.surroundings": "executors.process.sandbox_plan",
+    "runtime.executors.tasknames": "dataplane.hosts_files",
+    "runtime.executors.thread": "ioutil.thread",
+    "runtime.executors.usage": "ioutil.process_table",
+    "runtime.executors.volumemounts": "executors.process.volume_mounts",
+    "runtime.executors.volumeoptions": "executors.volume_options",
+    "runtime.executors.zygote": "executors.process.zygote",
+    "runtime.facts": "docker.server.hostinfo",
+    "runtime.following": "docker.server.feed",
+    "runtime.front": "sdk",
+    "runtime.front.bootstrap": "runtime.bootstrap",
+    "runtime.front.describing": "sdk.startup",
+    "runtime.front.entering": "sdk.startup",
+    "runtime.front.fips": "runtime.fips",
+    "runtime.front.founding": "runtime.bootstrap",
+    "runtime.front.leaving": "sdk.departure",
+    "runtime.front.location": "runtime.location",
+    "runtime.front.locking": "sdk.autolock",
+    "runtime.front.logbroker": "runtime.log_broker",
+    "runtime.front.logdesk": "runtime.log_broker",
+    "runtime.front.logstatus": "sdk.raft_status",
+    "runtime.front.loops": "runtime.loops",
+    "runtime.front.options": "sdk.logs",
+    "runtime.front.pinning": "sdk.pinning",
+    "runtime.front.places": "runtime.location",
+    "runtime.front.position": "sdk.events",
+    "runtime.front.raftstatus": "sdk.raft_status",
+    "runtime.front.recovery": "runtime.recovery",
+    "runtime.front.replacing": "sdk.swarm",
+    "runtime.front.updatestatus": "sdk.update_status",
+    "runtime.front.updating": "sdk.update_status",
+    "runtime.front.usage": "runtime.usage",
+    "runtime.front.ways": "sdk.startup",
+    "runtime.http": "ioutil.httpserver",
+    "runtime.httpclient": "ioutil.httpclient",
+    "runtime.images": "docker.registry.resolver",
+    "runtime.keywrap": "runtime.disk_lock",
+    "runtime.listen": "daemon.listener",
+    "runtime.local": "docker.server.local",
+    "runtime.mesh": "dataplane.mesh",
+    "runtime.mesh.datagrams": "dataplane.mesh.udp_proxy",
+    "runtime.mesh.doorways": "dataplane.mesh.loopback_proxy",
+    "runtime.mesh.gate": "dataplane.mesh.tcp_proxy",
+    "runtime.observe": "ioutil.observe",
+    "runtime.openfiles": "ioutil.open_files",
+    "runtime.overlay": "dataplane.overlay",
+    "runtime.overlay.networks": "dataplane.overlay.task_networks",
+    "runtime.parts": "storage.staging",
+    "runtime.raftaddresses": "raftnode.addresses",
+    "runtime.raftclock": "raftnode.clock",
+    "runtime.raftgreeting": "raftnode.handshake",
+    "runtime.raftmetrics": "raftnode.metrics",
+    "runtime.raftnode": "raftnode",
+    "runtime.raftpeers": "raftnode.peers",
+    "runtime.raftrun": "raftnode.lifecycle",
+    "runtime.raftsnapshots": "raftnode.snapshots",
+    "runtime.raftstart": "raftnode.bootstrap",
+    "runtime.rafttls": "ioutil.channel",
+    "runtime.rafttransport": "raftnode.transport",
+    "runtime.raftwaiter": "raftnode.outcomes",
+    "runtime.registry": "docker.registry",
+    "runtime.registry.pinning": "sdk.pinning",
+    "runtime.rootless": "dataplane.rootless",
+    "runtime.rootless.networks": "dataplane.rootless.node_networks",
+    "runtime.rootless.space": "dataplane.rootless.userns",
+    "runtime.secretdrivers": "runtime.secret_drivers",
+    "runtime.statemachine": "raftnode.statemachine",
+    "runtime.storage": "storage",
+    "runtime.storage.autolock": "runtime.disk_lock",
+    "runtime.storage.disk": "storage.writer",
+    "runtime.storage.nodedisk": "runtime.node_disk",
+    "runtime.tls.addresses": "ioutil.addresses",
+    "runtime.tls.interfaces": "ioutil.interfaces",
+    "runtime.top": "docker.server.local",
+    "runtime.waiter": "ioutil.waiter",
+    "runtime.web": "web",
     "scheduler.journal": "scheduler.changelog",
-    "sim.diskcheckers": "sim.checkers.disks",
-    "sim.lifecheckers": "sim.checkers.tasks",
-    "sim.lives": "sim.workloads.lives",
+    "sim.checkers": "invariants",
+    "sim.checkers.networks": "invariants.network_rules",
+    "sim.checkers.services": "invariants.state",
+    "sim.decisions": "sim.faults",
+    "sim.diskcheckers": "invariants.disks",
+    "sim.lifecheckers": "invariants.tasks",
+    "sim.lives": "sim.workloads.lifecycle",
     "sim.members": "sim.workloads.members",
     "sim.renewals": "sim.workloads.certificates",
     "sim.workload": "sim.workloads.services",
+    "sim.workloads.lives": "sim.workloads.lifecycle",
+    "testing.raft_checkers": "testing.raft.checkers",
+    "testing.raft_cluster": "testing.raft.cluster",
+    "testing.raft_copies": "testing.raft.copies",
+    "testing.raft_host": "testing.raft.host",
+    "testing.raft_script": "testing.raft.script",
+    "testing.raft_sim": "testing.raft.sim",
+    "testing.raft_text": "testing.raft.text",
+    "testing.raft_world": "testing.raft.world",
 }
-"""Today's module paths by the old ones, both below ``pyswarm``."""
+"""Current module paths by their old ones. A package's row also covers the modules below it."""
+
+NAMES = {
+    "api.asks.Host": "docker.api.operations.HostOperation",
+    "api.convert.Said": "docker.api.convert.parts.GoStruct",
+    "machine.Because": "machine.Reason",
+    "runtime.MemoryTransport": "raftnode.MemoryTransport",
+    "runtime.RaftNode": "raftnode.RaftNode",
+    "runtime.Remembered": "runtime.RecoveredState",
+    "runtime.SlicedStateMachine": "raftnode.SlicedStateMachine",
+    "runtime.StateMachine": "raftnode.StateMachine",
+    "runtime.TcpTransport": "raftnode.TcpTransport",
+    "runtime.containers.EngineAddress": "docker.client.EngineAddress",
+    "runtime.containers.EngineClient": "docker.client.EngineClient",
+    "runtime.containers.EngineRefusal": "docker.client.EngineRefusal",
+    "runtime.containers.find_engine": "docker.client.find_engine",
+    "runtime.daemon.memory.Memory": "daemon.saved_addresses.AddressFile",
+    "runtime.executors.honours.Honour": "executors.field_support.Support",
+    "runtime.front.found": "sdk.init_swarm",
+    "runtime.run_raft": "raftnode.run_raft",
+    "runtime.storage.nodedisk.Remembered": "runtime.RecoveredState",
+    "runtime.storage.protocol.Lasting": "storage.protocol.HasStorageId",
+}
+"""Current names by their old ones, for names that were renamed or left their module."""
+
+
+def current_path(module: str) -> str | None:
+    """Return the current full path of a module that moved, or None if it did not move."""
+    if not module.startswith("pyswarm."):
+        return None
+    prefix = path = module.removeprefix("pyswarm.")
+    while prefix and prefix not in MODULES:
+        prefix = prefix.rpartition(".")[0]
+    return f"pyswarm.{MODULES[prefix]}{path.removeprefix(prefix)}" if prefix else None
+
+
+def released_names(module: str) -> Callable[[str], object]:
+    """Return a module ``__getattr__`` that finds the names and submodules that ``module`` lost."""
+
+    def lookup(name: str) -> object:
+        path = f"{module}.{name}"
+        if current := NAMES.get(path.removeprefix("pyswarm.")):
+            home, _, attribute = f"pyswarm.{current}".rpartition(".")
+            return getattr(import_module(home), attribute)
+        if not name.startswith("_") and _spec_of(path) is not None:
+            return import_module(path)
+        raise AttributeError(f"module {module!r} has no attribute {name!r}")
+
+    return lookup
+
+
+def _spec_of(old: str) -> ModuleSpec | None:
+    """Return the spec of the module that replaced ``old``, if there is one."""
+    if (current := current_path(old)) is None:
+        return None
+    from importlib.util import find_spec
+
+    try:
+        return find_spec(current)
+    except ModuleNotFoundError:  # the parent is not a package
+        return None
+
+
+class _Forwarder(ModuleType):
+    """The module at an old path. Reading and assigning attributes reach the current module."""
+
+    def __getattr__(self, name: str) -> object:
+        current = self._current()
+        if name == "__all__":
+            return [one for one in dir(self) if not one.startswith("_")]
+        is_renamed = f"{self.__name__}.{name}".removeprefix("pyswarm.") in NAMES
+        if not is_renamed and name != "__path__" and hasattr(current, name):
+            found = getattr(current, name)
+            # A submodule is reached through its old path, which knows its old names.
+            if not isinstance(found, ModuleType) or _spec_of(f"{self.__name__}.{name}") is None:
+                return found
+        return released_names(self.__name__)(name)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        if name.startswith("__"):
+            super().__setattr__(name, value)
+        elif not isinstance(value, _Forwarder):  # the import system binds submodules this way
+            setattr(self._current(), name, value)
+
+    def __delattr__(self, name: str) -> None:
+        delattr(self._current(), name)
+
+    def __dir__(self) -> list[str]:
+        current = self._current()
+        paths = (f"pyswarm.{path}".rpartition(".") for path in NAMES)
+        renamed = [name for module, _, name in paths if module == self.__name__]
+        return sorted({*dir(current), *getattr(current, "__all__", ()), *renamed})
+
+    def _current(self) -> ModuleType:
+        return import_module(current_path(self.__name__) or self.__name__)
 
 
 class MovedModules:
-    """A finder and loader for ``sys.meta_path``, asked when no other finds the module."""
+    """The finder and loader of old module paths, for ``sys.meta_path``."""
 
     def find_spec(self, fullname: str, path: object, target: object = None) -> ModuleSpec | None:
-        """Return the spec of a moved module, ``None`` for others."""
-        package, _, name = fullname.partition(".")
-        if package != __package__ or name not in MOVED:
+        """Return the spec for an old path, and None for any other module."""
+        if (current := _spec_of(fullname)) is None:
             return None
-        return ModuleSpec(fullname, cast("Loader", self))
+        is_package = current.submodule_search_locations is not None
+        loader = cast("Loader", self)
+        return ModuleSpec(fullname, loader, origin=current.origin, is_package=is_package)
 
-    def create_module(self, spec: ModuleSpec) -> None:
-        """Let the import system create a module, which ``exec_module`` replaces."""
+    def create_module(self, spec: ModuleSpec) -> ModuleType:
+        """Create the forwarding module."""
+        return _Forwarder(spec.name)
 
-    def exec_module(self, module: ModuleType) -> None:
-        """Replace ``module`` with today's, which the import system then returns."""
-        old = module.__name__
-        new = f"{__package__}.{MOVED[old.partition('.')[2]]}"
-        warnings.warn(f"{old} is now {new}: import that", DeprecationWarning, stacklevel=2)
-        sys.modules[old] = import_module(new)
+    def exec_module(self, module: _Forwarder) -> None:
+        """Import the current module now, so that its errors surface at the ``import``."""
+        module._current()
+
+    def get_code(self, fullname: str) -> CodeType:
+        """Return the code that ``python -m`` runs for an old path."""
+        run = f"import runpy; runpy.run_module({current_path(fullname)!r}, None, '__main__', True)"
+        return compile(run, fullname, "exec")
+
+
+def install() -> None:
+    """Make old paths importable.
+
+    The finder goes first, because a folder that an upgrade left behind with only ``__pycache__`` in
+    it would otherwise be imported as an empty namespace package.
+    """
+    sys.meta_path.insert(0, MovedModules())

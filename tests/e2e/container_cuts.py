@@ -34,11 +34,12 @@ from pyswarm.agent import (
     task_context,
 )
 from pyswarm.agent.executor import Attachment
+from pyswarm.docker.client import EngineAddress, EngineClient
+from pyswarm.docker.client.engine import items
+from pyswarm.executors.container import ContainerExecutor
+from pyswarm.executors.container.ownership import HOLDER_LABEL, NODE_LABEL, TASK_LABEL
+from pyswarm.executors.directories import MEMORY_PLACE
 from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
-from pyswarm.runtime.containers import ContainerExecutor, EngineAddress, EngineClient
-from pyswarm.runtime.containers.client import items
-from pyswarm.runtime.containers.ownership import HOLDER_LABEL, NODE_LABEL, TASK_LABEL
-from pyswarm.runtime.executors.directories import MEMORY_PLACE
 
 ALL = {"all": True}
 PATIENCE_S = 50

@@ -22,12 +22,13 @@ import trio
 from e2e.apart import groups_of, mounted, take_leave
 from pyswarm.agent import TaskContext, task_context
 from pyswarm.agent.executor import TaskFile
+from pyswarm.executors import ProcessExecutor
+from pyswarm.executors.directories import MEMORY_PLACE
+from pyswarm.executors.process import launcher
 from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
 from pyswarm.model.resources import Limits, ResourceRequirements
 from pyswarm.model.specs import VolumeOptions
 from pyswarm.model.states import MountType
-from pyswarm.runtime.executors import ProcessExecutor, launcher
-from pyswarm.runtime.executors.directories import MEMORY_PLACE
 
 NODE_STEPS = (
     *("open", "os.mkdir", "os.chmod", "os.chown", "os.rename", "os.remove", "os.rmdir"),

@@ -3,5 +3,4 @@
 ``python -m fuzz`` fuzzes them for long.
 """
 
-from .table import PARSERS as PARSERS
-from .table import Parser as Parser
+from .table import PARSERS as PARSERS, Parser as Parser

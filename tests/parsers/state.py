@@ -7,7 +7,7 @@ from contextlib import suppress
 import msgpack
 
 from pyswarm.errors import SwarmError
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import (
     ConfigSpec,
     ContainerSpec,
@@ -74,7 +74,7 @@ def turn(count: int) -> bytes:
     store = Store()
     tx = store.begin(1, 1.0)
     for number in range(count):
-        tx.create(Network(str(number), NetworkSpec(f"net{number}")), Because("test"))
+        tx.create(Network(str(number), NetworkSpec(f"net{number}")), Reason("test"))
     return store.encode(tx)
 
 

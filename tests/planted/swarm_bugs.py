@@ -9,7 +9,7 @@ import attrs
 from planted.table import Patch, planted
 from pyswarm.agent.files import Dependencies
 from pyswarm.agent.worker import Worker
-from pyswarm.dispatch.networks import NetworkTable
+from pyswarm.dispatch.network_table import NetworkTable
 from pyswarm.dispatch.traffic import TrafficTable
 from pyswarm.ipam import PortAllocator
 from pyswarm.ipam.ports import DYNAMIC_LOW
@@ -18,7 +18,7 @@ from pyswarm.node import nodes, turn
 from pyswarm.node.clock import ClusterClock
 from pyswarm.node.leadership import Leadership
 from pyswarm.node.machine import NodeMachine
-from pyswarm.orchestrator.networks import NetworkLeases
+from pyswarm.orchestrator.address_usage import NetworkLeases
 from pyswarm.orchestrator.place import Placer
 from pyswarm.orchestrator.restart import Restarts
 from pyswarm.orchestrator.rollout import Rollout
@@ -151,7 +151,7 @@ def reports_an_older_state(patch: Patch) -> None:
 
     def careless(tx: Any, task: Any, status: Any, applied_by: str) -> None:
         if task.state is TaskState.RUNNING and status.state > TaskState.RUNNING:
-            tx.update(replace(task, state=TaskState.STARTING), nodes.Because("status"))
+            tx.update(replace(task, state=TaskState.STARTING), nodes.Reason("status"))
         else:
             record(tx, task, status, applied_by)
 

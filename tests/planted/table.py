@@ -14,7 +14,7 @@ import pytest
 from pyswarm.sim import Simulation
 from pyswarm.sim.campaign import Plan
 from pyswarm.sim.shrinking import Shrinking
-from pyswarm.testing.raft_sim import run_seed
+from pyswarm.testing.raft.sim import run_seed
 
 Patch = pytest.MonkeyPatch
 

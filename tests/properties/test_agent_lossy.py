@@ -4,8 +4,7 @@ restarts of its node: no state ever goes back, and in the end the leader knows e
 from __future__ import annotations
 
 import attrs
-from hypothesis import given, settings
-from hypothesis import strategies as st
+from hypothesis import given, settings, strategies as st
 
 from pyswarm.agent import (
     Agent,

@@ -7,15 +7,14 @@ from typing import Any
 
 import attrs
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
+from hypothesis import given, settings, strategies as st
 
-from pyswarm.api.bodies import WrongType
-from pyswarm.api.convert import GoStruct, service_spec_of, show_service_spec
-from pyswarm.api.convert.shapes import SERVICE_SPEC
-from pyswarm.api.convert.tasks import LIMITS, PLACEMENT, RESERVATIONS, RESOURCES, WINDOW
-from pyswarm.api.errors import Refused
-from pyswarm.api.rendering import fragment
+from pyswarm.docker.api.bodies import WrongType
+from pyswarm.docker.api.convert import GoStruct, service_spec_of, show_service_spec
+from pyswarm.docker.api.convert.shapes import SERVICE_SPEC
+from pyswarm.docker.api.convert.tasks import LIMITS, PLACEMENT, RESERVATIONS, RESOURCES, WINDOW
+from pyswarm.docker.api.errors import Refused
+from pyswarm.docker.api.rendering import fragment
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import (
     BindOptions,

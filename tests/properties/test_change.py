@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from hypothesis import example, given, settings
-from hypothesis import strategies as st
+from hypothesis import example, given, settings, strategies as st
 
 from pyswarm.errors import InvalidArgument, SwarmError
 from pyswarm.model import Healthcheck, ServiceSpec, parse_duration, service_spec

@@ -5,8 +5,7 @@ from __future__ import annotations
 from ipaddress import IPv4Network, ip_network
 from itertools import islice, pairwise
 
-from hypothesis import given, settings
-from hypothesis import strategies as st
+from hypothesis import given, settings, strategies as st
 
 from pyswarm.ipam import (
     AddressesExhausted,

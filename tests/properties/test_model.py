@@ -8,8 +8,7 @@ from typing import Any
 import attrs
 import msgpack
 import pytest
-from hypothesis import HealthCheck, given, settings
-from hypothesis import strategies as st
+from hypothesis import HealthCheck, given, settings, strategies as st
 
 from pyswarm.errors import InvalidArgument, SwarmError
 from pyswarm.model import (

@@ -9,8 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
+from hypothesis import given, settings, strategies as st
 
 from pyswarm.errors import AlreadyExists, NotFound, SwarmError, Unavailable
 from pyswarm.model import Replicated, TaskState, replace, service_spec

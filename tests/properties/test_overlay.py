@@ -5,12 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 import attrs
-from hypothesis import example, given
-from hypothesis import strategies as st
+from hypothesis import example, given, strategies as st
 
 from pyswarm.dispatch import Dispatcher
 from pyswarm.env import Rng
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import (
     Endpoint,
     IPAMConfig,
@@ -36,7 +35,7 @@ from pyswarm.network.overlay import Neighbour, OwnAddress, Rule, Rules, Segment
 from pyswarm.store import Store
 
 NODES, NETWORKS, TASKS, SERVICES = ("n1", "n2", "n3"), ("a", "b"), range(6), ("web", "db")
-WHY = Because("test")
+WHY = Reason("test")
 
 steps = st.one_of(
     st.tuples(

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import msgpack
-from hypothesis import given, settings
-from hypothesis import strategies as st
+from hypothesis import given, settings, strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from pyswarm.errors import InvalidArgument, SwarmError
@@ -22,8 +21,8 @@ from pyswarm.raft import (
     encode,
 )
 from pyswarm.raft.log import RaftLog
-from pyswarm.testing.raft_checkers import Checkers
-from pyswarm.testing.raft_cluster import LocalRaft
+from pyswarm.testing.raft.checkers import Checkers
+from pyswarm.testing.raft.cluster import LocalRaft
 
 MEMBERS_MAX = 6
 

@@ -9,8 +9,7 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from hypothesis import example, given, settings
-from hypothesis import strategies as st
+from hypothesis import example, given, settings, strategies as st
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import Endpoint, Node, NodeDescription, Plugin, Task

@@ -10,11 +10,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from hypothesis import example, given, settings
-from hypothesis import strategies as st
+from hypothesis import example, given, settings, strategies as st
 
 from pyswarm.errors import AlreadyExists, Compacted, NotFound, OutOfSequence, SwarmError
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import (
     Config,
     ConfigSpec,
@@ -161,7 +160,7 @@ class _World:
         if kind in ("service", "secret"):
             taken = taken or _name_holder(self.naive, kind, obj.spec.name) is not None
         try:
-            new = self.tx.create(obj, Because("create", (pick,)))
+            new = self.tx.create(obj, Reason("create", (pick,)))
         except AlreadyExists:
             assert taken
             return
@@ -182,7 +181,7 @@ class _World:
         holder = _name_holder(self.naive, kind, obj.spec.name) if is_named else None
         expect = None if pick % 3 else old.version + pick % 2
         try:
-            new = self.tx.update(obj, Because("update", (pick,)), expect=expect)
+            new = self.tx.update(obj, Reason("update", (pick,)), expect=expect)
         except OutOfSequence:
             assert expect not in (None, old.version)
             return
@@ -198,7 +197,7 @@ class _World:
 
     def delete(self, kind: str, id: str) -> None:
         try:
-            self.tx.delete(kind, id, Because("delete"))
+            self.tx.delete(kind, id, Reason("delete"))
         except NotFound:
             assert id not in self.naive[kind]
             return
@@ -366,7 +365,7 @@ def test_watches_resume_whole_or_not_at_all(
         for number in range(size):
             tx.create(
                 Config(f"{store.version}.{number}", ConfigSpec(f"c{store.version}-{number}")),
-                Because("test"),
+                Reason("test"),
             )
         commits.append(store.install(tx))
     assert sum(len(c.changes) for c in commits if c.version > store.compacted) <= limit

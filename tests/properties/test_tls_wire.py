@@ -7,8 +7,7 @@ from typing import Any
 import attrs
 import msgpack
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
+from hypothesis import given, settings, strategies as st
 
 from pyswarm.errors import InvalidArgument, NotFound, Unavailable
 from pyswarm.model import (

@@ -13,15 +13,15 @@ from collections.abc import Iterator
 import click
 
 from pyswarm import Cluster, ProcessExecutor
-from pyswarm.api.errors import Refused
-from pyswarm.api.routes import TABLES, request_of, route
-from pyswarm.api.versions import MIN_VERSION, version_text
+from pyswarm.docker.api.errors import Refused
+from pyswarm.docker.api.routes import TABLES, request_of, route
+from pyswarm.docker.api.versions import MIN_VERSION, version_text
 from pyswarm.cli.commands import pyswarm
 from pyswarm.errors import SwarmError
 from pyswarm.model import GenericResource
 from pyswarm.node import lookup
-from pyswarm.runtime.daemon import HostVerbs
-from pyswarm.runtime.daemon.verbs import CLUSTER, COLLECTIONS, DAEMON, HANDLES, verbs_of
+from pyswarm.daemon import HostVerbs
+from pyswarm.daemon.rpc_methods import CLUSTER, COLLECTIONS, DAEMON, HANDLES, verbs_of
 from pyswarm.store import Store
 from released import surface
 
@@ -83,6 +83,9 @@ def _parsed(line: str) -> dict[str, object]:
         if found is None:
             raise click.UsageError(f"no command {name}")
         command = found
+    # Commands that ask a swarm need its address, which ``pyswarm --on`` may give in their place.
+    if any("--control" in one.opts for one in command.params) and "--control" not in words:
+        words += ["--control", "SOCKET"]
     return command.make_context(name, words).params
 
 

@@ -20,9 +20,9 @@ import trio
 from pyswarm import Cluster
 from pyswarm.errors import FailedPrecondition, SwarmError
 from pyswarm.model.formats import FORMAT
-from pyswarm.runtime.raftnode import RaftNode, run_raft
-from pyswarm.runtime import TcpTransport
-from pyswarm.runtime.storage import FileDirectory, Identity
+from pyswarm.raftnode import RaftNode, run_raft
+from pyswarm.raftnode import TcpTransport
+from pyswarm.storage import FileDirectory, Identity
 from released.stored import options
 from swarms import WAIT_S, free_ports, until
 

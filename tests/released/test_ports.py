@@ -14,13 +14,13 @@ from typing import Any
 import pytest
 import trio
 
-from e2e.test_mesh import ask_until
+from e2e.dataplane.test_mesh import ask_until
 from pyswarm import Cluster, TlsNetwork
 from pyswarm.agent import Exited, Started, TaskContext
 from pyswarm.model import Endpoint, NodeDescription, PortConfig, PublishMode, Task, TaskSpec
 from pyswarm.model.states import Protocol
-from pyswarm.runtime.executors import Image, ProcessExecutor
-from pyswarm.runtime.executors.hostports import HostPorts
+from pyswarm.executors import Image, ProcessExecutor
+from pyswarm.dataplane.host_ports import HostPorts
 from swarms import free_ports, until
 
 PROGRAM = """

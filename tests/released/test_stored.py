@@ -15,12 +15,12 @@ import trio
 from pyswarm import Cluster, Locked
 from pyswarm.errors import AlreadyExists
 from pyswarm.runtime.backup import verify
-from pyswarm.runtime.daemon.memory import Addresses, Memory
-from pyswarm.runtime.executors.capabilities import can_make_namespaces
-from pyswarm.runtime.front.backup import restore
-from pyswarm.runtime.raftnode import RaftNode, run_raft
-from pyswarm.runtime import MemoryTransport
-from pyswarm.runtime.storage import FileDirectory, Identity
+from pyswarm.daemon.saved_addresses import Addresses, AddressFile
+from pyswarm.ioutil.capabilities import can_make_namespaces
+from pyswarm.sdk.backup import restore
+from pyswarm.raftnode import RaftNode, run_raft
+from pyswarm.raftnode import MemoryTransport
+from pyswarm.storage import FileDirectory, Identity
 from released.stored import LOCKED, MANAGER, MEMBERS, WORKER, Words, facts, options
 from swarms import WAIT_S, until
 
@@ -133,7 +133,7 @@ async def test_a_raft_group(stored: Path) -> None:
 async def test_a_node_with_processes(stored: Path) -> None:
     """Volumes and logs outlive the node; a daemon knows where it listened."""
     state = stored / "processes"
-    assert Memory(state).load() == Addresses(listen="127.0.0.1:2377", advertise="192.0.2.1")
+    assert AddressFile(state).load() == Addresses(listen="127.0.0.1:2377", advertise="192.0.2.1")
     async with Cluster.open(state, name="processes") as node:
         await node.wait_ready(timeout=WAIT_S)
         diary = await node.services.get("diary")

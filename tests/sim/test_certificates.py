@@ -15,8 +15,7 @@ from pyswarm.model import Role, replace
 from pyswarm.model.requests import UpdateNode
 from pyswarm.node import Published
 from pyswarm.orchestrator import certificates as orchestrated
-from pyswarm.sim import Faults, Simulation, simulation
-from pyswarm.sim import certificates as simulated
+from pyswarm.sim import Faults, Simulation, certificates as simulated, simulation
 from pyswarm.sim.certificates import newest_store, next_root
 from pyswarm.sim.workloads.certificates import DAY_S, YEAR_S, CertificateWorkload
 from pyswarm.store import Store

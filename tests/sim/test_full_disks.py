@@ -14,7 +14,7 @@ from pyswarm.node.manager import Manager
 from pyswarm.raft import Pipeline, Ready
 from pyswarm.sim import Faults, Simulation
 from pyswarm.sim.disk import DiskFaults
-from pyswarm.sim.world import Host, World
+from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store
 
 FILLING = Faults(
@@ -44,7 +44,7 @@ class Swarm:
         assert self.world.run_until(condition, seconds)
 
     @property
-    def leader(self) -> Host:
+    def leader(self) -> SimulatedHost:
         self.until(lambda: self.world.leader() is not None)
         leader = self.world.leader()
         assert leader is not None
@@ -54,7 +54,7 @@ class Swarm:
         assert self.leader.machine is not None
         return self.leader.machine.store
 
-    def ask(self, host: Host, name: str, replicas: int) -> list[SwarmError | None]:
+    def ask(self, host: SimulatedHost, name: str, replicas: int) -> list[SwarmError | None]:
         answers: list[SwarmError | None] = []
         spec = service_spec(
             name, image="simulated", command=["run"], replicas=replicas,

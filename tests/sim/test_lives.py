@@ -12,12 +12,12 @@ from types import SimpleNamespace
 import attrs
 import pytest
 
+from pyswarm.invariants.state import waits_for_room
 from pyswarm.model import Service, Task, TaskState, UpdateState, service_spec
 from pyswarm.model.objects import UpdateStatus
 from pyswarm.node import Published
 from pyswarm.sim import Simulation
 from pyswarm.sim.campaign import Plan, run
-from pyswarm.sim.checkers.services import waits_for_room
 
 SEEDS = 15
 CHUNK = 3

@@ -27,7 +27,7 @@ from pyswarm.node.rebalancing import better_places
 from pyswarm.sim import Faults, Simulation
 from pyswarm.sim.campaign import run
 from pyswarm.sim.executor import ExecutorFaults
-from pyswarm.sim.world import Host
+from pyswarm.sim.world import SimulatedHost
 from pyswarm.store import Store
 
 CHUNK = 3
@@ -65,7 +65,7 @@ def test_the_leader_is_lost_in_the_middle(way: str) -> None:
         assert world.run_until(lambda: world.leader() is not None, 30.0)
         world.request(world.leader(), body, done)  # type: ignore[arg-type]
 
-    def change(host: Host, availability: Availability, **labels: str) -> None:
+    def change(host: SimulatedHost, availability: Availability, **labels: str) -> None:
         node = store().node(host.node_id)
         assert node is not None
         spec = attrs.evolve(node.spec, availability=availability, labels=labels)

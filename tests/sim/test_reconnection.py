@@ -9,7 +9,7 @@ import pytest
 
 from pyswarm.model import NodeState, Role
 from pyswarm.model.requests import UpdateSwarm
-from pyswarm.sim.world import Host, World
+from pyswarm.sim.world import SimulatedHost, World
 
 PERIOD_S = 1.0
 
@@ -33,12 +33,12 @@ def swarm_of(seed: int, managers: int, workers: int) -> World:
     return world
 
 
-def store_of(host: Host):
+def store_of(host: SimulatedHost):
     assert host.machine is not None and host.machine.manager is not None
     return host.machine.manager.store
 
 
-def fallen(manager: Host, hosts) -> list[str]:
+def fallen(manager: SimulatedHost, hosts) -> list[str]:
     """Which of these hosts' nodes are not ready, as this manager knows it."""
     view = store_of(manager)
     nodes = {host.name: view.node(host.node_id) for host in hosts}
@@ -51,7 +51,7 @@ def test_leaders_that_are_lost_cost_no_living_node(seed: int, silent: bool) -> N
     """Two of five managers, one after the other, each while it leads."""
     world = swarm_of(seed, managers=5, workers=4)
     down: list[str] = []
-    lost: list[Host] = []
+    lost: list[SimulatedHost] = []
 
     def watch() -> bool:
         leader = world.leader()

@@ -38,9 +38,9 @@ from pyswarm.machine import Effect
 from pyswarm.model import PortConfig, Protocol, PublishMode, Role, Service, service_spec
 from pyswarm.model.requests import CreateService, UpdateService, UpdateSwarm
 from pyswarm.node import Published
-from pyswarm.runtime.front.changes import changed
+from pyswarm.sdk.changes import changed
 from pyswarm.sim.executor import ExecutorFaults, SimulatedExecutor
-from pyswarm.sim.world import Host, World
+from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store
 
 GOLDEN = Path(__file__).parents[1] / "golden" / "updates.jsonl"
@@ -109,7 +109,7 @@ class Replay:
         self.statuses: list[tuple[float, str, str]] = []
         self.world.observers.append(self._observe)
 
-    def _give_programs(self, host: Host) -> None:
+    def _give_programs(self, host: SimulatedHost) -> None:
         host.executor = Programs(ExecutorFaults(), Rng(1))
 
     @property
@@ -160,7 +160,7 @@ class Replay:
                     return
         raise AssertionError(f"slot {slot} does not run")
 
-    def _observe(self, now: float, host: Host, effect: Effect) -> None:
+    def _observe(self, now: float, host: SimulatedHost, effect: Effect) -> None:
         if host is not self.first or not isinstance(effect, Published) or effect.commit is None:
             return
         at = now - self.began

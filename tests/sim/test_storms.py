@@ -14,7 +14,7 @@ from pyswarm.model import Role, TaskState, service_spec
 from pyswarm.model.requests import CreateService
 from pyswarm.model.session import ReportStatus
 from pyswarm.node import PersistLog, Published, SendTo
-from pyswarm.sim.world import Host, World
+from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import TURN_CHANGES_MAX, Store
 
 pytestmark = pytest.mark.long
@@ -41,7 +41,7 @@ class Storm:
         assert self.world.run_until(lambda: all(h.is_up for h in self.workers), 30.0)
         self.world.run(8.0)
 
-    def _observe(self, now: float, host: Host, effect: Effect) -> None:
+    def _observe(self, now: float, host: SimulatedHost, effect: Effect) -> None:
         if isinstance(effect, PersistLog) and host is self.manager:
             self.entries += [len(entry.data) for entry in effect.ready.entries]
         elif isinstance(effect, SendTo) and isinstance(effect.message, ReportStatus):

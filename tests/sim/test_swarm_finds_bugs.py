@@ -13,7 +13,7 @@ from pyswarm.sim import Faults, Simulation, simulation
 from pyswarm.sim.campaign import Plan
 from pyswarm.sim.executor import SimulatedExecutor
 from pyswarm.sim.shrinking import Shrinking
-from pyswarm.sim.world import Host, World
+from pyswarm.sim.world import SimulatedHost, World
 
 pytestmark = pytest.mark.long
 
@@ -82,7 +82,7 @@ def test_a_lost_commit_is_reported() -> None:
     one = Simulation(1, faults=Faults.none())
     one.run(5.0)
     leader = one.world.leader()
-    assert isinstance(leader, Host)
+    assert isinstance(leader, SimulatedHost)
     one.workload.confirmed.append(("service", "lost", 10**6))
     one._check_members(leader)
     assert invariants(one.violations) == {"durability"}

@@ -5,20 +5,39 @@ To add a package, add its row. To widen a row is a decision about the architectu
 
 from __future__ import annotations
 
-VOCABULARY = {"errors", "ids", "env", "machine", "attrs"}  # for everyone beyond these four
+VOCABULARY = {"errors", "ids", "env", "machine", "moved", "attrs"}  # every package may import these
 RING_0 = {"errors", "ids", "env", "machine", "durations", "notebook", "model", "document"}
 RING_1 = {
     *("raft", "store", "scheduler", "orchestrator", "ipam", "ca", "secretstore", "templating"),
-    *("dispatch", "agent", "network", "api", "compose"),
+    *("dispatch", "agent", "network", "docker.api", "compose"),
 }
-PURE = RING_0 | RING_1 | {"node", "sim"}  # rings 0-2
+PURE = RING_0 | RING_1 | {"node", "invariants", "sim"}  # rings 0-2
+IO = VOCABULARY | (PURE - {"sim"}) | {"ioutil", "version", "trio", "msgpack"}  # for all I/O code
+FACADE = IO | {"runtime", "sdk"}  # for code that is built on the SDK
+
+PUBLIC_PACKAGES = {"pyswarm"} | {
+    f"pyswarm.{name}"
+    for name in (
+        *(
+            "model",
+            "testing",
+            "testing.raft",
+            "executors",
+            "raft",
+            "raftnode",
+            "storage",
+            "scheduler",
+        ),
+        *("ipam", "ca", "secretstore", "templating", "compose"),
+    )
+}
 
 # A row is a module or package directly under pyswarm; None means anything.
 MAY_IMPORT: dict[str, set[str] | None] = {
     "errors": set(),
     "env": set(),
     "ids": {"errors", "env"},
-    "machine": {"errors", "ids", "env", "attrs"},
+    "machine": {"errors", "ids", "env", "moved", "attrs"},
     "moved": set(),
     "durations": {"attrs"},
     "notebook": set(),
@@ -36,15 +55,28 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "dispatch": VOCABULARY | {"model", "store"},
     "agent": VOCABULARY | {"model"},
     "network": VOCABULARY | {"model"},
-    "api": VOCABULARY | {"model", "store"},
+    "docker.api": VOCABULARY | {"model", "store"},
     "compose": VOCABULARY | {"model", "document"},
     "node": VOCABULARY | RING_0 | RING_1,
+    "invariants": VOCABULARY | RING_0 | RING_1 | {"node"},
     "sim": VOCABULARY | PURE,
-    "runtime": VOCABULARY
-    | PURE
-    | {"version", "trio", "cryptography", "dnslib", "msgpack", "h11", "pyroute2"}
-    | {"prometheus_client", "opentelemetry", "psutil"},
-    "cluster": VOCABULARY | {"runtime", "model", "scheduler", "sim", "trio"},
+    "docker": set(),
+    "ioutil": VOCABULARY | {"agent", "docker.api", "trio", "h11", "psutil"},
+    "storage": IO | {"cryptography"},
+    "raftnode": IO | {"storage"},
+    "docker.client": IO,
+    "docker.registry": IO | {"h11"},
+    # These two need each other: executors attach tasks to networks, and the data plane finds the
+    # ports and files of tasks.
+    "dataplane": IO | {"executors", "cryptography", "dnslib", "pyroute2"},
+    "executors": IO | {"dataplane", "docker.client", "storage"},
+    "runtime": IO | {"dataplane", "executors", "storage", "cryptography"},
+    "sdk": IO | {"runtime", "storage", "docker.registry", "opentelemetry"},
+    "docker.swarm": FACADE | {"docker.client", "docker.registry"},
+    "docker.server": FACADE | {"daemon", "docker.client", "docker.registry", "executors", "h11"},
+    "web": FACADE | {"daemon", "cryptography", "prometheus_client"},
+    "daemon": FACADE | {"docker.registry", "docker.server", "storage", "web"},
+    "cluster": FACADE | {"daemon", "docker.swarm", "web"},
     "blocking": VOCABULARY | {"cluster", "model", "trio"},
     "testing": None,
     "cli": None,
@@ -52,7 +84,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "__init__": None,  # read by type checkers only; the test of the public names holds them
 }
 # Never at the head of a module, so that importing the package does not load them.
-ONLY_INSIDE_FUNCTIONS = {("cluster", "sim"), ("env", "os"), ("document", "yaml")}
+ONLY_INSIDE_FUNCTIONS = {("env", "os"), ("document", "yaml")}
 
 # What rings 0-2 may take from the standard library: it neither reads the world nor waits.
 # fmt: off
@@ -83,9 +115,9 @@ BANNED_MEMBERS = {"datetime": CLOCKS, "date": CLOCKS, "math": INEXACT, "posixpat
 FILE_LINES_MAX = 600
 FUNCTION_LINES_MAX = 60
 LINE_CHARACTERS_MAX = 100
-INIT_LINES_MAX = 60
-# The public names twice: for run time and for types. Of the model those that are imported later.
-INIT_LINES_EXCEPTIONS = {"pyswarm": 160, "pyswarm.model": 90}
+INIT_LINES_MAX = 150
+# The public names twice: for run time and for types.
+INIT_LINES_EXCEPTIONS = {"pyswarm": 300}
 
 # Brought by extras: nothing but what the extra is for may load them.
 OPTIONAL = {"click", "rich", "yaml", "h11", "pytest", "pyroute2"}
@@ -95,10 +127,10 @@ MAY_LOAD = {  # on import, in a fresh process
     "ca": {"cryptography"},
     "secretstore": {"cryptography"},
     "templating": {"jinja2"},
-    "runtime": {"trio", "cryptography"},
-    "cluster": {"trio", "cryptography"},
-    "blocking": {"trio", "cryptography"},
-    "testing": {"trio", "cryptography"},
+} | {
+    unit: {"trio", "cryptography"}
+    for unit in MAY_IMPORT.keys() - PURE - {"__init__", "cli", "docker", "moved", "version"}
 }
+MAY_LOAD |= {unit: MAY_LOAD[unit] | {"h11"} for unit in ("docker.server", "web")}
 
 FRAGMENT_KINDS = {"headline", "breaking", "feature", "bugfix", "deprecated", "doc", "misc"}

@@ -32,7 +32,7 @@ class Module:
     @property
     def unit(self) -> str:
         """Its row of the map: ``raft``; the root package is ``__init__``."""
-        return self.name.split(".")[1] if "." in self.name else "__init__"
+        return unit_of(self.name)
 
     @property
     def is_init(self) -> bool:
@@ -49,6 +49,12 @@ class Import:
     target: str
     inside: bool
     node: ast.AST
+
+
+def unit_of(name: str) -> str:
+    """The row of the import table for a dotted name. Each part of ``docker`` has its own row."""
+    parts = name.split(".")[1:] or ["__init__"]
+    return ".".join(parts[:2]) if parts[0] == "docker" else parts[0]
 
 
 def parse(name: str, path: Path, text: str) -> Module:

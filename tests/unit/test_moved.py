@@ -1,34 +1,75 @@
-"""Paths of modules that moved: each imports today's module, and says where that is."""
+"""Old import paths lead to today's objects, without warnings."""
 
 from __future__ import annotations
 
 import subprocess
 import sys
 from importlib import import_module
+from pathlib import Path
+from unittest import mock
 
 import pytest
 
-from pyswarm.moved import MOVED
+import pyswarm
+from pyswarm.moved import MODULES, NAMES
 
 
-@pytest.mark.parametrize("old", sorted(MOVED))
-def test_an_old_path_imports_todays_module(old: str) -> None:
-    sys.modules.pop(f"pyswarm.{old}", None)
-    with pytest.warns(DeprecationWarning, match=f"is now pyswarm.{MOVED[old]}"):
-        module = import_module(f"pyswarm.{old}")
-    assert module is import_module(f"pyswarm.{MOVED[old]}")
+def python(*arguments: str) -> str:
+    command = [sys.executable, "-W", "error", *arguments]
+    return subprocess.run(command, capture_output=True, text=True, check=True).stdout
 
 
-def test_the_warning_names_the_line_of_whoever_imports() -> None:
-    old = "runtime.parts"
-    code = f"import pyswarm.{old} as parts; print(parts.__name__)"
-    done = subprocess.run(
-        [sys.executable, "-W", "default", "-c", code], capture_output=True, text=True
-    )
-    assert done.stdout.strip() == "pyswarm.runtime.storage.staging"
-    assert "<string>:1: DeprecationWarning" in done.stderr
+def test_every_old_module_has_the_objects_of_its_successor() -> None:
+    for old, new in MODULES.items():
+        then, now = import_module(f"pyswarm.{old}"), import_module(f"pyswarm.{new}")
+        own = [name for name, one in vars(now).items() if callable(one) and name[0] != "_"]
+        assert all(getattr(then, name) is getattr(now, name) for name in own), old
 
 
-def test_a_module_that_never_was_is_not_found() -> None:
+def test_every_old_name_is_its_successor() -> None:
+    def resolve(path: str) -> object:
+        module, _, name = f"pyswarm.{path}".rpartition(".")
+        return getattr(import_module(module), name)
+
+    assert [old for old, new in NAMES.items() if resolve(old) is not resolve(new)] == []
+
+
+def test_no_old_path_hides_a_module_of_today() -> None:
+    paths = {old: Path(pyswarm.__file__).parent.joinpath(*old.split(".")) for old in MODULES}
+    taken = [
+        old
+        for old, path in paths.items()
+        if path.with_suffix(".py").exists() or (path / "__init__.py").exists()
+    ]
+    assert taken == []
+
+
+def test_old_paths_work_in_every_form_of_import() -> None:
+    code = """
+import pyswarm.runtime.front.backup, pyswarm.runtime.front.services as services
+from pyswarm.api import *
+from pyswarm.runtime import front, storage
+from pyswarm.sdk import ServiceHandle
+assert services.ServiceHandle is front.ServiceHandle is ServiceHandle
+assert callable(front.backup), "the function, as before, and not the module"
+print(pyswarm.runtime.storage.wal.__name__, HttpRequest.__name__)
+"""
+    assert python("-c", code) == "pyswarm.runtime.storage.wal HttpRequest\n"
+
+
+def test_an_old_path_runs_as_a_command() -> None:
+    assert "usage" in python("-m", "pyswarm.testing.raft_sim", "--help")
+
+
+def test_a_patch_through_an_old_path_reaches_the_code() -> None:
+    node = import_module("pyswarm.raftnode.node")
+    before = node.PROPOSE_SECONDS
+    with mock.patch("pyswarm.runtime.raftnode.node.PROPOSE_SECONDS", -1):
+        assert node.PROPOSE_SECONDS == -1
+    assert before == node.PROPOSE_SECONDS
+
+
+@pytest.mark.parametrize("name", ["runtime.never", "api.never", "api.asks.never"])
+def test_a_module_that_never_existed_is_not_found(name: str) -> None:
     with pytest.raises(ModuleNotFoundError):
-        import_module("pyswarm.runtime.never")
+        import_module(f"pyswarm.{name}")

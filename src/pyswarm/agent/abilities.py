@@ -31,7 +31,7 @@ class DeclaresFields(Protocol):
 
     @property
     def honours(self) -> Mapping[str, object]:
-        """By field, a value that prints as a :class:`~pyswarm.runtime.executors.honours.Honour`."""
+        """By field, a value that prints as a :class:`~pyswarm.executors.field_support.Support`."""
         ...
 
 

@@ -12,7 +12,7 @@ These are Swarm's rules, one step at a time::
 
 A step with an operation ends when the executor is done; one without (``operation`` is None) ends at
 once. If a step fails, the task is REJECTED before STARTING and FAILED from then on. ``message``
-keeps the last successful step, perhaps with a note (:mod:`pyswarm.model.stepnotes`), and ``err``
+keeps the last successful step, perhaps with a note (:mod:`pyswarm.model.step_notes`), and ``err``
 has the reason.
 """
 
@@ -26,7 +26,7 @@ from pyswarm.errors import SwarmError
 from pyswarm.model.objects import UNHEALTHY, TaskStatus
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskState
-from pyswarm.model.stepnotes import noted
+from pyswarm.model.step_notes import noted
 
 NODE_RESTARTED = "node restarted"
 

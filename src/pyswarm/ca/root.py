@@ -12,8 +12,7 @@ from __future__ import annotations
 import attrs
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
-from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
-from cryptography.x509.oid import SignatureAlgorithmOID as Signature
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID, SignatureAlgorithmOID as Signature
 
 from pyswarm.env import Entropy, system_entropy
 from pyswarm.errors import FailedPrecondition

@@ -18,7 +18,7 @@ import attrs
 from pyswarm.env import Entropy, system_entropy
 from pyswarm.ids import base36
 from pyswarm.model.states import Role
-from pyswarm.model.texts import trimmed
+from pyswarm.model.strings import trimmed
 
 from .errors import FingerprintMismatch, InvalidJoinToken, WrongJoinToken
 

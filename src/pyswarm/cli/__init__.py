@@ -1,4 +1,4 @@
-"""``pyswarm`` in a terminal: thin commands over the packages that do the work.
+"""Internal: ``pyswarm`` in a terminal: thin commands over the packages that do the work.
 
 The commands need the ``cli`` extra; a daemon that serves the Docker Engine API needs ``daemon``.
 The base install has the entry point too, so that ``pyswarm`` without the extra prints the extra's
@@ -10,8 +10,6 @@ from __future__ import annotations
 import os
 import signal
 import sys
-
-__all__ = ["main"]
 
 # The modules that an extra brings; a missing one means that it is not installed.
 EXTRAS = {"click": "cli", "rich": "cli", "yaml": "cli", "h11": "daemon"}

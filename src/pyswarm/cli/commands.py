@@ -17,7 +17,7 @@ import click
 from pyswarm.cli.address import ON
 from pyswarm.cli.queries import COMMANDS as ASKING
 from pyswarm.cli.simulation import simulate
-from pyswarm.cli.stackverbs import stack
+from pyswarm.cli.stack_commands import stack
 from pyswarm.errors import SwarmError, Unavailable
 
 if TYPE_CHECKING:
@@ -204,7 +204,7 @@ def restore(
     """
     import trio
 
-    from pyswarm.runtime.front.backup import restore as restored
+    from pyswarm.sdk.backup import restore as restored
     from pyswarm.secretstore import UnlockKey
 
     if unlock_key == "-":

@@ -14,12 +14,12 @@ import trio
 
 from pyswarm.agent import Executor
 from pyswarm.cluster import Cluster
+from pyswarm.daemon import HostConfig
+from pyswarm.daemon.process import DaemonConfig, run_daemon
+from pyswarm.executors import Image
+from pyswarm.ioutil.observe import JsonFormatter
 from pyswarm.model import GenericResource
-from pyswarm.model.texts import trimmed
-from pyswarm.runtime.daemon import HostConfig
-from pyswarm.runtime.daemon.process import DaemonConfig, run_daemon
-from pyswarm.runtime.executors import Image
-from pyswarm.runtime.observe import JsonFormatter
+from pyswarm.model.strings import trimmed
 
 LOG_FORMAT = "%(asctime)s %(levelname)s %(message)s"
 
@@ -79,13 +79,14 @@ def executor_maker(
     """Return a function that creates the executor of each of the daemon's nodes."""
     assert kind == "process"
     if engine:
-        from pyswarm.runtime.containers import ContainerExecutor, find_engine
+        from pyswarm.docker.client import find_engine
+        from pyswarm.executors.container import ContainerExecutor
 
         address = find_engine(engine)
         return lambda: ContainerExecutor(address, generic=generic)
 
     def make() -> Executor:
-        from pyswarm.runtime.executors import ProcessExecutor
+        from pyswarm.executors import ProcessExecutor
 
         return ProcessExecutor(state_dir / "tasks", generic=generic, images=images)
 
@@ -95,7 +96,7 @@ def executor_maker(
 def run(options: dict[str, Any]) -> None:
     """Run the daemon until a signal ends it."""
     if options["host"] or options["web"]:
-        import_module("pyswarm.runtime.engine")  # a missing extra is reported before any change
+        import_module("pyswarm.docker.server")  # a missing extra is reported before any change
     level = logging.DEBUG if options["debug"] else logging.INFO
     handler = logging.StreamHandler()
     handler.setFormatter(JsonFormatter() if options["log_json"] else logging.Formatter(LOG_FORMAT))

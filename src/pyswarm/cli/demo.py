@@ -18,12 +18,12 @@ import trio
 
 from pyswarm.cli.screen import Screen
 from pyswarm.cluster import Blocked, Cluster, Drain
+from pyswarm.ioutil.process_table import is_alive
 from pyswarm.model import TaskState
 from pyswarm.node.calls import HandOver
-from pyswarm.runtime.executors.processtable import is_alive
-from pyswarm.runtime.front.nodes import NodeHandle
-from pyswarm.runtime.front.services import ServiceHandle
-from pyswarm.runtime.front.tasks import TaskHandle
+from pyswarm.sdk.nodes import NodeHandle
+from pyswarm.sdk.services import ServiceHandle
+from pyswarm.sdk.tasks import TaskHandle
 from pyswarm.testing import LocalSwarm
 
 PATIENCE_S = 30.0  # how long any step may take before the demonstration fails

@@ -49,8 +49,8 @@ def print_tasks(
     ``failures`` has the reasons, by a task's id, why the attempts before it failed.
     """
     from pyswarm.model.backoff import retry_note
-    from pyswarm.orchestrator.sentences import hindrance, label
-    from pyswarm.orchestrator.trouble import failed_before
+    from pyswarm.orchestrator.diagnosis import failed_before
+    from pyswarm.orchestrator.event_messages import hindrance, label
 
     def error(task: Task) -> str:
         retry = retry_note(task, now)

@@ -22,7 +22,7 @@ from pyswarm.model.specs import MODE_WORDS
 if TYPE_CHECKING:
     from pyswarm.model import Service, Task
     from pyswarm.node.whatif import WhatIf
-    from pyswarm.orchestrator.trouble import Trouble
+    from pyswarm.orchestrator.diagnosis import Diagnosis
 
 EXIT_NO = 1  # of `check` and `rebalance`, if something is wrong
 PORTS_SHOWN = 3
@@ -82,10 +82,10 @@ def _by_service(tasks: Iterable[Task]) -> dict[str, list[Task]]:
     return found
 
 
-def _count(service: Service, tasks: Collection[Task]) -> tuple[int, int, Trouble | None]:
+def _count(service: Service, tasks: Collection[Task]) -> tuple[int, int, Diagnosis | None]:
     """Return how many tasks run, how many are wanted, and what is wrong with them."""
     from pyswarm.model import Replicated, TaskState
-    from pyswarm.orchestrator.trouble import trouble_of
+    from pyswarm.orchestrator.diagnosis import trouble_of
 
     live = [task for task in tasks if task.desired_state <= TaskState.RUNNING]
     running = sum(task.state is TaskState.RUNNING for task in live)
@@ -101,7 +101,7 @@ def _count(service: Service, tasks: Collection[Task]) -> tuple[int, int, Trouble
 @JSON
 def ls(control: str, as_json: bool) -> None:
     """List the services, with their running and wanted tasks."""
-    from pyswarm.node.notes import service_note
+    from pyswarm.node.explain import service_note
 
     with connected(control) as cluster:
         services = [one.value for one in cluster.services.list()]
@@ -135,7 +135,7 @@ def ls(control: str, as_json: bool) -> None:
     table(("NAME", "MODE", "TASKS", "IMAGE", "PORTS", "NOTE"), shown)
 
 
-def _said(trouble: Trouble | None, as_json: bool) -> str:
+def _said(trouble: Diagnosis | None, as_json: bool) -> str:
     """Return the error in plain words for people, and in Docker's for programs."""
     if trouble is None:
         return ""
@@ -143,7 +143,7 @@ def _said(trouble: Trouble | None, as_json: bool) -> str:
 
 
 def _plainly(error: str) -> str:
-    from pyswarm.orchestrator.sentences import plainly
+    from pyswarm.orchestrator.event_messages import plainly
 
     return plainly(error)
 
@@ -161,7 +161,7 @@ def _ports(service: Service) -> list[str]:
 def ps(service: str | None, ended: bool, control: str, as_json: bool) -> None:
     """List the tasks, of one SERVICE or of all."""
     from pyswarm.model import TaskState
-    from pyswarm.orchestrator.trouble import last_failures, place_of
+    from pyswarm.orchestrator.diagnosis import last_failures, place_of
 
     with connected(control) as cluster:
         nodes = {node.id: node.hostname for node in cluster.nodes.list()}
@@ -222,7 +222,7 @@ def logs(
 @JSON
 def explain(reference: str, control: str, as_json: bool) -> None:
     """Explain why each task is on its node, or what each node lacks for it."""
-    from pyswarm.node.notes import service_note
+    from pyswarm.node.explain import service_note
     from pyswarm.scheduler.explain import together
 
     with connected(control) as cluster:

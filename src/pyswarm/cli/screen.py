@@ -16,7 +16,7 @@ import trio
 
 from pyswarm.errors import Compacted, SwarmError
 from pyswarm.model import TaskState
-from pyswarm.orchestrator.sentences import told
+from pyswarm.orchestrator.event_messages import told
 
 REFRESH_S = 0.25  # how often the live table is drawn
 BAR_CELLS = 20  # how wide a bar of characters is

@@ -75,7 +75,7 @@ def config(
 def read_stack(name: str, files: tuple[str, ...], env_files: tuple[str, ...] = ()) -> Stack:
     """Return the stack of the files that a command names. Print warnings; end the command on
     mistakes, and on what a swarm would refuse."""
-    from pyswarm.node.stackrules import RULES
+    from pyswarm.node.stack_rules import RULES
 
     return _load(name, {**_sources(files, env_files), "rules": RULES})
 
@@ -160,8 +160,8 @@ def yaml_of(data: Mapping[str, Any]) -> str:
 
 def requests_of(found: Stack) -> list[dict[str, Any]]:
     """Return the requests that create the stack in an empty swarm, in their order."""
-    from pyswarm.api.convert import show_config, show_secret, show_service_spec
-    from pyswarm.api.convert.networks import show_network_request
+    from pyswarm.docker.api.convert import show_config, show_secret, show_service_spec
+    from pyswarm.docker.api.convert.networks import show_network_request
     from pyswarm.model import Config, Secret
 
     bodies = [("networks", show_network_request(spec)) for spec in found.networks.values()]

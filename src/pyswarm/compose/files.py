@@ -6,10 +6,10 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from pyswarm.compose import things
+from pyswarm.compose import resources
 from pyswarm.compose.entry import Entry, Notes
 from pyswarm.compose.envfiles import EnvFile, read_variables
-from pyswarm.compose.keys import Key, Keys, Refused, Unsaid, merged
+from pyswarm.compose.keys import IgnoredKey, Key, Keys, Refused, merged
 from pyswarm.compose.mounts import Base
 from pyswarm.compose.services import SERVICE
 from pyswarm.compose.values import text
@@ -45,19 +45,19 @@ def _services(entry: Entry) -> dict[str, dict[str, Any]]:
 
 
 def _merged_services(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
-    keys = {**SERVICE, WRONG: Unsaid()}
+    keys = {**SERVICE, WRONG: IgnoredKey()}
     both = {key: merged(keys, old[key], said) for key, said in new.items() if key in old}
     return {**old, **new, **both}
 
 
 FILE: Keys = {
     "services": Key(_services, "what runs, by its name: see below", _merged_services, SERVICE),
-    "networks": things.things(things.NETWORK, "network"),
-    "volumes": things.things(things.VOLUME, "volume"),
-    "secrets": things.things(things.SECRET, "secret"),
-    "configs": things.things(things.CONFIG, "config"),
+    "networks": resources.things(resources.NETWORK, "network"),
+    "volumes": resources.things(resources.VOLUME, "volume"),
+    "secrets": resources.things(resources.SECRET, "secret"),
+    "configs": resources.things(resources.CONFIG, "config"),
     "version": Key(_version, "decides nothing; 3 or 3.x where it is said"),
-    "name": Unsaid(),
+    "name": IgnoredKey(),
     "include": Refused("name the other file too: -c FILE -c FILE2"),
 }
 

@@ -69,7 +69,7 @@ class Refused:
 
 
 @attrs.frozen
-class Unsaid:
+class IgnoredKey:
     """A key without a meaning for a swarm, ignored without a warning."""
 
     merge: Merge = later
@@ -78,7 +78,7 @@ class Unsaid:
         """Read nothing."""
 
 
-Keys = Mapping[str, Key | Ignored | Refused | Unsaid]
+Keys = Mapping[str, Key | Ignored | Refused | IgnoredKey]
 
 
 def merged(keys: Keys, old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:

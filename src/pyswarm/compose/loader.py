@@ -6,16 +6,16 @@ import posixpath
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from pyswarm.compose import things
+from pyswarm.compose import resources
 from pyswarm.compose.entry import Entry
 from pyswarm.compose.files import FILE, WRONG, Files, Read
 from pyswarm.compose.mounts import Base
 from pyswarm.compose.order import waits
+from pyswarm.compose.resources import SharedResource
 from pyswarm.compose.rules import Rules, refusals, wrong_constraints
 from pyswarm.compose.services import DEFAULT_NETWORK, NODES_OWN
 from pyswarm.compose.specs import Origin, Shared, check_uses, spec_of
 from pyswarm.compose.stack import External, Kind, Stack
-from pyswarm.compose.things import Thing
 from pyswarm.compose.writer import one_file
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.references import named, references
@@ -98,12 +98,12 @@ def _assembled(name: str, found: Files, files: tuple[str, ...]) -> Stack:
     shared = Shared(
         name,
         networks={
-            DEFAULT_NETWORK: things.default_network(name, top),
-            **things.resolved(said.get("networks", {}), name),
+            DEFAULT_NETWORK: resources.default_network(name, top),
+            **resources.resolved(said.get("networks", {}), name),
         },
-        volumes=things.resolved(said.get("volumes", {}), name),
-        secrets=things.resolved(said.get("secrets", {}), name),
-        configs=things.resolved(said.get("configs", {}), name),
+        volumes=resources.resolved(said.get("volumes", {}), name),
+        secrets=resources.resolved(said.get("secrets", {}), name),
+        configs=resources.resolved(said.get("configs", {}), name),
         base=found.base,
     )
     order = waits(services)
@@ -127,9 +127,9 @@ def _assembled(name: str, found: Files, files: tuple[str, ...]) -> Stack:
     }
     return Stack(
         name=name,
-        networks={one: things.network_spec(thing) for one, thing in networks.items()},
-        secrets={one: things.secret_spec(thing) for one, thing in secrets.items()},
-        configs={one: things.config_spec(thing) for one, thing in configs.items()},
+        networks={one: resources.network_spec(thing) for one, thing in networks.items()},
+        secrets={one: resources.secret_spec(thing) for one, thing in secrets.items()},
+        configs={one: resources.config_spec(thing) for one, thing in configs.items()},
         services={full[key]: spec for key, spec in specs.items()},
         secret_data=_payloads(secrets, found),
         config_data=_payloads(configs, found),
@@ -145,7 +145,7 @@ def _assembled(name: str, found: Files, files: tuple[str, ...]) -> Stack:
     )
 
 
-def _made(found: Iterable[Thing]) -> dict[str, Thing]:
+def _made(found: Iterable[SharedResource]) -> dict[str, SharedResource]:
     """Return the objects to create, by full name."""
     return {one.name: one for one in found if not one.external}
 
@@ -156,7 +156,7 @@ def _external(specs: Iterable[ServiceSpec], shared: Shared) -> Iterator[External
     for spec in specs:
         used |= {("network", one.target) for one in spec.task.networks}
         used |= {(kind, name) for kind, _, name, _ in map(named, references(spec.task))}
-    kinds: tuple[tuple[Kind, Mapping[str, Thing]], ...] = (
+    kinds: tuple[tuple[Kind, Mapping[str, SharedResource]], ...] = (
         ("network", shared.networks),
         ("secret", shared.secrets),
         ("config", shared.configs),
@@ -168,7 +168,7 @@ def _external(specs: Iterable[ServiceSpec], shared: Shared) -> Iterator[External
                 yield External(kind, thing.name, thing.entry)
 
 
-def _payloads(found: Mapping[str, Thing], files: Files) -> dict[str, bytes]:
+def _payloads(found: Mapping[str, SharedResource], files: Files) -> dict[str, bytes]:
     """Return the contents of secrets or configs, except those of drivers."""
     contents = {}
     for name, thing in found.items():
@@ -177,7 +177,7 @@ def _payloads(found: Mapping[str, Thing], files: Files) -> dict[str, bytes]:
     return {name: content for name, content in contents.items() if content is not None}
 
 
-def _payload(thing: Thing, files: Files) -> bytes | None:
+def _payload(thing: SharedResource, files: Files) -> bytes | None:
     said: Mapping[str, Any] = thing.said
     sources = [source for source in SOURCES if source in said]
     if len(sources) != 1:

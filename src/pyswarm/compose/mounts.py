@@ -16,7 +16,7 @@ import attrs
 
 from pyswarm.compose.entry import Entry
 from pyswarm.compose.keys import Ignored, Key, Keys, section
-from pyswarm.compose.things import Thing, undefined
+from pyswarm.compose.resources import SharedResource, undefined
 from pyswarm.compose.values import flag, name, size, text, word
 from pyswarm.document import ScalarNode
 from pyswarm.model.specs import PROPAGATIONS, BindOptions, Mount, TmpfsOptions, VolumeOptions
@@ -156,7 +156,9 @@ def is_path(source: str) -> bool:
     return source.startswith((".", "/", "~", "\\\\")) or _drive.match(source) is not None
 
 
-def mounts(found: Iterable[VolumeUse], volumes: Mapping[str, Thing], base: Base) -> list[Mount]:
+def mounts(
+    found: Iterable[VolumeUse], volumes: Mapping[str, SharedResource], base: Base
+) -> list[Mount]:
     """Return the mounts, with the options of the file's ``volumes``; mistakes are collected."""
     made = []
     for use in found:
@@ -165,7 +167,7 @@ def mounts(found: Iterable[VolumeUse], volumes: Mapping[str, Thing], base: Base)
     return made
 
 
-def _mount(use: VolumeUse, volumes: Mapping[str, Thing], base: Base) -> Mount:
+def _mount(use: VolumeUse, volumes: Mapping[str, SharedResource], base: Base) -> Mount:
     said, kind = use.said, MountType(use.said["type"])
     for option in ("bind", "volume", "tmpfs"):
         if option in said and said["type"] != option:
@@ -195,7 +197,7 @@ def _mount(use: VolumeUse, volumes: Mapping[str, Thing], base: Base) -> Mount:
     )
 
 
-def _volume(use: VolumeUse, volumes: Mapping[str, Thing]) -> tuple[str, VolumeOptions]:
+def _volume(use: VolumeUse, volumes: Mapping[str, SharedResource]) -> tuple[str, VolumeOptions]:
     """Return a volume's full name, driver and labels."""
     key = use.said["source"]
     if key not in volumes:

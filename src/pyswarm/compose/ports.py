@@ -6,7 +6,7 @@ import re
 from typing import Any
 
 from pyswarm.compose.entry import Entry
-from pyswarm.compose.keys import Key, Keys, Unsaid
+from pyswarm.compose.keys import IgnoredKey, Key, Keys
 from pyswarm.compose.values import name, text
 from pyswarm.document import ScalarNode
 from pyswarm.model.parse import PORT_MAX, parse_ports
@@ -30,8 +30,8 @@ LONG: Keys = {
     "published": Key(_port, "the port that is published; without it the swarm chooses one"),
     "protocol": Key(lambda entry: entry.word(*map(str, Protocol)), "`tcp`, `udp` or `sctp`"),
     "mode": Key(lambda entry: entry.word(*map(str, PublishMode)), "`ingress` or `host`"),
-    "name": Unsaid(),
-    "app_protocol": Unsaid(),
+    "name": IgnoredKey(),
+    "app_protocol": IgnoredKey(),
     "host_ip": Key(name, "dropped with a warning: a port is published on all addresses"),
 }
 

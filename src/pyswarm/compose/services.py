@@ -10,11 +10,9 @@ import attrs
 from pyswarm.compose import deploy
 from pyswarm.compose.entry import Entry
 from pyswarm.compose.envfiles import env_files, environment
-from pyswarm.compose.keys import Ignored, Key, Keys, Refused, Unsaid, by_name, joined, section
-from pyswarm.compose.mounts import LONG as LONG_VOLUME
-from pyswarm.compose.mounts import merged_uses, uses
-from pyswarm.compose.ports import LONG as LONG_PORT
-from pyswarm.compose.ports import merged_ports, ports
+from pyswarm.compose.keys import Ignored, IgnoredKey, Key, Keys, Refused, by_name, joined, section
+from pyswarm.compose.mounts import LONG as LONG_VOLUME, merged_uses, uses
+from pyswarm.compose.ports import LONG as LONG_PORT, merged_ports, ports
 from pyswarm.compose.values import (
     command,
     flag,
@@ -136,9 +134,9 @@ NETWORK_USE: Keys = {
     "ipv6_address": Ignored("tasks get addresses of the network; services have names"),
     "link_local_ips": Ignored("tasks get addresses of the network"),
     "mac_address": Ignored("tasks get addresses of the network"),
-    "priority": Unsaid(),
-    "gw_priority": Unsaid(),
-    "interface_name": Unsaid(),
+    "priority": IgnoredKey(),
+    "gw_priority": IgnoredKey(),
+    "interface_name": IgnoredKey(),
 }
 
 
@@ -315,9 +313,9 @@ SERVICE: Keys = {
     "platform": Ignored("write it under deploy.placement.constraints: node.platform.arch == …"),
     "pull_policy": Ignored("nodes pull what they do not have"),
     "scale": Ignored("write it under deploy.replicas"),
-    "develop": Unsaid(),
+    "develop": IgnoredKey(),
     "annotations": Ignored("use labels"),
-    "attach": Unsaid(),
+    "attach": IgnoredKey(),
     "blkio_config": Ignored(NODES),
     "device_cgroup_rules": Ignored(NODES),
     "gpus": Ignored("reserve them: deploy.resources.reservations.generic_resources"),

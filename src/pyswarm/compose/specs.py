@@ -14,15 +14,19 @@ import attrs
 from pyswarm.compose import deploy
 from pyswarm.compose.entry import Entry
 from pyswarm.compose.mounts import Base, mounts
+from pyswarm.compose.resources import SharedResource, undefined
 from pyswarm.compose.services import DEFAULT_NETWORK, NODES_OWN, Use
 from pyswarm.compose.stack import IMAGE, NAMESPACE
-from pyswarm.compose.things import Thing, undefined
 from pyswarm.model.build import environment, service_spec
-from pyswarm.model.given import LIMITS, PLACEMENT, RESERVATIONS, RESOURCES, WINDOW
 from pyswarm.model.images import ImageReference
 from pyswarm.model.references import named
 from pyswarm.model.resources import Limits, ResourceRequirements, Resources
 from pyswarm.model.specs import (
+    LIMITS,
+    PLACEMENT,
+    RESERVATIONS,
+    RESOURCES,
+    WINDOW,
     ConfigReference,
     CredentialSpec,
     DNSConfig,
@@ -72,10 +76,10 @@ class Shared:
     """The common data of a stack's services: its name, objects by kind, and base directory."""
 
     stack: str
-    networks: Mapping[str, Thing]
-    volumes: Mapping[str, Thing]
-    secrets: Mapping[str, Thing]
-    configs: Mapping[str, Thing]
+    networks: Mapping[str, SharedResource]
+    volumes: Mapping[str, SharedResource]
+    secrets: Mapping[str, SharedResource]
+    configs: Mapping[str, SharedResource]
     base: Base
 
 
@@ -187,7 +191,9 @@ def _attachments(
     return sorted(found, key=lambda one: one.target)
 
 
-def _files(cls: type[R], kind: str, uses: Iterable[Use], known: Mapping[str, Thing]) -> list[R]:
+def _files(
+    cls: type[R], kind: str, uses: Iterable[Use], known: Mapping[str, SharedResource]
+) -> list[R]:
     """Return the references to secrets or configs, by name."""
     found: dict[str, R] = {}
     for use in uses:
@@ -202,7 +208,7 @@ def _files(cls: type[R], kind: str, uses: Iterable[Use], known: Mapping[str, Thi
     return sorted(found.values(), key=lambda one: named(one).name)
 
 
-def _configs(said: Mapping[str, Any], known: Mapping[str, Thing]) -> list[ConfigReference]:
+def _configs(said: Mapping[str, Any], known: Mapping[str, SharedResource]) -> list[ConfigReference]:
     """Return the configs, with that of a Windows account, which is not a file."""
     found = _files(ConfigReference, "config", said.get("configs", ()), known)
     account = said.get("credential_spec", {}).get("config")
@@ -212,7 +218,7 @@ def _configs(said: Mapping[str, Any], known: Mapping[str, Thing]) -> list[Config
 
 
 def _credentials(
-    said: Mapping[str, Any], configs: Mapping[str, Thing], origin: Origin
+    said: Mapping[str, Any], configs: Mapping[str, SharedResource], origin: Origin
 ) -> CredentialSpec | None:
     account = said.get("credential_spec")
     if not account:

@@ -12,8 +12,7 @@ from typing import Any, Literal
 import attrs
 
 from pyswarm.document import Place
-from pyswarm.model.labels import NAMESPACE as NAMESPACE
-from pyswarm.model.labels import FrozenDict
+from pyswarm.model.labels import NAMESPACE as NAMESPACE, FrozenDict
 from pyswarm.model.specs import ConfigSpec, NetworkSpec, SecretSpec, ServiceSpec
 
 IMAGE = "com.docker.stack.image"  # the label of a service that holds its image as the file has it

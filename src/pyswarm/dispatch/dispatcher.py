@@ -22,7 +22,7 @@ from itertools import count
 
 import attrs
 
-from pyswarm.dispatch.networks import NetworkTable
+from pyswarm.dispatch.network_table import NetworkTable
 from pyswarm.dispatch.session import Session
 from pyswarm.dispatch.traffic import TRAFFIC_FORMAT, TrafficTable
 from pyswarm.env import Rng

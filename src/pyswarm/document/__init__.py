@@ -1,11 +1,13 @@
-"""YAML and JSON files of users, parsed to values with their position in the file.
+"""Internal: yAML and JSON files of users, parsed to values with their position in the file.
 
 :func:`read_document` parses a file to nodes. :class:`Place` reads nodes, or equivalent plain data,
 and reports errors with file, line and path. PyYAML is imported when the first text is read.
 """
 
-from pyswarm.document.nodes import MappingNode, ScalarNode, SequenceNode
-from pyswarm.document.place import Place
-from pyswarm.document.reader import read_document, read_documents
-
-__all__ = ["MappingNode", "Place", "ScalarNode", "SequenceNode", "read_document", "read_documents"]
+from pyswarm.document.nodes import (
+    MappingNode as MappingNode,
+    ScalarNode as ScalarNode,
+    SequenceNode as SequenceNode,
+)
+from pyswarm.document.place import Place as Place
+from pyswarm.document.reader import read_document as read_document, read_documents as read_documents

@@ -58,7 +58,7 @@ def _parse_pool(text: str, subnet_size: int) -> tuple[int, int, int]:
     return bits, first, prefix
 
 
-class Space:
+class AddressSpace:
     """The leases in one address family, and the free blocks of its pools."""
 
     __slots__ = ("_free", "_leases", "_partial", "_pools", "_starts", "bits", "size")
@@ -165,8 +165,8 @@ class AddressPool:
         self.pools = tuple(pools) or DEFAULT_POOLS
         self.subnet_size = subnet_size
         self.journal = journal if journal is not None else Journal()
-        self._spaces = {bits: Space(bits, subnet_size) for bits in (IPV4_BITS, IPV6_BITS)}
-        self._spans: list[tuple[Space, tuple[int, int]]] = []
+        self._spaces = {bits: AddressSpace(bits, subnet_size) for bits in (IPV4_BITS, IPV6_BITS)}
+        self._spans: list[tuple[AddressSpace, tuple[int, int]]] = []
         for text in self.pools:
             bits, first, prefix = _parse_pool(text, subnet_size)
             space = self._spaces[bits]
@@ -249,7 +249,7 @@ class AddressPool:
             raise PoolOverlap(format_cidr(bits, first, prefix), format_cidr(bits, *other))
         return self._take(space, first, prefix)
 
-    def _take(self, space: Space, first: int, prefix: int) -> str:
+    def _take(self, space: AddressSpace, first: int, prefix: int) -> str:
         space.take(first, prefix)
         self.journal.note(space.give_back, first, prefix)
         return format_cidr(space.bits, first, prefix)

@@ -14,9 +14,9 @@ from typing import Any, TypedDict, Unpack
 import attrs
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.hostports import AUTO, auto_order
+from pyswarm.model.host_ports import AUTO, auto_order
+from pyswarm.model.label_settings import with_settings
 from pyswarm.model.objects import Config, Network, Secret
-from pyswarm.model.ownsettings import with_settings
 from pyswarm.model.parse import (
     parse_bytes,
     parse_cpus,
@@ -61,7 +61,7 @@ from pyswarm.model.specs import (
     UpdateConfig,
 )
 from pyswarm.model.states import EndpointMode, FailureAction, RestartCondition, UpdateOrder
-from pyswarm.model.texts import trimmed
+from pyswarm.model.strings import trimmed
 
 Duration = float | str  # seconds, or a text such as ``"1m30s"``
 

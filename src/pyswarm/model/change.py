@@ -35,7 +35,7 @@ from pyswarm.model.specs import (
     ServiceSpec,
     Ulimit,
 )
-from pyswarm.model.texts import trimmed
+from pyswarm.model.strings import trimmed
 
 Path = tuple[str, ...]
 

@@ -20,8 +20,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import attrs
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.value import WrongKindError
-from pyswarm.model.value import converter as content_converter
+from pyswarm.model.value import WrongKindError, converter as content_converter
 
 if TYPE_CHECKING:
     from cattrs import Converter

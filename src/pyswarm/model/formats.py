@@ -21,9 +21,9 @@ from typing import Any, TypeVar, cast
 import attrs
 
 from pyswarm.errors import FailedPrecondition
+from pyswarm.model.label_settings import settings_in
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import NodeDescription
-from pyswarm.model.ownsettings import settings_in
 from pyswarm.model.replace import replace
 
 T = TypeVar("T")

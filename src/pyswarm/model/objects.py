@@ -12,8 +12,7 @@ from typing import Any
 import attrs
 
 from pyswarm.model.labels import Labels, no_labels
-from pyswarm.model.progress import JobStatus as JobStatus
-from pyswarm.model.progress import UpdateStatus as UpdateStatus
+from pyswarm.model.progress import JobStatus as JobStatus, UpdateStatus as UpdateStatus
 from pyswarm.model.resources import GenericResource, Platform, Resources
 from pyswarm.model.specs import (
     ConfigSpec,
@@ -32,11 +31,13 @@ from pyswarm.model.specs import (
     VolumeSpec,
 )
 from pyswarm.model.states import NodeState, Role, TaskOrigin, TaskState
-from pyswarm.model.trust import Certificate as Certificate
-from pyswarm.model.trust import RevokedCertificate as RevokedCertificate
-from pyswarm.model.trust import RootCAState as RootCAState
-from pyswarm.model.trust import RootRotation as RootRotation
-from pyswarm.model.trust import TLSInfo as TLSInfo
+from pyswarm.model.trust import (
+    Certificate as Certificate,
+    RevokedCertificate as RevokedCertificate,
+    RootCAState as RootCAState,
+    RootRotation as RootRotation,
+    TLSInfo as TLSInfo,
+)
 from pyswarm.model.value import since, trusted_value, value
 
 UNHEALTHY = "unhealthy"

@@ -1,8 +1,8 @@
 """Changed copies of immutable values, fast for frequent classes.
 
 A frozen class forbids assignment, so a changed copy usually runs the whole constructor (about 6 µs
-for a task). Here the copy is built on the class's mutable twin (see :mod:`pyswarm.model.twins`), in
-half a microsecond.
+for a task). Here the copy is built on the class's mutable twin (see :mod:`pyswarm.model.fastcopy`),
+in half a microsecond.
 
 For the hot classes (tasks, nodes, services) nothing is validated or converted: the caller must pass
 values of the right type.
@@ -15,8 +15,8 @@ from typing import Any, TypeVar, cast
 
 import attrs
 
+from pyswarm.model.fastcopy import copier_of
 from pyswarm.model.objects import Node, Service, Task, TaskStatus
-from pyswarm.model.twins import copier_of
 
 T = TypeVar("T")
 

@@ -9,22 +9,23 @@ from __future__ import annotations
 
 import attrs
 
-from pyswarm.model.container import PROPAGATIONS as PROPAGATIONS
-from pyswarm.model.container import BindOptions as BindOptions
-from pyswarm.model.container import ConfigReference as ConfigReference
-from pyswarm.model.container import ContainerSpec as ContainerSpec
-from pyswarm.model.container import CredentialSpec as CredentialSpec
-from pyswarm.model.container import DNSConfig as DNSConfig
-from pyswarm.model.container import Healthcheck as Healthcheck
-from pyswarm.model.container import Mount as Mount
-from pyswarm.model.container import Privileges as Privileges
-from pyswarm.model.container import SecretReference as SecretReference
-from pyswarm.model.container import SELinuxContext as SELinuxContext
-from pyswarm.model.container import TmpfsOptions as TmpfsOptions
-from pyswarm.model.container import Ulimit as Ulimit
-from pyswarm.model.container import VolumeOptions as VolumeOptions
-from pyswarm.model.labels import Labels as Labels
-from pyswarm.model.labels import no_labels
+from pyswarm.model.container import (
+    PROPAGATIONS as PROPAGATIONS,
+    BindOptions as BindOptions,
+    ConfigReference as ConfigReference,
+    ContainerSpec as ContainerSpec,
+    CredentialSpec as CredentialSpec,
+    DNSConfig as DNSConfig,
+    Healthcheck as Healthcheck,
+    Mount as Mount,
+    Privileges as Privileges,
+    SecretReference as SecretReference,
+    SELinuxContext as SELinuxContext,
+    TmpfsOptions as TmpfsOptions,
+    Ulimit as Ulimit,
+    VolumeOptions as VolumeOptions,
+)
+from pyswarm.model.labels import Labels as Labels, no_labels
 from pyswarm.model.resources import Platform, ResourceRequirements
 from pyswarm.model.states import (
     Availability,
@@ -420,3 +421,9 @@ class ResourceSpec:
     kind: str
     payload: bytes = attrs.field(default=b"", repr=False)
     labels: Labels = no_labels
+
+
+# Possible entries of ``TaskSpec.given``: parts that a request had without content.
+RESOURCES, LIMITS, RESERVATIONS = "Resources", "Resources.Limits", "Resources.Reservations"
+PLACEMENT, WINDOW = "Placement", "RestartPolicy.Window"
+EMPTY_DRIVER = "Mounts.VolumeOptions.DriverConfig"  # followed by a space and the mount's target

@@ -16,7 +16,7 @@ import attrs
 
 from pyswarm.errors import InvalidArgument, Unimplemented
 from pyswarm.model.images import is_image_reference
-from pyswarm.model.ownsettings import check_settings
+from pyswarm.model.label_settings import check_settings
 from pyswarm.model.references import check_account, check_files
 from pyswarm.model.resources import NANO, ResourceRequirements
 from pyswarm.model.specs import (

@@ -29,9 +29,9 @@ from typing import Any, TypeVar
 import attrs
 
 from pyswarm.errors import InvalidArgument
+from pyswarm.model.fastcopy import twin_of
 from pyswarm.model.labels import FrozenDict, no_labels
 from pyswarm.model.states import UNKNOWN_WORDS
-from pyswarm.model.twins import twin_of
 
 T = TypeVar("T")
 Convert = Callable[[Any], Any]

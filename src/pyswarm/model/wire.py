@@ -30,8 +30,8 @@ import attrs
 import msgpack
 
 from pyswarm.errors import InvalidArgument
+from pyswarm.model.fastcopy import copier_of, twin_of
 from pyswarm.model.labels import FrozenDict, no_labels
-from pyswarm.model.twins import copier_of, twin_of
 
 T = TypeVar("T")
 Function = Callable[..., Any]

@@ -16,7 +16,7 @@ import attrs
 from pyswarm.model.objects import Task
 from pyswarm.model.session import NetworkService
 from pyswarm.network.loopback import loopback_of
-from pyswarm.network.names import REVERSE, Holder, Names
+from pyswarm.network.names import REVERSE, NameOwner, Names
 
 TASKS = "tasks."  # prefix of a service's name that asks for its tasks in every endpoint mode
 
@@ -86,13 +86,13 @@ def _host(names: Names, asker: Asker, name: str) -> Answer | None:
         services = names.find(asker.networks, name.removeprefix(TASKS))
         if not any(isinstance(one.who, NetworkService) for one in services):
             return None
-        holders = [Holder(one.network, task) for one in services for task in one.tasks]
+        holders = [NameOwner(one.network, task) for one in services for task in one.tasks]
     elif not holders:
         return None
     return Answer(tuple(_addresses(asker, name, holders)))
 
 
-def _addresses(asker: Asker, name: str, holders: Iterable[Holder]) -> list[Record]:
+def _addresses(asker: Asker, name: str, holders: Iterable[NameOwner]) -> list[Record]:
     found: dict[str, None] = {}
     for one in holders:
         for address in one.addresses:
@@ -120,12 +120,12 @@ def _port(names: Names, asker: Asker, name: str) -> Answer | None:
     return Answer(tuple(records), tuple(more)) if found else None
 
 
-def _targets(service: Holder, name: str) -> Sequence[tuple[str, Holder]]:
+def _targets(service: NameOwner, name: str) -> Sequence[tuple[str, NameOwner]]:
     """Return the names that answer for a service, each with its holder."""
     assert isinstance(service.who, NetworkService)
     if service.who.address and not name.startswith(TASKS):
         return [(name, service)]
-    return [(one.name.lower(), Holder(service.network, one)) for one in service.tasks]
+    return [(one.name.lower(), NameOwner(service.network, one)) for one in service.tasks]
 
 
 def _owner(names: Names, asker: Asker, name: str) -> Answer | None:

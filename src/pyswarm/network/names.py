@@ -14,13 +14,13 @@ import attrs
 
 from pyswarm.model.session import NetworkMember, NetworkService
 from pyswarm.network.loopback import loopback_of
-from pyswarm.network.networks import NetworksView, NetworkView, Subject
+from pyswarm.network.topology import NetworksView, NetworkView, Subject
 
 REVERSE = (".in-addr.arpa", ".ip6.arpa")
 
 
 @attrs.frozen
-class Holder:
+class NameOwner:
     """The owner of a name: a service or a task on one network."""
 
     network: NetworkView
@@ -72,7 +72,7 @@ class Names:
             holder = self._holder(subject)
             self._put(subject, _names_of(holder) if holder is not None else ())
 
-    def find(self, networks: Sequence[str], name: str) -> list[Holder]:
+    def find(self, networks: Sequence[str], name: str) -> list[NameOwner]:
         """Return the holders of ``name`` (in lower case) on the first of ``networks`` that knows
         it; ``NAME.NETWORK`` searches that network alone. A service's names are also aliases of its
         tasks, and resolve to the service."""
@@ -100,13 +100,13 @@ class Names:
     def _having(self, network_id: str, name: str) -> Iterable[Subject]:
         return self._index.get(network_id, {}).get(name, ())
 
-    def _holder(self, subject: Subject) -> Holder | None:
+    def _holder(self, subject: Subject) -> NameOwner | None:
         network_id, kind, id = subject
         network = self.view.networks.get(network_id)
         if network is None or kind not in ("service", "member"):
             return None
         who = network.services.get(id) if kind == "service" else network.members.get(id)
-        return Holder(network, who) if who is not None else None
+        return NameOwner(network, who) if who is not None else None
 
     def _put(self, subject: Subject, names: tuple[str, ...]) -> None:
         old = self._of.get(subject, ())
@@ -128,7 +128,7 @@ class Names:
             del self._index[subject[0]]
 
 
-def _names_of(holder: Holder) -> tuple[str, ...]:
+def _names_of(holder: NameOwner) -> tuple[str, ...]:
     """Return the holder's names, with the reverse names of its addresses."""
     who = holder.who
     if isinstance(who, NetworkService):

@@ -24,7 +24,7 @@ import attrs
 
 from pyswarm.model.objects import VXLAN_OPTION, Network
 from pyswarm.model.session import NetworkMember
-from pyswarm.network.networks import NetworksView, NetworkView, Subject
+from pyswarm.network.topology import NetworksView, NetworkView, Subject
 
 MTU_OPTION = "com.docker.network.driver.mtu"
 INNER_PORT = 4789

@@ -25,9 +25,9 @@ from pyswarm.node import (
     settings,
     volumes,
 )
+from pyswarm.node.batch import about, check_size, with_ids
 from pyswarm.node.context import Context
-from pyswarm.node.stackrecord import forget_without_services, remember
-from pyswarm.node.together import about, check_size, with_ids
+from pyswarm.node.stack_record import forget_without_services, remember
 from pyswarm.store import Transaction
 
 STEPS_PER_SLICE = 32

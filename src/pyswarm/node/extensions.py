@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequence
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import Extension, Resource, replace
 from pyswarm.model.requests import (
     CreateExtension,
@@ -28,7 +28,7 @@ def create_extension(tx: Transaction, request: CreateExtension, context: Context
     if tx.by_name("extension", spec.name) is not None:
         raise AlreadyExists(f"extension {spec.name} already exists")
     made = Extension(id=request.id or free_id(tx, "extension", context.rng), spec=spec)
-    written: Extension = tx.create(made, Because("create-extension", (spec.name,)))
+    written: Extension = tx.create(made, Reason("create-extension", (spec.name,)))
     return written
 
 
@@ -46,7 +46,7 @@ def remove_extension(tx: Transaction, request: RemoveExtension, context: Context
             f"extension '{name}' is in use by the following resource(s): "
             + ", ".join(users[:USERS_NAMED_MAX])
         )
-    tx.delete("extension", extension.id, Because("remove-extension", (name,)))
+    tx.delete("extension", extension.id, Reason("remove-extension", (name,)))
 
 
 def create_resource(tx: Transaction, request: CreateResource, context: Context) -> Resource:
@@ -61,7 +61,7 @@ def create_resource(tx: Transaction, request: CreateResource, context: Context) 
     if tx.by_name("resource", spec.name) is not None:
         raise AlreadyExists(f"A resource with name {spec.name} already exists")
     made = Resource(id=request.id or free_id(tx, "resource", context.rng), spec=spec)
-    written: Resource = tx.create(made, Because("create-resource", (spec.name,)))
+    written: Resource = tx.create(made, Reason("create-resource", (spec.name,)))
     return written
 
 
@@ -78,7 +78,7 @@ def update_resource(tx: Transaction, request: UpdateResource, context: Context) 
     try:
         written: Resource = tx.update(
             replace(resource, spec=request.spec),
-            Because("update-resource", (resource.spec.name,)),
+            Reason("update-resource", (resource.spec.name,)),
             expect=request.version,
         )
     except OutOfSequence as stale:
@@ -91,4 +91,4 @@ def remove_resource(tx: Transaction, request: RemoveResource, context: Context) 
     if not request.id:
         raise InvalidArgument("resource ID must be provided")
     resource: Resource = tx.need("resource", request.id)
-    tx.delete("resource", resource.id, Because("remove-resource", (resource.spec.name,)))
+    tx.delete("resource", resource.id, Reason("remove-resource", (resource.spec.name,)))

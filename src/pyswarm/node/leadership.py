@@ -22,20 +22,19 @@ import attrs
 from pyswarm.dispatch import Dispatcher
 from pyswarm.env import Rng
 from pyswarm.errors import Internal, SwarmError, Unavailable
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import Identity, ManagerStatus, Node, NodeSpec, NodeState, Request, Role, replace
 from pyswarm.model.defaults import heartbeat_period
 from pyswarm.model.formats import check_within
 from pyswarm.model.requests import RecordStatuses, RegisterNode, SetNodeStates, Together
 from pyswarm.node import control
-from pyswarm.node.clock import ClusterClock, earlier
+from pyswarm.node.clock import ClusterClock, Times, earlier
 from pyswarm.node.config import NodeConfig
 from pyswarm.node.context import Context
+from pyswarm.node.membership import RaftMembership, check_demotion, manager_addresses
 from pyswarm.node.networks import create_predefined
 from pyswarm.node.outbox import Outbox
 from pyswarm.node.reconcilers import SLICE_CHANGES, Reconcilers, Reconciling, concerns_reconcilers
-from pyswarm.node.seats import Seats, check_demotion, manager_addresses
-from pyswarm.node.times import Times
 from pyswarm.node.turn import TURN_BYTES_MAX, Turn, Work, decide, internal, kind_of
 from pyswarm.orchestrator.leases import Leases
 from pyswarm.orchestrator.order import RECONCILERS, StoreReconciler, rebuild
@@ -101,7 +100,7 @@ class Leadership:
         self._now = now
         self._schedules = Schedules(store.services())
         self.dispatcher: Dispatcher | None = None
-        self.seats: Seats | None = None
+        self.seats: RaftMembership | None = None
         if store.has_swarm:
             self._furnish(now)
         else:
@@ -114,7 +113,7 @@ class Leadership:
         self._build(now)
         period = heartbeat_period(self._store.swarm.spec.heartbeat_period)
         self.dispatcher = Dispatcher(self._store, now, self._rng.child("dispatch"), period=period)
-        self.seats = Seats(self._store)
+        self.seats = RaftMembership(self._store)
         nodes = [node.id for node in self._store.nodes()]
         for first in range(0, len(nodes), UNSETTLED_PER_TURN):
             part = nodes[first : first + UNSETTLED_PER_TURN]
@@ -438,7 +437,7 @@ class Leadership:
         """Create the swarm's first objects: the swarm itself, its first node and its networks."""
         config, swarm = self._config, self._config.bootstrap
         assert swarm is not None
-        tx.create(swarm, Because("found"))
+        tx.create(swarm, Reason("found"))
         member = self._replica.configuration.members[0]
         tx.create(
             Node(
@@ -449,7 +448,7 @@ class Leadership:
                 addr=config.addr,
                 manager=ManagerStatus(member.id, config.addr, self._replica.configuration.epoch),
             ),
-            Because("found"),
+            Reason("found"),
         )
         create_predefined(tx, self._context)
 
@@ -465,5 +464,5 @@ def _unsettle(tx: Transaction, node_ids: Iterable[str]) -> None:
         if node is not None and node.state not in (NodeState.DOWN, NodeState.UNKNOWN):
             tx.update(
                 replace(node, state=NodeState.UNKNOWN, message=UNKNOWN_MESSAGE),
-                Because("new-leader"),
+                Reason("new-leader"),
             )

@@ -28,10 +28,10 @@ from pyswarm.agent import (
     SessionFound,
     SessionLost,
     SessionMissing,
+    Stop as StopAgent,
     Tick,
     ToManager,
 )
-from pyswarm.agent import Stop as StopAgent
 from pyswarm.env import Rng
 from pyswarm.errors import FailedPrecondition, PermissionDenied, SwarmError, Unavailable
 from pyswarm.ids import new_id
@@ -50,7 +50,6 @@ from pyswarm.model.session import (
     ToLeader,
 )
 from pyswarm.node import control
-from pyswarm.node.admission import JOINED_AND_REMOVED, Removal, join_request
 from pyswarm.node.calls import Barrier, Calls, Done, HandOver, Leave
 from pyswarm.node.clock import earlier
 from pyswarm.node.config import NodeConfig, RecoveredLog
@@ -68,6 +67,7 @@ from pyswarm.node.inputs import (
     Stop,
     Wake,
 )
+from pyswarm.node.join import JOINED_AND_REMOVED, Removal, join_request
 from pyswarm.node.manager import Manager
 from pyswarm.node.messages import (
     ForwardReply,

@@ -16,15 +16,15 @@ from pyswarm.env import Rng
 from pyswarm.errors import ResourceExhausted, SwarmError, Unavailable
 from pyswarm.model.formats import check_within
 from pyswarm.model.session import ManagerAddress
+from pyswarm.node.clock import Times
 from pyswarm.node.config import NodeConfig, RecoveredLog
 from pyswarm.node.effects import PersistLog, Published, WrapKeys
 from pyswarm.node.inputs import KeysWrapped, Persisted, SnapshotSaved
 from pyswarm.node.leadership import Leadership
+from pyswarm.node.membership import context, holder
 from pyswarm.node.messages import RaftPacket
 from pyswarm.node.outbox import Outbox
-from pyswarm.node.seats import context, holder
 from pyswarm.node.snapshots import SnapshotRestorer, Snapshots, restore
-from pyswarm.node.times import Times
 from pyswarm.raft import (
     Configuration,
     DiskLost,

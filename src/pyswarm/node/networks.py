@@ -10,7 +10,7 @@ from pyswarm.errors import (
     Unimplemented,
 )
 from pyswarm.ipam import check_ipam_config
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import Network, NetworkSpec, TaskState
 from pyswarm.model.objects import PREDEFINED_LABEL
 from pyswarm.model.requests import CreateNetwork, RemoveNetwork
@@ -53,7 +53,7 @@ def create_predefined(tx: Transaction, context: Context) -> None:
 def _created(tx: Transaction, spec: NetworkSpec, context: Context) -> Network:
     network = Network(id=free_id(tx, "network", context.rng), spec=spec)
     written: Network = tx.create(
-        context.leases.allocate(tx, network), Because("create-network", (spec.name,))
+        context.leases.allocate(tx, network), Reason("create-network", (spec.name,))
     )
     return written
 
@@ -87,7 +87,7 @@ def remove_network(tx: Transaction, request: RemoveNetwork, context: Context) ->
     if network.spec.ingress:
         _check_ingress_unused(tx)
     _check_unused(tx, network)
-    tx.delete("network", network.id, Because("remove-network", (network.spec.name,)))
+    tx.delete("network", network.id, Reason("remove-network", (network.spec.name,)))
 
 
 def _check_ingress_unused(reader: Reader) -> None:

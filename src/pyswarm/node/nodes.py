@@ -1,7 +1,7 @@
 """The requests about nodes: join, leave, update, removal, and agents' reports.
 
 ``role`` is a node's present role, ``spec.desired_role`` the one that users want;
-:mod:`pyswarm.node.seats` changes the first to match, through the membership of the Raft group.
+:mod:`pyswarm.node.membership` changes the first to match, through the membership of the Raft group.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import hmac
 from itertools import islice
 
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import (
     Node,
     NodeDescription,
@@ -42,7 +42,7 @@ from pyswarm.store import Reader, Transaction
 REVOKED_FOR_S = 7 * 24 * 3600.0
 """How long a removed node's certificate stays on the list after it expired."""
 
-REPORTED = {state: Because("status", (str(state),)) for state in TaskState}
+REPORTED = {state: Reason("status", (str(state),)) for state in TaskState}
 """The reason for each state's changes, created only once because agents report thousands of
 statuses."""
 
@@ -60,7 +60,7 @@ def join_node(tx: Transaction, request: JoinNode, context: Context) -> Node:
         description=request.description,
         addr=request.addr,
     )
-    written: Node = tx.create(node, Because("join", (str(role),)))
+    written: Node = tx.create(node, Reason("join", (str(role),)))
     return written
 
 
@@ -84,7 +84,7 @@ def update_node(tx: Transaction, request: UpdateNode, context: Context) -> Node:
         _check_reads(tx, node.description)
     written: Node = tx.update(
         replace(node, spec=request.spec, left_seat=node.left_seat and not demotes),
-        Because("update-node", (node.hostname,)),
+        Reason("update-node", (node.hostname,)),
         expect=request.version,
     )
     return written
@@ -131,7 +131,7 @@ def leave_node(tx: Transaction, request: LeaveNode, context: Context) -> None:
         return
     if node.role is Role.MANAGER and node.wants_seat:
         _check_demotion(tx)
-        node = tx.update(replace(node, left_seat=True), Because("leave", (node.hostname,)))
+        node = tx.update(replace(node, left_seat=True), Reason("leave", (node.hostname,)))
     if node.state is not NodeState.DOWN:
         set_node_state(tx, node, NodeState.DOWN, "node left the swarm")
 
@@ -142,8 +142,8 @@ def _forget(tx: Transaction, node: Node) -> None:
     expiry = max(tx.now + swarm.spec.ca.node_cert_expiry, swarm.certificates_until)
     kept = tuple(one for one in swarm.revoked if one.expires_at + REVOKED_FOR_S > tx.now)
     revoked = (*kept, RevokedCertificate(node.id, expiry))
-    tx.update(replace(swarm, revoked=revoked), Because("revoke", (node.id,)))
-    tx.delete("node", node.id, Because("remove-node", (node.hostname,)))
+    tx.update(replace(swarm, revoked=revoked), Reason("revoke", (node.id,)))
+    tx.delete("node", node.id, Reason("remove-node", (node.hostname,)))
 
 
 def register_node(tx: Transaction, request: RegisterNode, context: Context) -> Node:
@@ -159,7 +159,7 @@ def register_node(tx: Transaction, request: RegisterNode, context: Context) -> N
         message="",
         down_at=0.0,
     )
-    written: Node = tx.update(changed, Because("session-opened"))
+    written: Node = tx.update(changed, Reason("session-opened"))
     return written
 
 
@@ -175,7 +175,7 @@ def set_node_state(tx: Transaction, node: Node, state: NodeState, message: str) 
     day later."""
     down_at = tx.now if state is NodeState.DOWN else 0.0
     changed = replace(node, state=state, message=message, down_at=down_at)
-    tx.update(changed, Because("node-state", (str(state),)))
+    tx.update(changed, Reason("node-state", (str(state),)))
 
 
 def record_statuses(tx: Transaction, request: RecordStatuses, context: Context) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Any
 
 from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequence
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import Config, Secret, SecretSpec, replace
 from pyswarm.model.requests import (
     CreateConfig,
@@ -56,7 +56,7 @@ def _create(
         check_payload_size(kind, request.payload.length if request.payload else 0)
     made = _made(free_id(tx, kind, context.rng), request)
     try:
-        written: Secret | Config = tx.create(made, Because(f"create-{kind}", (spec.name,)))
+        written: Secret | Config = tx.create(made, Reason(f"create-{kind}", (spec.name,)))
     except AlreadyExists:  # the name: the id is free
         raise already_exists_error(kind, spec.name) from None
     return written
@@ -89,7 +89,7 @@ def _update(
     found: Any = tx.need(kind, id)
     spec = replace(found.spec, labels=request.labels)
     changed = replace(found, spec=spec)
-    because = Because(f"update-{kind}", (spec.name,))
+    because = Reason(f"update-{kind}", (spec.name,))
     if request.name and request.name != spec.name:
         if found.version != request.version:
             raise OutOfSequence("update out of sequence")
@@ -99,7 +99,7 @@ def _update(
 
 
 def _renamed(
-    tx: Transaction, kind: Kind, version: Secret | Config, name: str, because: Because
+    tx: Transaction, kind: Kind, version: Secret | Config, name: str, because: Reason
 ) -> Secret | Config:
     """Give ``version`` the name that it is a version of; the present holder of that name gets the
     old name of ``version``."""
@@ -135,4 +135,4 @@ def _remove(tx: Transaction, kind: Kind, id: str) -> None:
     users = [service.spec.name for service in tx.services_using(kind, id)]
     if users:
         raise in_use_error(kind, found.spec.name, users)
-    tx.delete(kind, id, Because(f"remove-{kind}", (found.spec.name,)))
+    tx.delete(kind, id, Reason(f"remove-{kind}", (found.spec.name,)))

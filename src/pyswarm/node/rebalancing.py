@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import Availability, NodeState, Replicated, Task, TaskState, replace
 from pyswarm.model.requests import MoveTasks
 from pyswarm.node.context import Context
 from pyswarm.node.lookup import find
 from pyswarm.orchestrator.moves import is_updating, successors
-from pyswarm.orchestrator.place import informed
+from pyswarm.orchestrator.place import load_scheduler
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.scheduler.rebalance import Move, rebalance
@@ -45,7 +45,7 @@ def better_places(
             )
     # Leave out waiting tasks: they would take the resources that the moves free.
     placed = (task for task in view.tasks() if task.state is not TaskState.PENDING)
-    scheduler = informed(make_scheduler(), view, placed)
+    scheduler = load_scheduler(make_scheduler(), view, placed)
     tasks = [
         task
         for service in chosen
@@ -82,7 +82,7 @@ def move_tasks(tx: Transaction, request: MoveTasks, context: Context) -> None:
         service = tx.service(task.service_id)
         if service is None or not isinstance(service.spec.mode, Replicated):
             continue
-        because = Because("rebalance", (node.hostname,))
+        because = Reason("rebalance", (node.hostname,))
         for failed in successors(tx, task):  # left from an earlier request
             tx.update(replace(failed, takes_over=""), because)
         tx.update(replace(task, move_to=node_id), because)

@@ -18,7 +18,7 @@ from pyswarm.errors import (
     OutOfSequence,
     Unimplemented,
 )
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import (
     GlobalJob,
     JobStatus,
@@ -30,20 +30,20 @@ from pyswarm.model import (
     UpdateStatus,
     replace,
 )
+from pyswarm.model.label_settings import pause_after, schedule_of
 from pyswarm.model.labels import NAMESPACE
-from pyswarm.model.ownsettings import pause_after, schedule_of
 from pyswarm.model.references import names_in, with_names
 from pyswarm.model.requests import CreateService, RemoveService, RemoveTask, UpdateService
 from pyswarm.model.specs import NetworkAttachmentConfig, TaskSpec
 from pyswarm.model.states import EndpointMode, PublishMode
 from pyswarm.model.validate import validate_service_spec
-from pyswarm.node.constraints import check_constraints, placement_format
 from pyswarm.node.context import Context
 from pyswarm.node.lookup import free_id
-from pyswarm.node.stackrecord import forget_without_services
-from pyswarm.node.updateorder import check_rollback_order, check_update_order
+from pyswarm.node.stack_record import forget_without_services
+from pyswarm.node.update_order import check_rollback_order, check_update_order
 from pyswarm.orchestrator.approval import awaits_approval
 from pyswarm.orchestrator.autoscale import REASON_MAX, scaled
+from pyswarm.scheduler import Constraint
 from pyswarm.secretstore import check_references
 from pyswarm.store import Reader, Transaction
 from pyswarm.templating import check_container
@@ -72,7 +72,7 @@ def create_service(tx: Transaction, request: CreateService, context: Context) ->
         after=tuple([(_service_id(tx, name), condition) for name, condition in request.after]),
         placement_format=placement_format(spec),
     )
-    written: Service = tx.create(service, Because("create-service", (spec.name,)))
+    written: Service = tx.create(service, Reason("create-service", (spec.name,)))
     return written
 
 
@@ -102,7 +102,7 @@ def update_service(tx: Transaction, request: UpdateService, context: Context) ->
     if spec.name != service.spec.name:
         raise Unimplemented("renaming services is not supported")
     check_update_order(tx, service, spec)
-    because = Because("update-service", (spec.name,))
+    because = Reason("update-service", (spec.name,))
     status = None
     if (spec.task, spec.endpoint) == (service.spec.task, service.spec.endpoint):
         if awaits_approval(service):
@@ -123,7 +123,7 @@ def _last_approved(service: Service) -> Service:
 
 
 def _beside_update(
-    tx: Transaction, service: Service, spec: ServiceSpec, because: Because, seen: int
+    tx: Transaction, service: Service, spec: ServiceSpec, because: Reason, seen: int
 ) -> Service:
     """Write a spec that replaces no task (another number of replicas, other labels), and leave the
     update as it is. An update that awaits approval continues if ``pause-after`` was removed."""
@@ -168,7 +168,7 @@ def _resumed(tx: Transaction, service: Service, seen: int) -> Service:
             hint="only a paused update can be resumed",
         )
     changed = replace(service, update_status=_continued(status, tx.now))
-    because = Because("resume-service", (service.spec.name,))
+    because = Reason("resume-service", (service.spec.name,))
     written: Service = tx.update(changed, because, expect=_expected(service, seen))
     return written
 
@@ -190,7 +190,7 @@ def _with_spec(
     spec: ServiceSpec,
     spec_version: int,
     status: UpdateStatus | None,
-    because: Because,
+    because: Reason,
     seen: int,
     context: Context,
 ) -> Service:
@@ -247,7 +247,7 @@ def _rolled_back(tx: Transaction, service: Service, version: int, context: Conte
     status = None
     if service.job_status is None:  # a job has no rolling update
         status = UpdateStatus(UpdateState.ROLLBACK_STARTED, "manually requested rollback", tx.now)
-    because = Because("roll-back-service", (service.spec.name,))
+    because = Reason("roll-back-service", (service.spec.name,))
     before = service.previous_spec_version
     return _with_spec(tx, service, previous, before, status, because, version, context)
 
@@ -272,7 +272,7 @@ def _with_present_names(
 def remove_service(tx: Transaction, request: RemoveService, context: Context) -> None:
     """Delete a service at once; its tasks are shut down and then deleted."""
     service: Service = tx.need("service", request.service_id)
-    tx.delete("service", request.service_id, Because("remove-service"))
+    tx.delete("service", request.service_id, Reason("remove-service"))
     stack = service.spec.labels.get(NAMESPACE)
     if stack and context.later is None:  # otherwise at the end of the request
         forget_without_services(tx, stack, context.rng)
@@ -282,7 +282,7 @@ def remove_task(tx: Transaction, request: RemoveTask, context: Context) -> None:
     """Delete one task, in any state."""
     if tx.task(request.task_id) is None:
         raise NotFound(f"task {request.task_id} not found")
-    tx.delete("task", request.task_id, Because("remove-task"))
+    tx.delete("task", request.task_id, Reason("remove-task"))
 
 
 def _checked(tx: Transaction, spec: ServiceSpec, context: Context) -> ServiceSpec:
@@ -332,3 +332,39 @@ def _check_ingress(tx: Transaction, spec: ServiceSpec, context: Context) -> None
 
 def _is_job(spec: ServiceSpec) -> bool:
     return isinstance(spec.mode, (ReplicatedJob, GlobalJob))
+
+
+FORMS_FORMAT = 2  # the format that introduced the forms which are not Swarm's
+
+
+def check_constraints(view: Reader, spec: ServiceSpec) -> None:
+    """Refuse malformed constraints, and those that some managers do not know yet.
+
+    A manager of format 1 would ignore a form of constraint that it does not know, and run the tasks
+    anywhere. Such a service is therefore refused until all managers know the form. It is then
+    stored with its ``placement_format``, a field that format 1 cannot read at all.
+    """
+    for text in spec.task.placement.constraints:
+        constraint = Constraint.parse(text)
+        if constraint.is_swarms:
+            continue
+        if view.has_swarm and view.swarm.format < FORMS_FORMAT:
+            raise FailedPrecondition(
+                f"constraint {text!r} is not known to all managers of this swarm yet",
+                hint="upgrade the managers that run an older version of pyswarm, or demote them",
+                details={"constraint": text, "format": view.swarm.format},
+            )
+        if constraint.names_neighbours and constraint.value == spec.name:
+            raise InvalidArgument(
+                f"constraint {text!r} is on the service itself",
+                hint="max_replicas_per_node=1 keeps its tasks apart",
+            )
+
+
+def placement_format(*specs: ServiceSpec | None) -> int:
+    """Return the format that managers must know to place the tasks of these specs."""
+    for spec in specs:
+        for text in spec.task.placement.constraints if spec is not None else ():
+            if not Constraint.parse(text).is_swarms:
+                return FORMS_FORMAT
+    return 1

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import Swarm, replace
 from pyswarm.model.requests import UpdateSwarm
 from pyswarm.model.validate import validate_swarm_spec
@@ -42,7 +42,7 @@ def update_swarm(tx: Transaction, request: UpdateSwarm, context: Context) -> Swa
         until = max(until, tx.now + swarm.spec.ca.node_cert_expiry)
     written: Swarm = tx.update(
         replace(swarm, spec=spec, root_ca=root, unlock_key=unlock_key, certificates_until=until),
-        Because("update-swarm"),
+        Reason("update-swarm"),
         expect=request.version,
     )
     return written

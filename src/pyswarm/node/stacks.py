@@ -46,7 +46,7 @@ from pyswarm.model.requests import (
     UpdateSecret,
     UpdateService,
 )
-from pyswarm.node.stackrecord import way_back
+from pyswarm.node.stack_record import undo_plan
 from pyswarm.orchestrator.task import has_ended, is_wanted
 from pyswarm.secretstore import Kind, version_of
 from pyswarm.store import Reader
@@ -266,7 +266,7 @@ def _leftovers(
 
 def _needed_to_go_back(view: Reader, stack: str) -> set[str]:
     """Return the ids that a rollback of the last deployment needs, while its record stays."""
-    way = way_back(view, stack)
+    way = undo_plan(view, stack)
     steps = way.steps if way is not None else ()
     specs = [one.spec for one in steps if isinstance(one, UpdateService) and one.spec is not None]
     return {one for spec in specs for one in named_by(spec.task)}

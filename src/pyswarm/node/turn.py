@@ -15,7 +15,7 @@ from typing import Any
 import attrs
 
 from pyswarm.errors import Internal, SwarmError, from_wire
-from pyswarm.machine import Because, frozen
+from pyswarm.machine import Reason, frozen
 from pyswarm.model import RequestRecord
 from pyswarm.node.reconcilers import Reconcilers
 from pyswarm.store import Store, Transaction
@@ -101,7 +101,7 @@ def _record(tx: Transaction, request_id: str, value: Any, error: SwarmError | No
         written = ((kind_of(value), value.id, value.version),)
     wire = error.to_wire() if error is not None else None
     tx.create(
-        RequestRecord(id=request_id, written=written, error=wire), Because("request", (request_id,))
+        RequestRecord(id=request_id, written=written, error=wire), Reason("request", (request_id,))
     )
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import TaskState, Volume, VolumeSpec, replace
 from pyswarm.model.requests import CreateVolume, RemoveVolume, UpdateVolume
 from pyswarm.model.validate import validate_name
@@ -31,7 +31,7 @@ def create_volume(tx: Transaction, request: CreateVolume, context: Context) -> V
     if tx.by_name("volume", spec.name) is not None:
         raise AlreadyExists(f"volume {spec.name} already exists")
     made = Volume(id=request.id or free_id(tx, "volume", context.rng), spec=spec)
-    written: Volume = tx.create(made, Because("create-volume", (spec.name,)))
+    written: Volume = tx.create(made, Reason("create-volume", (spec.name,)))
     return written
 
 
@@ -48,7 +48,7 @@ def update_volume(tx: Transaction, request: UpdateVolume, context: Context) -> V
         raise InvalidArgument(f"{field} cannot be updated")
     written: Volume = tx.update(
         replace(volume, spec=request.spec),
-        Because("update-volume", (volume.spec.name,)),
+        Reason("update-volume", (volume.spec.name,)),
         expect=request.version,
     )
     return written
@@ -75,7 +75,7 @@ def remove_volume(tx: Transaction, request: RemoveVolume, context: Context) -> N
     it, to be deleted after the plug-in has done so. Raises ``FailedPrecondition`` while it is in
     use."""
     volume: Volume = tx.need("volume", request.id)
-    because = Because("remove-volume", (volume.spec.name,))
+    because = Reason("remove-volume", (volume.spec.name,))
     if not request.force and (volume.publish or _is_used(tx, volume)):
         raise FailedPrecondition("volume is still in use")
     if request.force or not volume.volume_id:

@@ -36,9 +36,9 @@ from pyswarm.model.requests import (
 )
 from pyswarm.node import control
 from pyswarm.node.context import Context
+from pyswarm.node.explain import service_note
 from pyswarm.node.lookup import find
 from pyswarm.node.nodes import set_node_state
-from pyswarm.node.notes import service_note
 from pyswarm.node.rebalancing import better_places
 from pyswarm.node.reconcilers import Reconcilers
 from pyswarm.orchestrator.order import RECONCILERS, rebuild

@@ -1,4 +1,5 @@
-"""The reconcilers: what tasks should exist, and what each needs. One file for each reconciler.
+"""Internal: the reconcilers: what tasks should exist, and what each needs. One file for each
+reconciler.
 
 A reconciler reads what changed and writes what must follow into the open transaction. The leader
 calls all of them (``order.RECONCILERS``) until none writes any more. Their fields are caches:
@@ -11,6 +12,4 @@ the reasons for every write.
 
 from __future__ import annotations
 
-from .reasons import CODES, sentence
-
-__all__ = ["CODES", "sentence"]
+from .reasons import CODES as CODES, sentence as sentence

@@ -32,9 +32,9 @@ from pyswarm.model.objects import (
 from pyswarm.model.replace import replace
 from pyswarm.model.specs import NetworkAttachmentConfig
 from pyswarm.model.states import EndpointMode, TaskState
+from pyswarm.orchestrator.address_usage import NetworkLeases, is_managed
 from pyswarm.orchestrator.backlog import Backlog
 from pyswarm.orchestrator.leases import Leases
-from pyswarm.orchestrator.networks import NetworkLeases, is_managed
 from pyswarm.orchestrator.ports import IngressPorts, is_ingress
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.recent import Age

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import attrs
 
+from pyswarm.model.label_settings import pause_after
 from pyswarm.model.objects import Service, Task, UpdateStatus
-from pyswarm.model.ownsettings import pause_after
 from pyswarm.model.replace import replace
 from pyswarm.model.states import UpdateState
 from pyswarm.orchestrator.task import endpoint_spec, missing_file

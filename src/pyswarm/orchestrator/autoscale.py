@@ -14,7 +14,7 @@ from typing import Any
 import attrs
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model.objects import Service
 from pyswarm.orchestrator.reasons import because
 
@@ -79,7 +79,7 @@ def load_of(
     )
 
 
-def scaled(before: int, after: int, reason: str) -> Because:
+def scaled(before: int, after: int, reason: str) -> Reason:
     """Return the reason that events give for a change of the number of replicas."""
     return because("scaled", before, after, reason)
 

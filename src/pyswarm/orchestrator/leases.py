@@ -22,7 +22,7 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.ipam import DEFAULT_POOLS, DEFAULT_SUBNET_SIZE, AddressPool, Journal, Subnet, VxlanIds
 from pyswarm.model.objects import Network, Swarm
 from pyswarm.model.specs import IPAMConfig, ServiceSpec
-from pyswarm.orchestrator.networks import VXLAN_OPTION, is_managed
+from pyswarm.orchestrator.address_usage import VXLAN_OPTION, is_managed
 from pyswarm.orchestrator.ports import PublishedPorts, check_ports, published_ports
 from pyswarm.orchestrator.recent import Recent
 from pyswarm.store import Change, Reader, Transaction

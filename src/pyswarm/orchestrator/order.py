@@ -15,13 +15,13 @@ from pyswarm.orchestrator.certificates import Certificates
 from pyswarm.orchestrator.enforce import Enforcer
 from pyswarm.orchestrator.global_ import GlobalServices
 from pyswarm.orchestrator.jobs import Jobs
+from pyswarm.orchestrator.key_manager import KeyManager
 from pyswarm.orchestrator.moves import Moves
 from pyswarm.orchestrator.orphan import Orphans
 from pyswarm.orchestrator.place import Placer
 from pyswarm.orchestrator.reaper import Reaper
 from pyswarm.orchestrator.replicated import Replicated
 from pyswarm.orchestrator.restart import Restarts
-from pyswarm.orchestrator.secrecy import Secrecy
 from pyswarm.orchestrator.update import Updates
 from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.store import Change, Reader, Transaction
@@ -49,7 +49,7 @@ RECONCILERS: tuple[type[StoreReconciler], ...] = (
     Reaper,
     Orphans,
     Certificates,
-    Secrecy,
+    KeyManager,
 )
 
 

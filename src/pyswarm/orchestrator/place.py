@@ -24,7 +24,7 @@ UNPLACED = because("unplaced")
 NEVER_PLACED = because("never-placed")
 
 
-def informed(scheduler: Scheduler, view: Reader, tasks: Iterable[Task]) -> Scheduler:
+def load_scheduler(scheduler: Scheduler, view: Reader, tasks: Iterable[Task]) -> Scheduler:
     """Give ``scheduler`` the networks and nodes of ``view``, and ``tasks``; return it."""
     for network in view.networks():
         scheduler.upsert_network(network)
@@ -47,7 +47,7 @@ class Placer:
     @classmethod
     def rebuild(cls, view: Reader, now: float, make_scheduler: MakeScheduler = Scheduler) -> Placer:
         """Start with every pending task due."""
-        scheduler = informed(make_scheduler(), view, view.tasks())
+        scheduler = load_scheduler(make_scheduler(), view, view.tasks())
         for node_id in scheduler.failures.expire(now):
             scheduler.improve(node_id)
         scheduler.warm()

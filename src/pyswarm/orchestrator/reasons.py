@@ -1,12 +1,12 @@
 """The reasons for which reconcilers write, as codes with arguments.
 
-Each change has a :class:`~pyswarm.machine.Because`. Programs compare its code; :func:`sentence`
+Each change has a :class:`~pyswarm.machine.Reason`. Programs compare its code; :func:`sentence`
 turns code and arguments into text for people.
 """
 
 from __future__ import annotations
 
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 
 CODES: dict[str, str] = {
     # replicated, global and job services
@@ -72,13 +72,13 @@ CODES: dict[str, str] = {
 """The text of each code; ``{0}`` is the first argument."""
 
 
-def because(code: str, *args: str | int | float) -> Because:
+def because(code: str, *args: str | int | float) -> Reason:
     """Create a reason from a code in ``CODES`` and its arguments."""
     assert code in CODES, f"unknown reason {code}"
-    return Because(code, args)
+    return Reason(code, args)
 
 
-def sentence(reason: Because) -> str:
+def sentence(reason: Reason) -> str:
     """Return the text of a reason; ``str(reason)`` if the code is unknown."""
     text = CODES.get(reason.code)
     return str(reason) if text is None else text.format(*reason.args)

@@ -32,7 +32,7 @@ from pyswarm.model.states import Availability, NodeState, TaskOrigin, TaskState
 from pyswarm.orchestrator.approval import for_successor
 from pyswarm.orchestrator.backlog import Backlog
 from pyswarm.orchestrator.deadlines import Deadlines
-from pyswarm.orchestrator.firststart import awaited
+from pyswarm.orchestrator.depends_on import awaited
 from pyswarm.orchestrator.fit import meets, neighbours_fit
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.schedules import may_overlap

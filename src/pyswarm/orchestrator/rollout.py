@@ -21,8 +21,8 @@ from heapq import heapify, heappop, heappush
 import attrs
 
 from pyswarm.model.defaults import monitor
+from pyswarm.model.label_settings import pause_after
 from pyswarm.model.objects import Service, Task
-from pyswarm.model.ownsettings import pause_after
 from pyswarm.model.specs import UpdateConfig
 from pyswarm.model.states import Availability, TaskOrigin, TaskState, UpdateState
 from pyswarm.orchestrator.approval import awaits_approval

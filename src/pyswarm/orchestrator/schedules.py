@@ -13,8 +13,8 @@ from math import inf
 
 import attrs
 
+from pyswarm.model.label_settings import SCHEDULE, overlap_of, schedule_of
 from pyswarm.model.objects import JobStatus, Service
-from pyswarm.model.ownsettings import SCHEDULE, overlap_of, schedule_of
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskState
 from pyswarm.orchestrator.deadlines import Deadlines

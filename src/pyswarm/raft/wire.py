@@ -182,7 +182,7 @@ _READERS: dict[Any, Callable[[Any], Any]] = {
 field."""
 
 
-class Shape:
+class MessageSchema:
     """The checks and decoders for the fields of one message class. All fields are checked together:
     a call for each would take most of the time of a small message."""
 
@@ -199,4 +199,4 @@ class Shape:
         """The position and decoder of the field that needs one, or None."""
 
 
-_SHAPES = {cls: Shape([field.type for field in fields]) for cls, fields in _FIELDS.items()}
+_SHAPES = {cls: MessageSchema([field.type for field in fields]) for cls, fields in _FIELDS.items()}

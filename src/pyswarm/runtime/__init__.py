@@ -1,24 +1,24 @@
-"""The part of pyswarm that does I/O: the driver, clocks, disks, networks, executors, running nodes.
+"""Internal: a running node, with its start-up, recovery and transport.
 
-``node`` connects a pure :class:`~pyswarm.node.NodeMachine` with its disk, network and executor, and
-``driver`` runs it. ``raftnode`` replicates a state machine of your own, without a swarm.
+``node`` connects the pure :class:`~pyswarm.node.NodeMachine` to a disk, a network and an executor,
+and ``driver`` runs it. ``bootstrap`` and ``recovery`` prepare a node, and ``tls`` connects it to
+others.
 """
 
-from __future__ import annotations
+from typing import TYPE_CHECKING
 
-from .driver import Driver
-from .eventloop import SystemClock
-from .network import MemoryNetwork, Network
-from .node import RunningNode, run_node
-from .observe import Counters, Observer
-from .raftnode import RaftNode, run_raft
-from .raftnode.statemachine import SlicedStateMachine, StateMachine
-from .raftnode.transport import MemoryTransport, TcpTransport
-from .storage.nodedisk import Disk, Remembered, open_disk
-from .tls import TlsNetwork
+from pyswarm.ioutil import SystemClock as SystemClock
+from pyswarm.ioutil.observe import Counters as Counters, Observer as Observer
+from pyswarm.moved import released_names
+from pyswarm.runtime.driver import Driver as Driver
+from pyswarm.runtime.network import MemoryNetwork as MemoryNetwork, Network as Network
+from pyswarm.runtime.node import RunningNode as RunningNode, run_node as run_node
+from pyswarm.runtime.node_disk import (
+    Disk as Disk,
+    RecoveredState as RecoveredState,
+    open_disk as open_disk,
+)
+from pyswarm.runtime.tls import TlsNetwork as TlsNetwork
 
-__all__ = [
-    "Counters", "Disk", "Driver", "MemoryNetwork", "MemoryTransport", "Network", "Observer",
-    "RaftNode", "Remembered", "RunningNode", "SlicedStateMachine", "StateMachine", "SystemClock",
-    "TcpTransport", "TlsNetwork", "open_disk", "run_node", "run_raft",
-]  # fmt: skip
+if not TYPE_CHECKING:
+    __getattr__ = released_names(__name__)

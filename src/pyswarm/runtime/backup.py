@@ -25,13 +25,13 @@ from pyswarm.errors import FailedPrecondition
 from pyswarm.node import NodeRecord
 from pyswarm.node.record import RECORD
 from pyswarm.raft import Entry, HardState, Snapshot
-from pyswarm.runtime.storage import Batch, FileDirectory, Identity, NewerFormat
-from pyswarm.runtime.storage.directory import hold
-from pyswarm.runtime.storage.errors import disk_errors
-from pyswarm.runtime.storage.files import SystemFiles, replace_file
-from pyswarm.runtime.storage.staging import made
 from pyswarm.runtime.tls.keyfiles import files_of
 from pyswarm.secretstore import UnlockKey
+from pyswarm.storage import Batch, FileDirectory, Identity, NewerFormat
+from pyswarm.storage.directory import hold
+from pyswarm.storage.errors import disk_errors
+from pyswarm.storage.files import SystemFiles, replace_file
+from pyswarm.storage.staging import made
 
 NOTE = "backup.json"
 FORMAT = 2  # in format 1, backup.json had no checksum of its own

@@ -21,8 +21,8 @@ from typing import Any
 import trio
 
 from pyswarm.env import Clock
+from pyswarm.ioutil.waiter import Wakeup
 from pyswarm.machine import Effect, Machine
-from pyswarm.runtime.eventloop.waiter import Wakeup
 
 INPUTS_PER_BREATH = 64  # inputs handled before other tasks of the loop get their turn
 

@@ -29,9 +29,18 @@ import trio
 
 from pyswarm.agent import AgentStopped, NetworksChanged, Perform, SaveTask, TrafficChanged
 from pyswarm.agent.abilities import OutlivesNodes
+from pyswarm.dataplane.host_ports import HostPorts
+from pyswarm.dataplane.hosts_files import TaskNames
+from pyswarm.dataplane.mesh import Mesh
+from pyswarm.dataplane.rootless import NodeNetworks
 from pyswarm.env import Clock, Entropy, Rng, system_entropy
 from pyswarm.errors import Cancelled, Compacted, DeadlineExceeded, Unavailable
+from pyswarm.executors.bridge import ExecutorBridge, open_bridge
 from pyswarm.ids import new_id
+from pyswarm.ioutil.clock import LagMonitor, SystemClock
+from pyswarm.ioutil.concurrency import ConcurrencyHint
+from pyswarm.ioutil.observe import Counters, Observer, SafeObserver, log_event
+from pyswarm.ioutil.waiter import RepeatingEvent, Waiter
 from pyswarm.machine import Effect
 from pyswarm.model import Request, Sealed
 from pyswarm.model.session import Assignments, Driven, Plain
@@ -63,24 +72,14 @@ from pyswarm.node.calls import HandOver
 from pyswarm.node.inputs import gathered
 from pyswarm.node.manager import MANAGERS
 from pyswarm.raft import RaftConfig, Snapshot
+from pyswarm.runtime.disk_lock import KeyWrapper
 from pyswarm.runtime.driver import INBOX_MAX, Driver
-from pyswarm.runtime.eventloop.clock import SystemClock
-from pyswarm.runtime.eventloop.concurrency import ConcurrencyHint
-from pyswarm.runtime.eventloop.lag import LagMonitor
-from pyswarm.runtime.eventloop.waiter import News, Waiter
-from pyswarm.runtime.executors.bridge import ExecutorBridge, open_bridge
-from pyswarm.runtime.executors.hostports import HostPorts
-from pyswarm.runtime.executors.tasknames import TaskNames
-from pyswarm.runtime.mesh import Mesh
 from pyswarm.runtime.network import Endpoint, Network
-from pyswarm.runtime.observe import Counters, Observer, Shielded, log_event
-from pyswarm.runtime.rootless import NodeNetworks
-from pyswarm.runtime.secretdrivers import Drivers
-from pyswarm.runtime.storage import DiskFull
-from pyswarm.runtime.storage.autolock import KeyWrapper
-from pyswarm.runtime.storage.nodedisk import Disk
-from pyswarm.runtime.storage.protocol import SyncTimes
+from pyswarm.runtime.node_disk import Disk
+from pyswarm.runtime.secret_drivers import Drivers
 from pyswarm.secretstore import Sealer
+from pyswarm.storage import DiskFull
+from pyswarm.storage.protocol import SyncTimes
 from pyswarm.store import Commit, Store
 
 REQUEST_TIMEOUT_S = 20.0
@@ -122,7 +121,9 @@ class RunningNode:
         self.clock = clock
         self.entropy = entropy
         name = machine.config.description.hostname
-        self.observer: Observer = Shielded(observer, name) if observer is not None else Counters()
+        self.observer: Observer = (
+            SafeObserver(observer, name) if observer is not None else Counters()
+        )
         self.halted: Halted | None = None
         self.lag_s = 0.0
         config = machine.config
@@ -253,7 +254,7 @@ class RunningNode:
         """
         store = self.machine.store
         watch = store.watch(after, kinds)
-        news = News()
+        news = RepeatingEvent()
         self._news[news.set] = None
         try:
             while True:
@@ -272,7 +273,7 @@ class RunningNode:
         """Wait until the next commit is installed here, or the node halts."""
         if self.halted is not None:
             return
-        news = News()
+        news = RepeatingEvent()
         self._news[news.set] = None
         try:
             await news.wait()

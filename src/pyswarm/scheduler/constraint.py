@@ -31,17 +31,17 @@ from pyswarm.scheduler.nearest import nearest
 from pyswarm.scheduler.values import (
     PARSED_MAX,
     Address,
+    IPAddress as IPAddress,
+    IPNetwork as IPNetwork,
     OneOf,
     Ordered,
     Present,
     Test,
+    fold as fold,
+    parse_cidr as parse_cidr,
+    parse_ip as parse_ip,
     parse_version,
 )
-from pyswarm.scheduler.values import IPAddress as IPAddress
-from pyswarm.scheduler.values import IPNetwork as IPNetwork
-from pyswarm.scheduler.values import fold as fold
-from pyswarm.scheduler.values import parse_cidr as parse_cidr
-from pyswarm.scheduler.values import parse_ip as parse_ip
 
 OPERATORS = ("==", "!=")
 # Go's `\s` is ASCII only, and its `$` never matches before a newline: hence the set and fullmatch.

@@ -31,7 +31,7 @@ def on_neighbours(constraints: tuple[str, ...]) -> tuple[Constraint, ...]:
 
 
 @attrs.frozen
-class Surroundings:
+class NeighbourNames:
     """The names of the other services with tasks on a node, as one service calls them."""
 
     active: tuple[str, ...]
@@ -59,7 +59,7 @@ class Party:
         if self.stack and name.startswith(f"{self.stack}_"):
             yield name.removeprefix(f"{self.stack}_")
 
-    def sees(self, tasks: Iterable[Task], newcomer: Party | None = None) -> Surroundings:
+    def sees(self, tasks: Iterable[Task], newcomer: Party | None = None) -> NeighbourNames:
         """Return the other services among ``tasks``, as if ``newcomer`` had a task there too."""
         active: dict[str, None] = {}
         present: dict[str, None] = {}
@@ -71,7 +71,7 @@ class Party:
                     active.update(names)
         if newcomer is not None:
             present.update(dict.fromkeys(self.calls(newcomer.name)))
-        return Surroundings(tuple(active), tuple(present))
+        return NeighbourNames(tuple(active), tuple(present))
 
     def unmet(self, node: Node, tasks: Iterable[Task]) -> list[Constraint]:
         """Return the constraints on neighbours that ``node`` with these tasks does not meet."""

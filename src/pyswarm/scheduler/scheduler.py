@@ -26,10 +26,10 @@ from heapq import heappop, heappush
 from itertools import islice
 from typing import NamedTuple, cast
 
+from pyswarm.model.fastcopy import copier_of
 from pyswarm.model.objects import Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskState
-from pyswarm.model.twins import copier_of
 from pyswarm.scheduler.changelog import ChangeLog
 from pyswarm.scheduler.filters import FILTERS, Filter
 from pyswarm.scheduler.group import GroupKey, TaskGroup, group_key

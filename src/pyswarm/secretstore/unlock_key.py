@@ -13,7 +13,7 @@ import re
 import attrs
 
 from pyswarm.env import Entropy, system_entropy
-from pyswarm.model.texts import trimmed
+from pyswarm.model.strings import trimmed
 from pyswarm.secretstore.errors import InvalidUnlockKey
 
 PREFIX = "SWMKEY-1-"

@@ -1,4 +1,4 @@
-"""The simulator: a whole swarm in virtual time, with faults from a seed.
+"""Internal: the simulator: a whole swarm in virtual time, with faults from a seed.
 
 ``world`` runs real node machines on simulated networks, disks and executors; ``simulation`` runs
 one history (faults, recovery, convergence), ``campaign`` many of them; ``checkers`` has the
@@ -9,14 +9,15 @@ event.
 
 from __future__ import annotations
 
-from .certificates import Certificates
-from .checkers import Checker, Violation, check_settled, check_view
-from .faults import Faults
-from .recording import Recording, replay
-from .simulation import History, Simulation
-from .world import World
+from pyswarm.invariants import (
+    Checker as Checker,
+    Violation as Violation,
+    check_settled as check_settled,
+    check_view as check_view,
+)
 
-__all__ = [
-    "Certificates", "Checker", "Faults", "History", "Recording", "Simulation", "Violation", "World",
-    "check_settled", "check_view", "replay",
-]  # fmt: skip
+from .certificates import Certificates as Certificates
+from .faults import Faults as Faults
+from .recording import Recording as Recording, replay as replay
+from .simulation import History as History, Simulation as Simulation
+from .world import World as World

@@ -10,7 +10,7 @@ from typing import Any
 import attrs
 
 from pyswarm.env import Rng
-from pyswarm.sim.checkers import Violation
+from pyswarm.invariants import Violation
 from pyswarm.sim.faults import Faults
 from pyswarm.sim.simulation import History, Simulation, collecting_seldom
 from pyswarm.sim.workloads import Production
@@ -29,7 +29,7 @@ class Plan:
     seconds: float = 60.0
     workload: str | Production = "mixed"
     only: tuple[str, ...] | None = None
-    """The decisions that are taken (:mod:`~pyswarm.sim.decisions`); None: all."""
+    """The decisions that are taken (:mod:`~pyswarm.sim.faults`); None: all."""
 
     def simulation(self, seed: int, trace: list[str] | None = None) -> Simulation:
         """Return the simulation of a seed.

@@ -3,9 +3,9 @@
 A certificate here has only what its check needs: the roots that lead to it, a role, and two dates.
 Hosts that do not trust each other's certificates exchange no messages. Each host renews its
 certificate as the runtime's renewer does, by the same plan (:class:`pyswarm.ca.Renewal`) and the
-same rules (:mod:`pyswarm.node.certified`): at a point of the certificate's lifetime, when the role
-changes, or when the leader asks for it. A manager that has caught up signs it with the root in the
-swarm's object. So a rotation, or a year of renewals, is simulated under faults.
+same rules (:mod:`pyswarm.node.certificate_policy`): at a point of the certificate's lifetime, when
+the role changes, or when the leader asks for it. A manager that has caught up signs it with the
+root in the swarm's object. So a rotation, or a year of renewals, is simulated under faults.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from pyswarm.errors import SwarmError
 from pyswarm.model import Identity, Role, RootCAState, RootRotation, TLSInfo
 from pyswarm.model.session import Trust
 from pyswarm.node import FromExecutor
-from pyswarm.node.certified import needs_another, objection, own_node, role_for
-from pyswarm.sim.world import EPOCH_S, Host, World
+from pyswarm.node.certificate_policy import needs_another, objection, own_node, role_for
+from pyswarm.sim.world import EPOCH_S, SimulatedHost, World
 from pyswarm.store import Store
 
 LOOK_S = 0.2
@@ -53,7 +53,7 @@ Answer = Callable[[Certificate | None], None]
 
 
 @attrs.define
-class Holder:
+class HostCredentials:
     """A host's certificate and trusted roots, and the state of its renewer."""
 
     certificate: Certificate
@@ -113,31 +113,31 @@ class Certificates:
         self._world = world
         self._known: Signing = root, NODE_EXPIRY_S, (0.0, 0)
         self._rng = world.rng.child("certificates")
-        self._holders: dict[str, Holder] = {}
+        self._holders: dict[str, HostCredentials] = {}
         world.believes = self.believes
         world.identified = self.identified
         world.certified = self.certified
         world.entered = self.entered
 
-    def holder(self, host: Host) -> Holder | None:
+    def holder(self, host: SimulatedHost) -> HostCredentials | None:
         """Return this host's certificate and renewer; None before it is a member."""
         return self._holders.get(host.name)
 
-    def is_expired(self, host: Host) -> bool:
+    def is_expired(self, host: SimulatedHost) -> bool:
         """Return whether the host's certificate has expired."""
         holder = self._holders.get(host.name)
         return holder is not None and holder.certificate.not_after < self._now(host)
 
     # -- called by the world
 
-    def entered(self, host: Host, role: Role) -> None:
+    def entered(self, host: SimulatedHost, role: Role) -> None:
         """Issue the certificate that a new member received as it joined, or made itself."""
         looks_already = host.name in self._holders
         certificate = self._issue(host, role, self._signed_by())
         renewal = Renewal(self._rng.child(f"renewal {host.name} {host.incarnation}"))
         renewal.issued(certificate.not_before, certificate.not_after)
         trust = Trust(*certificate.roots, as_of=certificate.as_of)
-        self._holders[host.name] = Holder(certificate, trust, renewal, host.life + 1)
+        self._holders[host.name] = HostCredentials(certificate, trust, renewal, host.life + 1)
         if not looks_already:
             self._look(host)
 
@@ -149,7 +149,7 @@ class Certificates:
             self._known = signing(store)
         return self._known
 
-    def believes(self, host: Host, sender: Host) -> bool:
+    def believes(self, host: SimulatedHost, sender: SimulatedHost) -> bool:
         """Return whether ``sender``'s certificate is valid, and has a root that ``host`` trusts."""
         mine, theirs = self._holders.get(host.name), self._holders.get(sender.name)
         if mine is None or theirs is None:
@@ -162,14 +162,14 @@ class Certificates:
         self.refused += not (is_known and is_valid)
         return is_known and is_valid
 
-    def identified(self, host: Host) -> Identity | None:
+    def identified(self, host: SimulatedHost) -> Identity | None:
         """Return a host's identity as its peers see it: with the role in its certificate."""
         holder = self._holders.get(host.name)
         if holder is None or host.identity is None:
             return host.identity
         return attrs.evolve(host.identity, role=holder.certificate.role)
 
-    def certified(self, host: Host) -> TLSInfo | None:
+    def certified(self, host: SimulatedHost) -> TLSInfo | None:
         """Return the certificate that the host reports."""
         holder = self._holders.get(host.name)
         if holder is None or host.identity is None:
@@ -178,10 +178,10 @@ class Certificates:
 
     # -- each host's renewer
 
-    def _now(self, host: Host) -> float:
+    def _now(self, host: SimulatedHost) -> float:
         return EPOCH_S + self._world.now + host.clock_skew_s
 
-    def _look(self, host: Host) -> None:
+    def _look(self, host: SimulatedHost) -> None:
         self._world.at(LOOK_S * self._world.pace, lambda: self._look(host))
         machine, holder = host.machine, self._holders[host.name]
         if machine is None:
@@ -202,7 +202,7 @@ class Certificates:
             pause = FORCED_RENEWAL_DELAY_S if forced else 0.0
             self._world.at(pause, lambda: self._renew(host, holder, forced))
 
-    def _plan_anew(self, host: Host, holder: Holder) -> None:
+    def _plan_anew(self, host: SimulatedHost, holder: HostCredentials) -> None:
         """Plan the renewals of a restarted node, and ignore answers to its earlier requests."""
         holder.life, holder.is_asking = host.life, False
         holder.question += 1
@@ -211,14 +211,14 @@ class Certificates:
         holder.renewal.issued(certificate.not_before, certificate.not_after)
 
     @staticmethod
-    def _is_forced(host: Host, holder: Holder) -> bool:
+    def _is_forced(host: SimulatedHost, holder: HostCredentials) -> bool:
         assert host.machine is not None
         node, certificate = own_node(host.machine), holder.certificate
         wanted = holder.trust.coming or holder.trust.root
         is_outdated = certificate.issuer.issuer_subject != wanted
         return node is not None and needs_another(node, certificate.role, is_outdated=is_outdated)
 
-    def _renew(self, host: Host, holder: Holder, forced: bool) -> None:
+    def _renew(self, host: SimulatedHost, holder: HostCredentials, forced: bool) -> None:
         """Renew a certificate. A manager with a manager's certificate signs its own; others ask one
         manager after the other, and if none answers, all of them again later."""
         machine = host.machine
@@ -230,7 +230,9 @@ class Certificates:
             signers = [one.addr for one in machine.managers if one.addr != host.addr]
         self._ask(host, holder, signers, forced)
 
-    def _ask(self, host: Host, holder: Holder, signers: Sequence[str], forced: bool) -> None:
+    def _ask(
+        self, host: SimulatedHost, holder: HostCredentials, signers: Sequence[str], forced: bool
+    ) -> None:
         if not signers:
             holder.is_asking = False
             holder.renewal.failed(self._now(host), forced=forced)
@@ -255,7 +257,7 @@ class Certificates:
         self._have_signed(host, first, received)
 
     @staticmethod
-    def _may_adopt(host: Host, holder: Holder, certificate: Certificate) -> bool:
+    def _may_adopt(host: SimulatedHost, holder: HostCredentials, certificate: Certificate) -> bool:
         trusted = holder.trust.root, holder.trust.coming
         return host.machine is not None and not objection(
             host.machine, certificate.role, certificate.roots, trusted
@@ -263,7 +265,7 @@ class Certificates:
 
     # -- each manager's registrar
 
-    def _have_signed(self, host: Host, addr: str, answer: Answer) -> None:
+    def _have_signed(self, host: SimulatedHost, addr: str, answer: Answer) -> None:
         """Ask the manager at ``addr`` to sign; it may refuse, fail, or never answer."""
         world, signer = self._world, self._world.host_at(addr)
         if signer is None:
@@ -290,7 +292,7 @@ class Certificates:
 
         self._carry(host, signer, arrived)
 
-    def _sign(self, host: Host, store: Store, reply: Answer) -> None:
+    def _sign(self, host: SimulatedHost, store: Store, reply: Answer) -> None:
         node, swarm = store.node(host.node_id), store.swarm
         if node is None:
             reply(None)
@@ -304,14 +306,14 @@ class Certificates:
             takes = self._rng.uniform(0.0, EXTERNAL_MAX_S)
             self._world.at(takes, lambda: reply(None if fails else certificate))
 
-    def _issue(self, host: Host, role: Role, known: Signing) -> Certificate:
+    def _issue(self, host: SimulatedHost, role: Role, known: Signing) -> Certificate:
         now, (root, expiry_s, as_of) = self._now(host), known
         return Certificate(root.trusted, root.tls, role, now - BACKDATE_S, now + expiry_s, as_of)
 
-    def _know_each_other(self, one: Host, other: Host) -> bool:
+    def _know_each_other(self, one: SimulatedHost, other: SimulatedHost) -> bool:
         return self.believes(one, other) and self.believes(other, one)
 
-    def _carry(self, sender: Host, to: Host, arrive: Callable[[], None]) -> None:
+    def _carry(self, sender: SimulatedHost, to: SimulatedHost, arrive: Callable[[], None]) -> None:
         if sender is to:
             arrive()
             return

@@ -113,3 +113,26 @@ CONSTANT: dict[str, tuple[str, str, float]] = {
     "old-versions": ("", "old", 0.0),
 }
 """Faults that are no single events: name → (part, field, the value that turns them off)."""
+
+
+class Decisions:
+    """The random decisions of one history.
+
+    Each decision, such as ``crash-3``, has its own name and randomness, so one can be left out
+    while the others stay the same. :mod:`~pyswarm.sim.shrinking` relies on that.
+    """
+
+    def __init__(self, rng: Rng) -> None:
+        self._rng = rng
+        self.only: Collection[str] | None = None  # the names of the ones that are taken; None: all
+        self._numbers: dict[str, int] = {}
+        self.taken: list[str] = []
+
+    def take(self, kind: str) -> Rng | None:
+        """Return the next decision's own randomness, or None if it is left out."""
+        number = self._numbers[kind] = self._numbers.get(kind, 0) + 1
+        name = f"{kind}-{number}"
+        if self.only is not None and name not in self.only:
+            return None
+        self.taken.append(name)
+        return self._rng.child(name)

@@ -16,27 +16,32 @@ import attrs
 
 from pyswarm.agent import NetworksChanged, TrafficChanged
 from pyswarm.env import Rng
+from pyswarm.invariants.network_rules import RulesOfNodes
+from pyswarm.invariants.state import (
+    Violation,
+    check_settled,
+    check_twins,
+    check_view,
+    unsettled_services,
+)
+from pyswarm.invariants.tasks import check_lives
+from pyswarm.invariants.watch import watching
 from pyswarm.machine import Effect
 from pyswarm.model import Role
 from pyswarm.model.formats import FORMAT
 from pyswarm.node import Observed, Published, SendTo
+from pyswarm.node.membership import holder
 from pyswarm.node.messages import RaftPacket
-from pyswarm.node.seats import holder
-from pyswarm.sim.checkers.networks import RulesOfNodes
-from pyswarm.sim.checkers.services import unsettled_services
-from pyswarm.sim.checkers.state import Violation, check_settled, check_twins, check_view
-from pyswarm.sim.checkers.tasks import check_lives
-from pyswarm.sim.checkers.watch import watching
 from pyswarm.sim.faults import Faults
 from pyswarm.sim.workloads.certificates import CertificateWorkload, RotationWorkload
-from pyswarm.sim.workloads.lives import LifeWorkload
+from pyswarm.sim.workloads.lifecycle import LifeWorkload
 from pyswarm.sim.workloads.members import MemberWorkload
 from pyswarm.sim.workloads.placement import PlacementWorkload
 from pyswarm.sim.workloads.production import Production, ProductionWorkload
 from pyswarm.sim.workloads.services import Workload
 from pyswarm.sim.workloads.stacks import StackWorkload
 from pyswarm.sim.workloads.timers import TimersWorkload
-from pyswarm.sim.world import Host, World
+from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Commit, Store
 
 FORM_MAX_S = 30.0
@@ -110,7 +115,7 @@ class History:
     settled_s: float = 0.0
     """How long the swarm took to converge after the last fault."""
     decisions: tuple[str, ...] = ()
-    """The random decisions that were taken (:mod:`~pyswarm.sim.decisions`)."""
+    """The random decisions that were taken (:mod:`~pyswarm.sim.faults`)."""
 
 
 class Simulation:
@@ -275,7 +280,7 @@ class Simulation:
             self._violated(Violation("convergence", f"a manager never held version {version}"))
         self._check_members(leader)
 
-    def _check_lives(self, leader: Host) -> None:
+    def _check_lives(self, leader: SimulatedHost) -> None:
         """Check what nodes hold. Agents make up for lost messages after their next heartbeat."""
 
         def found() -> Iterator[Violation]:
@@ -347,7 +352,7 @@ class Simulation:
             or self.workload.unsettled(store)
         )
 
-    def _unsettled_nodes(self, leader: Host) -> list[str]:
+    def _unsettled_nodes(self, leader: SimulatedHost) -> list[str]:
         """Return the hosts that lack a session, and the nodes that lack the wanted role."""
         assert leader.machine is not None and leader.machine.manager is not None
         manager, store = leader.machine.manager, leader.machine.store
@@ -376,7 +381,7 @@ class Simulation:
         reasons += self.workload.unsettled(leader.machine.store)
         return "; ".join(reasons[:5])
 
-    def _check_members(self, leader: Host) -> None:
+    def _check_members(self, leader: SimulatedHost) -> None:
         """Check that equal versions have equal digests, and that no confirmed request was lost."""
         assert leader.machine is not None
         store = leader.machine.store
@@ -392,7 +397,7 @@ class Simulation:
                 Violation("durability", f"version {last} was confirmed, {store.version} is left")
             )
 
-    def _check_twins(self, leader: Host) -> None:
+    def _check_twins(self, leader: SimulatedHost) -> None:
         assert leader.machine is not None and leader.machine.manager is not None
         leadership = leader.machine.manager.leadership
         if leadership is None or not leadership.is_idle:
@@ -443,7 +448,7 @@ class Simulation:
         if old:
             self._upgrade(self._rng.choice(old))
 
-    def _upgrade(self, host: Host) -> None:
+    def _upgrade(self, host: SimulatedHost) -> None:
         """Restart a node as the current version."""
         self._count("upgrades")
         self._note(f"upgrade {host.name}")
@@ -491,7 +496,7 @@ class Simulation:
             for each in list(self.world.managers()) if shared else [host]:
                 self._fill(each)
 
-    def _fill(self, host: Host) -> None:
+    def _fill(self, host: SimulatedHost) -> None:
         def make_room() -> None:
             self._note(f"room {host.name}")
             host.disk.is_full = False
@@ -523,7 +528,7 @@ class Simulation:
         for violation in self.workload.wrong():
             self._violated(violation)
 
-    def _observe(self, now: float, host: Host, effect: Effect) -> None:
+    def _observe(self, now: float, host: SimulatedHost, effect: Effect) -> None:
         kind: type = type(effect)
         if type(effect) is SendTo:  # most effects are
             kind = type(effect.message)

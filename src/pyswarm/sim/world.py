@@ -63,9 +63,9 @@ from pyswarm.node import (
 from pyswarm.node.config import TICK_S
 from pyswarm.node.messages import JoinReply, JoinRequest
 from pyswarm.node.record import RECORD, NodeRecord
-from pyswarm.sim.decisions import Decisions
 from pyswarm.sim.disk import DiskFaults, Outcome, SimulatedDisk
 from pyswarm.sim.executor import ExecutorFaults, SimulatedExecutor
+from pyswarm.sim.faults import Decisions
 from pyswarm.sim.network import NetworkFaults, SimulatedNetwork
 from pyswarm.sim.recording import Recording
 
@@ -84,7 +84,7 @@ ONLY_OBSERVED = frozenset(
 
 
 @attrs.define(eq=False)
-class Host:
+class SimulatedHost:
     """One simulated machine, whose disk outlives the runs of its node."""
 
     name: str
@@ -115,7 +115,7 @@ class Host:
 
 
 Done = Callable[[Any, SwarmError | None], None]
-Observer = Callable[[float, Host, Effect], None]
+Observer = Callable[[float, SimulatedHost, Effect], None]
 
 
 class World:
@@ -133,13 +133,13 @@ class World:
     ) -> None:
         self.tick_s = tick_s
         """The length of a Raft tick; longer ticks make long histories quicker to simulate."""
-        self.believes: Callable[[Host, Host], bool] = _always
+        self.believes: Callable[[SimulatedHost, SimulatedHost], bool] = _always
         """Whether a host trusts its peer's certificate."""
-        self.identified: Callable[[Host], Identity | None] = attrgetter("identity")
+        self.identified: Callable[[SimulatedHost], Identity | None] = attrgetter("identity")
         """The identity of a host, as its peers see it."""
-        self.certified: Callable[[Host], TLSInfo | None] = lambda host: None
+        self.certified: Callable[[SimulatedHost], TLSInfo | None] = lambda host: None
         """The certificate that a host reports."""
-        self.entered: Callable[[Host, Role], None] = lambda host, role: None
+        self.entered: Callable[[SimulatedHost, Role], None] = lambda host, role: None
         """Called with each host that becomes a member, just before its node starts."""
         self.log_entries = 0
         """A new swarm compacts its log after so many entries; 0: as its spec says."""
@@ -148,7 +148,7 @@ class World:
         self.now = 0.0
         self.rng = Rng(seed).child("world")
         self.decisions = Decisions(self.rng.child("decisions"))
-        self.hosts: dict[str, Host] = {}
+        self.hosts: dict[str, SimulatedHost] = {}
         self.network = SimulatedNetwork(network or NetworkFaults(), self.rng.child("network"))
         self.disk_faults = disk or DiskFaults()
         self.executor_faults = executor or ExecutorFaults()
@@ -157,7 +157,7 @@ class World:
         self._seed = seed
         self._queue: list[tuple[float, int, Callable[[], None]]] = []
         self._tie = count()
-        self._by_addr: dict[str, Host] = {}
+        self._by_addr: dict[str, SimulatedHost] = {}
         self._calls: dict[tuple[str, int], Done] = {}
         self._tokens = count(1)
         self._joins: dict[str, tuple[Role, Done]] = {}
@@ -199,15 +199,15 @@ class World:
 
     # -- hosts ------------------------------------------------------------------------------
 
-    def add_host(self, name: str) -> Host:
+    def add_host(self, name: str) -> SimulatedHost:
         """Add a machine with an empty disk."""
         disk = SimulatedDisk(self.disk_faults, self.rng.child(f"disk {name}"))
-        host = Host(name, f"{name}:2377", disk)
+        host = SimulatedHost(name, f"{name}:2377", disk)
         self.hosts[name] = self._by_addr[host.addr] = host
         return host
 
     def found(
-        self, host: Host, root: RootCAState | None = None, spec: SwarmSpec | None = None
+        self, host: SimulatedHost, root: RootCAState | None = None, spec: SwarmSpec | None = None
     ) -> None:
         """Start the first node of a new swarm on ``host``; ``root`` has no tokens yet."""
         rng = self.rng.child("founding")
@@ -231,7 +231,9 @@ class World:
         self.entered(host, Role.MANAGER)
         self._start(host, record, bootstrap=self._swarm)
 
-    def join(self, host: Host, role: Role, via: Host, done: Done | None = None) -> None:
+    def join(
+        self, host: SimulatedHost, role: Role, via: SimulatedHost, done: Done | None = None
+    ) -> None:
         """Have ``host`` ask ``via`` to join; its node starts when the answer arrives.
 
         The host may repeat the request: it has the same id, and creates no second node.
@@ -246,7 +248,7 @@ class World:
         self._joins[host.addr] = role, done or _ignore
         self._transmit(host, via.addr, request)
 
-    def _swarm_seen_by(self, host: Host) -> Swarm:
+    def _swarm_seen_by(self, host: SimulatedHost) -> Swarm:
         """Return the swarm as ``host`` knows it, for its join tokens."""
         assert self._swarm is not None
         machine = host.machine
@@ -254,7 +256,7 @@ class World:
             return self._swarm
         return machine.store.swarm
 
-    def _joined(self, host: Host, reply: JoinReply) -> None:
+    def _joined(self, host: SimulatedHost, reply: JoinReply) -> None:
         role, done = self._joins.pop(host.addr, (Role.WORKER, None))
         if done is None or host.is_up:
             return
@@ -269,13 +271,15 @@ class World:
             host.incarnation += 1  # its node was removed meanwhile: the next request is a new one
         done(reply, reply.error)
 
-    def start(self, host: Host) -> None:
+    def start(self, host: SimulatedHost) -> None:
         """Start the node on ``host``'s disk again."""
         record = host.disk.record
         assert record is not None and not host.is_up
         self._start(host, record)
 
-    def _start(self, host: Host, record: NodeRecord, bootstrap: Swarm | None = None) -> None:
+    def _start(
+        self, host: SimulatedHost, record: NodeRecord, bootstrap: Swarm | None = None
+    ) -> None:
         host.incarnation += 1
         host.life += 1
         host.identity = record.identity
@@ -302,7 +306,7 @@ class World:
             host.recordings.append(Recording(config, self.local(host)))
         self._step(host, Wake(self.wall(host)))
 
-    def _description(self, host: Host) -> NodeDescription:
+    def _description(self, host: SimulatedHost) -> NodeDescription:
         return NodeDescription(
             hostname=host.name,
             platform=Platform("linux", "x86_64"),
@@ -312,7 +316,7 @@ class World:
             tls=self.certified(host),
         )
 
-    def crash(self, host: Host) -> None:
+    def crash(self, host: SimulatedHost) -> None:
         """Lose power: the node is gone at once, the disk keeps what was synced."""
         host.machine = None
         host.executor = None
@@ -322,21 +326,21 @@ class World:
         for key in [key for key in self._calls if key[0] == host.name]:
             del self._calls[key]
 
-    def wipe(self, host: Host) -> None:
+    def wipe(self, host: SimulatedHost) -> None:
         """Lose power, and the state directory: the machine may join again as a new node."""
         self.crash(host)
         host.disk.wipe()
         host.identity = None
 
-    def stop(self, host: Host) -> None:
+    def stop(self, host: SimulatedHost) -> None:
         """Ask the node to stop cleanly."""
         self._step(host, Stop())
 
-    def tell(self, host: Host, input: Any) -> None:
+    def tell(self, host: SimulatedHost, input: Any) -> None:
         """Give an input to the host's node."""
         self._step(host, input)
 
-    def kill_task(self, host: Host, task_id: str) -> bool:
+    def kill_task(self, host: SimulatedHost, task_id: str) -> bool:
         """End a running task from outside; return whether there was one."""
         later = host.executor.kill(task_id) if host.executor is not None else None
         if later is None:
@@ -346,36 +350,36 @@ class World:
 
     # -- callers ----------------------------------------------------------------------------
 
-    def call(self, host: Host, body: Any, done: Done) -> None:
+    def call(self, host: SimulatedHost, body: Any, done: Done) -> None:
         """Give a request or a barrier to a host's node."""
         token = next(self._tokens)
         self._calls[host.name, token] = done
         self._step(host, Call(token, body))
 
-    def request(self, host: Host, body: Any, done: Done, request_id: str = "") -> None:
+    def request(self, host: SimulatedHost, body: Any, done: Done, request_id: str = "") -> None:
         """Give a command to a host's node, once."""
         name = request_id or f"request {next(self._tokens)}"
         self.call(host, Request(name, body, host.identity), done)
 
-    def barrier(self, host: Host, done: Done) -> None:
+    def barrier(self, host: SimulatedHost, done: Done) -> None:
         """Ask for a linearizable read."""
         self.call(host, Barrier(), done)
 
     # -- views ------------------------------------------------------------------------------
 
-    def up(self) -> Iterator[Host]:
+    def up(self) -> Iterator[SimulatedHost]:
         """Return the hosts with a running node."""
         return (host for host in self.hosts.values() if host.machine is not None)
 
-    def managers(self) -> Iterator[Host]:
+    def managers(self) -> Iterator[SimulatedHost]:
         """Return the hosts whose node runs a Raft member."""
         return (host for host in self.hosts.values() if host.machine and host.machine.manager)
 
-    def host_at(self, addr: str) -> Host | None:
+    def host_at(self, addr: str) -> SimulatedHost | None:
         """Return the host with this address."""
         return self._by_addr.get(addr)
 
-    def leader(self) -> Host | None:
+    def leader(self) -> SimulatedHost | None:
         """Return the leader: of the latest term, as an earlier leader may not know of it yet."""
         best, best_term = None, -1
         for host in self.managers():
@@ -388,15 +392,15 @@ class World:
 
     # -- inputs and effects -----------------------------------------------------------------
 
-    def local(self, host: Host) -> float:
+    def local(self, host: SimulatedHost) -> float:
         """Return the time of a host's monotonic clock."""
         return self.now + LOCAL_OFFSET_S
 
-    def wall(self, host: Host) -> float:
+    def wall(self, host: SimulatedHost) -> float:
         """Return the time of a host's wall clock."""
         return EPOCH_S + self.now + host.clock_skew_s
 
-    def _step(self, host: Host, input: Any) -> None:
+    def _step(self, host: SimulatedHost, input: Any) -> None:
         machine = host.machine
         if machine is None:
             return
@@ -418,7 +422,7 @@ class World:
         if due is None or planned is None or not self.now <= planned <= due - LOCAL_OFFSET_S:
             self._schedule_wake(host, due)
 
-    def _schedule_wake(self, host: Host, due: float | None) -> None:
+    def _schedule_wake(self, host: SimulatedHost, due: float | None) -> None:
         """Wake the host's node when its clock shows ``due``, unless it wakes before."""
         if due is None:
             host.wake_at = None
@@ -441,7 +445,7 @@ class World:
 
         self.at(at - self.now, wake)
 
-    def _perform(self, host: Host, effect: Effect) -> None:
+    def _perform(self, host: SimulatedHost, effect: Effect) -> None:
         match effect:
             case PersistLog():
                 self._persist(host, effect.ready, effect.seat)
@@ -466,7 +470,7 @@ class World:
             case _:
                 raise AssertionError(f"nobody performs {effect!r}")
 
-    def _transmit(self, sender: Host, addr: str, message: Any) -> None:
+    def _transmit(self, sender: SimulatedHost, addr: str, message: Any) -> None:
         to = self._by_addr.get(addr)
         if to is None:
             return
@@ -489,7 +493,7 @@ class World:
         for delay in self.network.arrivals(sender.name, to.name, self.now):
             heapq.heappush(self._queue, (self.now + delay, next(self._tie), arrive))
 
-    def _persist(self, host: Host, ready: Any, seat: int) -> None:
+    def _persist(self, host: SimulatedHost, ready: Any, seat: int) -> None:
         done_at = host.disk.write(self.now, ready)
         life = host.life
 
@@ -503,7 +507,7 @@ class World:
 
         self.at(done_at - self.now, written)
 
-    def _save_snapshot(self, host: Host, index: int, seat: int) -> None:
+    def _save_snapshot(self, host: SimulatedHost, index: int, seat: int) -> None:
         life = host.life
 
         def saved() -> None:
@@ -513,12 +517,14 @@ class World:
 
         self.at(SNAPSHOT_SAVE_S, saved)
 
-    def _perform_task(self, host: Host, effect: Perform) -> None:
+    def _perform_task(self, host: SimulatedHost, effect: Perform) -> None:
         assert host.executor is not None
         number, later = host.executor.perform(self.now, effect)
         self._executor_answers(host, host.life, number, later)
 
-    def _executor_answers(self, host: Host, life: int, number: int | None, later: Any) -> None:
+    def _executor_answers(
+        self, host: SimulatedHost, life: int, number: int | None, later: Any
+    ) -> None:
         def answer() -> None:
             executor = host.executor
             if host.life != life or executor is None:
@@ -532,7 +538,7 @@ class World:
         self.at(later.delay, answer)
 
 
-def _always(host: Host, sender: Host) -> bool:
+def _always(host: SimulatedHost, sender: SimulatedHost) -> bool:
     return True
 
 

@@ -1,17 +1,16 @@
-"""The store: versioned objects with indexes, transactions, watches, forks and snapshots."""
+"""Internal: the store: versioned objects with indexes, transactions, watches, forks and
+snapshots."""
 
 from __future__ import annotations
 
-from pyswarm.store.change import Change, Changes, Commit
-from pyswarm.store.reader import Reader
-from pyswarm.store.records import REQUESTS_MAX, expire_requests
-from pyswarm.store.snapshot import Digest, SnapshotWriter
-from pyswarm.store.store import SnapshotReader, Store
-from pyswarm.store.transaction import TURN_CHANGES_MAX, Savepoint, Transaction
-from pyswarm.store.watch import HISTORY_CHANGES_MAX, Watch
-
-__all__ = [
-    "HISTORY_CHANGES_MAX", "REQUESTS_MAX", "TURN_CHANGES_MAX", "Change", "Changes", "Commit",
-    "Digest", "Reader", "Savepoint", "SnapshotReader", "SnapshotWriter", "Store", "Transaction",
-    "Watch", "expire_requests",
-]  # fmt: skip
+from pyswarm.store.change import Change as Change, Changes as Changes, Commit as Commit
+from pyswarm.store.reader import Reader as Reader
+from pyswarm.store.records import REQUESTS_MAX as REQUESTS_MAX, expire_requests as expire_requests
+from pyswarm.store.snapshot import Digest as Digest, SnapshotWriter as SnapshotWriter
+from pyswarm.store.store import SnapshotReader as SnapshotReader, Store as Store
+from pyswarm.store.transaction import (
+    TURN_CHANGES_MAX as TURN_CHANGES_MAX,
+    Savepoint as Savepoint,
+    Transaction as Transaction,
+)
+from pyswarm.store.watch import HISTORY_CHANGES_MAX as HISTORY_CHANGES_MAX, Watch as Watch

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple, TypeAlias
 
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 
 
 class Change(NamedTuple):
@@ -17,7 +17,7 @@ class Change(NamedTuple):
     kind: str
     old: Any
     new: Any
-    because: Because
+    because: Reason
 
     @property
     def id(self) -> str:

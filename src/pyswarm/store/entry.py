@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from pyswarm.errors import Internal, InvalidArgument, SwarmError
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model.objects import KINDS
 from pyswarm.model.replace import stamped
 from pyswarm.model.wire import decoder_of, differ_of, encoder_of, patch
@@ -71,10 +71,10 @@ class _Reasons:
     def __init__(self) -> None:
         self.listed: list[list[Any]] = []
         self._numbers: dict[tuple[object, ...], int] = {}
-        self._last: Because | None = None
+        self._last: Reason | None = None
         self._last_number = 0
 
-    def number(self, because: Because) -> int:
+    def number(self, because: Reason) -> int:
         if because is self._last:
             return self._last_number
         number = self._numbers.setdefault((because.code, because.args), len(self.listed))
@@ -143,7 +143,7 @@ class _EntryReader:
         self._stamp = stamp + 0.0
         self._version = version
         self._get = get
-        self._reasons = [Because(code, tuple(args)) for code, *args in reasons]
+        self._reasons = [Reason(code, tuple(args)) for code, *args in reasons]
         self._overlays: dict[str, dict[str, Change]] = {}
         self._tasks = TaskReader(self._service)
         if specs:

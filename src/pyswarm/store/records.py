@@ -7,7 +7,7 @@ the oldest, and expiry never reads the others.
 
 from __future__ import annotations
 
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model.objects import RequestRecord
 from pyswarm.store.transaction import Transaction
 
@@ -16,7 +16,7 @@ REQUESTS_MAX = 65_536  # the most records kept, about 20 MB
 EXPIRED_PER_TURN_MAX = 1024
 """The most records deleted in one call, so that a burst that expires does not fill a turn."""
 
-_because = Because("request-expired")
+_because = Reason("request-expired")
 
 
 def expire_requests(tx: Transaction, now: float) -> int:

@@ -19,8 +19,13 @@ from pyswarm.model.wire import decoder_of
 from pyswarm.store.change import Change, Commit
 from pyswarm.store.entry import check_header, decode_entry, encode_entry
 from pyswarm.store.reader import Reader
-from pyswarm.store.snapshot import FORMAT as SNAPSHOT_FORMAT
-from pyswarm.store.snapshot import MAGIC, MALFORMED_CHUNK, Digest, SnapshotWriter
+from pyswarm.store.snapshot import (
+    FORMAT as SNAPSHOT_FORMAT,
+    MAGIC,
+    MALFORMED_CHUNK,
+    Digest,
+    SnapshotWriter,
+)
 from pyswarm.store.table import Table
 from pyswarm.store.taskform import TaskReader, interned_service
 from pyswarm.store.transaction import TURN_CHANGES_MAX, Transaction

@@ -13,11 +13,11 @@ from collections.abc import Collection, Hashable, Iterator, Mapping
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from pyswarm.errors import AlreadyExists, NotFound, OutOfSequence
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
+from pyswarm.model.fastcopy import copier_of
 from pyswarm.model.formats import FORMAT, within
 from pyswarm.model.objects import KINDS, RequestRecord
 from pyswarm.model.replace import stamped, unchanged
-from pyswarm.model.twins import copier_of
 from pyswarm.store.change import Change
 from pyswarm.store.indexes import NAMED_KINDS, Keys
 from pyswarm.store.reader import Reader
@@ -144,7 +144,7 @@ class Transaction(Reader):
 
     # -- writing
 
-    def create(self, obj: T, because: Because) -> T:
+    def create(self, obj: T, because: Reason) -> T:
         """Add an object, and set its version and times.
 
         Raises:
@@ -164,7 +164,7 @@ class Transaction(Reader):
         self._write(kind, id, prior, None, new, because)
         return new
 
-    def update(self, obj: T, because: Because, *, expect: int | None = None) -> T:
+    def update(self, obj: T, because: Reason, *, expect: int | None = None) -> T:
         """Replace the stored object by a changed one; returns what is stored then.
 
         An object equal to the stored one writes nothing. ``expect`` is the version that the caller
@@ -195,7 +195,7 @@ class Transaction(Reader):
         self._write(kind, id, prior, current, obj, because)
         return obj
 
-    def change(self, obj: T, because: Because, **changes: Any) -> T:
+    def change(self, obj: T, because: Reason, **changes: Any) -> T:
         """Do the same as ``update(replace(obj, **changes), because)`` with one copy less, for hot
         paths.
 
@@ -211,7 +211,7 @@ class Transaction(Reader):
         changed: T = new
         return self.update(changed, because)
 
-    def delete(self, kind: str, id: str, because: Because) -> None:
+    def delete(self, kind: str, id: str, because: Reason) -> None:
         """Delete an object. Raises :class:`~pyswarm.errors.NotFound` if there is none."""
         prior = self._overlays[kind].get(id)
         current = prior[2] if prior is not None else self._tables[kind].rows.get(id)
@@ -221,7 +221,7 @@ class Transaction(Reader):
         self._write(kind, id, prior, current, None, because)
 
     def _write(
-        self, kind: str, id: str, prior: Change | None, old: Any, new: Any, because: Because
+        self, kind: str, id: str, prior: Change | None, old: Any, new: Any, because: Reason
     ) -> None:
         change: Change = _new_change(Change, (kind, old, new, because))
         self._log.append(change)

@@ -40,9 +40,11 @@ from pyswarm.agent import (
 from pyswarm.model.objects import Task
 from pyswarm.model.specs import ContainerSpec, Mount, TaskSpec, VolumeOptions
 from pyswarm.model.states import MountType, TaskState
-from pyswarm.testing.behaviours import Behaviours as Behaviours
-from pyswarm.testing.behaviours import CallableBehaviours as CallableBehaviours
-from pyswarm.testing.behaviours import ShellBehaviours as ShellBehaviours
+from pyswarm.testing.behaviours import (
+    Behaviours as Behaviours,
+    CallableBehaviours as CallableBehaviours,
+    ShellBehaviours as ShellBehaviours,
+)
 
 CHECK_SECONDS_MAX = 120.0
 """The timeout of a check. None needs a second of work, but the machine may be busy."""

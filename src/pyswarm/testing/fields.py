@@ -1,7 +1,7 @@
 """A sample of every field of a container, and the check that an executor treats it as it declares.
 
 An executor may declare ``honours``, a table of what it does with each field (see
-:mod:`pyswarm.runtime.executors.honours`). It must then accept a task that sets honoured or carried
+:mod:`pyswarm.executors.field_support`). It must then accept a task that sets honoured or carried
 fields, and reject one that sets a refused field, with an error that names the field.
 """
 

@@ -19,11 +19,11 @@ import trio
 from pyswarm.agent import Executor
 from pyswarm.cluster import Cluster
 from pyswarm.errors import DeadlineExceeded, InvalidArgument
+from pyswarm.executors import CallableExecutor
+from pyswarm.ioutil.asyncio_host import check_trio
+from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.runtime import MemoryNetwork
-from pyswarm.runtime.eventloop.asyncio_host import check_trio
-from pyswarm.runtime.eventloop.waiter import checked_timeout
-from pyswarm.runtime.executors import CallableExecutor
-from pyswarm.runtime.storage import MemoryDirectory
+from pyswarm.storage import MemoryDirectory
 
 MakeExecutor = Callable[[str], Executor]  # makes the executor of the node with this name
 
@@ -172,7 +172,7 @@ class LocalSwarm:
 
     @asynccontextmanager
     async def _live(self) -> AsyncIterator[LocalSwarm]:
-        from pyswarm.runtime.eventloop.errorgroups import plain_errors
+        from pyswarm.ioutil.errorgroups import plain_errors
 
         with plain_errors():
             async with trio.open_nursery() as nursery:
@@ -285,6 +285,6 @@ def _maker(executor: Any, images: Mapping[str, Callable[..., Any]]) -> MakeExecu
 
 
 def _process(name: str) -> Executor:
-    from pyswarm.runtime.executors import ProcessExecutor
+    from pyswarm.executors import ProcessExecutor
 
     return ProcessExecutor(hostname=name)

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from pyswarm.testing import raft_script
-from pyswarm.testing.raft_script import COMMANDS, Script, ScriptError, main, render
+from pyswarm.testing.raft import script as raft_script
+from pyswarm.testing.raft.script import COMMANDS, Script, ScriptError, main, render
 
 SCRIPTS = sorted(Path(__file__).parent.glob("*.txt"))
 

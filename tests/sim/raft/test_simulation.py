@@ -1,4 +1,4 @@
-"""Raft under faults: a few short histories. ``pyswarm.testing.raft_sim`` runs campaigns."""
+"""Raft under faults: a few short histories. ``pyswarm.testing.raft.sim`` runs campaigns."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import sys
 import pytest
 
 from pyswarm.testing.linearizable import Operation, is_linearizable
-from pyswarm.testing.raft_host import Faults
-from pyswarm.testing.raft_sim import Simulation, main, run_seed
+from pyswarm.testing.raft.host import Faults
+from pyswarm.testing.raft.sim import Simulation, main, run_seed
 
 SEEDS = int(os.environ.get("RAFT_SIM_SEEDS", "100"))
 BATCH = 20
@@ -30,7 +30,7 @@ def test_a_calm_history_is_lively() -> None:
 
 
 def test_the_same_seed_tells_the_same_story() -> None:
-    code = "from pyswarm.testing.raft_sim import Simulation; print(Simulation(3).run())"
+    code = "from pyswarm.testing.raft.sim import Simulation; print(Simulation(3).run())"
     stories = {
         subprocess.run(
             [sys.executable, "-c", code],

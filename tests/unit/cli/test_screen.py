@@ -9,8 +9,8 @@ import pytest
 
 from pyswarm.cli import screen as module
 from pyswarm.cli.screen import Screen, bar
-from pyswarm.runtime.front.convergence import Converged
-from pyswarm.runtime.front.updatestatus import UpdateStep
+from pyswarm.sdk.convergence import Converged
+from pyswarm.sdk.update_status import UpdateStep
 
 
 class Service:

@@ -15,7 +15,7 @@ from pyswarm.dispatch.dispatcher import (
     TAKEOVER_PERIODS,
 )
 from pyswarm.env import Rng
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import (
     Availability,
     Certificate,
@@ -46,7 +46,7 @@ from pyswarm.model.session import (
 )
 from pyswarm.store import Commit, Store
 
-WHY = Because("test")
+WHY = Reason("test")
 MANAGERS = (ManagerAddress("m", "m:1"),)
 PERIOD = 5.0
 LONGEST = PERIOD * (1 + PERIOD_JITTER)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from pyswarm.dispatch.session import Session, is_stable
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import (
     Config,
     ConfigReference,
@@ -23,7 +23,7 @@ from pyswarm.model import (
 )
 from pyswarm.store import Store
 
-WHY = Because("test")
+WHY = Reason("test")
 
 
 def payload(text: str) -> Sealed:

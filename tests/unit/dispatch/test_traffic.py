@@ -8,7 +8,7 @@ import attrs
 
 from pyswarm.dispatch import Dispatcher
 from pyswarm.env import Rng
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import (
     Endpoint,
     Node,
@@ -25,7 +25,7 @@ from pyswarm.model.formats import introduced
 from pyswarm.model.session import Assignments, Traffic
 from pyswarm.store import Store
 
-WHY = Because("test")
+WHY = Reason("test")
 PORTS = Endpoint(ports=(PortConfig(80, 8080),))
 WEB = Service("web", ServiceSpec("web", TaskSpec()), endpoint=PORTS)
 TASK = Task("t", "web", TaskSpec(), node_id="n1", state=TaskState.RUNNING, endpoint=PORTS)

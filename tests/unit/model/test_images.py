@@ -6,8 +6,7 @@ import gc
 import weakref
 
 import pytest
-from hypothesis import example, given, settings
-from hypothesis import strategies as st
+from hypothesis import example, given, settings, strategies as st
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.images import ImageReference, is_image_reference

@@ -9,7 +9,7 @@ import pytest
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import service_spec
-from pyswarm.model.ownsettings import check_settings
+from pyswarm.model.label_settings import check_settings
 from pyswarm.model.schedule import COUNTED_MAX, LATE_MAX_S, parse_schedule
 
 BERLIN = "Europe/Berlin"

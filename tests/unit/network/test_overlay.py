@@ -20,7 +20,7 @@ from pyswarm.network.overlay import (
     inner_address,
     mac_of,
 )
-from pyswarm.network.reach import ASKED_MAX, TURNS, Reach
+from pyswarm.network.reachability import ASKED_MAX, TURNS, Reach
 
 SUBNET = (IPAMConfig("10.0.1.0/24"),)
 NET = Network("net", NetworkSpec("net"), ipam=SUBNET, driver_state={VXLAN_OPTION: "4097"})

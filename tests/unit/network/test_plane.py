@@ -8,7 +8,7 @@ from pyswarm.model import PortConfig, PublishMode
 from pyswarm.model.session import Backend, Frontend, Traffic
 from pyswarm.model.states import Protocol
 from pyswarm.network import Balancer, Port, Target, TrafficView, data_plane
-from pyswarm.network.proxyprotocol import SIGNATURE, proxy_header
+from pyswarm.network.proxy_protocol import SIGNATURE, proxy_header
 
 
 def frontend(service: str, *ports: tuple[int, int]) -> Frontend:

@@ -27,6 +27,7 @@ from pyswarm.agent import (
 )
 from pyswarm.env import Rng
 from pyswarm.errors import SwarmError
+from pyswarm.invariants.state import check_twins
 from pyswarm.model import (
     Identity,
     NodeDescription,
@@ -67,7 +68,6 @@ from pyswarm.node.messages import JoinReply, JoinRequest, RaftPacket
 from pyswarm.node.record import RECORD
 from pyswarm.raft import Ready
 from pyswarm.raft.message import AppendEntries
-from pyswarm.sim.checkers.state import check_twins
 from pyswarm.sim.disk import DiskFaults, SimulatedDisk
 from pyswarm.store import Commit, Store
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from pyswarm.env import Rng
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import (
     ManagerStatus,
     Node,
@@ -24,7 +24,7 @@ from pyswarm.node.networks import create_predefined
 from pyswarm.orchestrator.leases import Leases
 from pyswarm.store import Store, Transaction
 
-WHY = Because("test")
+WHY = Reason("test")
 
 
 class Desk:

@@ -9,7 +9,7 @@ from pyswarm.errors import Unavailable
 from pyswarm.model import NodeState, Role, SwarmSpec, replace, service_spec
 from pyswarm.model.requests import CreateService, LeaveNode, UpdateNode, UpdateSwarm
 from pyswarm.node import KeysWrapped, Persisted, SnapshotSaved
-from pyswarm.node.seats import context
+from pyswarm.node.membership import context
 from pyswarm.node.snapshots import SAVE_RETRY_S
 from pyswarm.raft import HardState, Ready, force_new_cluster
 from pyswarm.raft.pipeline import RETRY_SECONDS

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import pytest
 
 from pyswarm.env import Rng
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import (
     Driver,
     Network,
@@ -21,7 +21,7 @@ from pyswarm.model import (
 from pyswarm.node.reconcilers import Reconcilers
 from pyswarm.store import Change, Store, Transaction
 
-WHY = Because("test")
+WHY = Reason("test")
 SECRET = Secret(id="s", spec=SecretSpec(name="s"))
 NETWORK = Network(id="n", spec=NetworkSpec(name="n"))
 VOLUME = Volume(id="v", spec=VolumeSpec("v", Driver("local")))

@@ -12,8 +12,7 @@ from pyswarm.model.requests import CreateService
 from pyswarm.node import NodeRecord
 from pyswarm.node.snapshots import SnapshotRestorer, SnapshotTaker, restore
 from pyswarm.raft import DiskLost
-from pyswarm.store import Store
-from pyswarm.store import snapshot as store_snapshot
+from pyswarm.store import Store, snapshot as store_snapshot
 from unit.node.bench import Bench
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from pyswarm.env import Rng
 from pyswarm.errors import AlreadyExists, Internal, OutOfSequence, Unavailable
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import Availability, Request, TaskState, replace, service_spec
 from pyswarm.model.formats import introduced
 from pyswarm.model.requests import (
@@ -67,7 +67,7 @@ class Restless(Quiet):
     def reconcile(self, tx: Transaction, changed: Sequence[Change], now: float, rng: Rng) -> None:
         for one in named(changed, "bad"):
             spec = replace(one.spec, labels={"turn": str(tx.mark())})
-            tx.update(replace(one, spec=spec), Because("restless"))
+            tx.update(replace(one, spec=spec), Reason("restless"))
 
 
 def with_reconciler(monkeypatch: pytest.MonkeyPatch, extra: type, managers: int) -> Bench:

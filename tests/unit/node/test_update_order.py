@@ -9,7 +9,7 @@ import pytest
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import Availability, Service, Task, UpdateOrder, replace, service_spec
 from pyswarm.model.requests import CreateService, UpdateService
-from pyswarm.runtime.front.changes import changed
+from pyswarm.sdk.changes import changed
 
 from .desk import Desk
 

@@ -8,7 +8,7 @@ import attrs
 import pytest
 
 from pyswarm.errors import FailedPrecondition
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import (
     Global,
     NodeDescription,
@@ -87,10 +87,10 @@ def test_what_the_leader_writes_by_itself_keeps_to_it(versions: Versions) -> Non
     bench = Bench.formed(1)
     store = bench["m1"].store
     tx = store.begin(store.version + 1, bench.now)
-    tx.update(replace(store.swarm, format=FORMAT - 1), Because("test"))
+    tx.update(replace(store.swarm, format=FORMAT - 1), Reason("test"))
     store.install(tx)
     tx = store.begin(store.version + 1, bench.now)
-    service = tx.create(Service("s", SPEC), Because("test"))
+    service = tx.create(Service("s", SPEC), Reason("test"))
     assert service.spec.task.container.stop_signal == ""
 
 

@@ -13,8 +13,9 @@ from typing import Any
 import attrs
 
 from pyswarm.env import Rng
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model.formats import FORMAT
+from pyswarm.model.label_settings import pause_after
 from pyswarm.model.objects import (
     JobStatus,
     Network,
@@ -25,7 +26,6 @@ from pyswarm.model.objects import (
     Task,
     UpdateStatus,
 )
-from pyswarm.model.ownsettings import pause_after
 from pyswarm.model.replace import replace
 from pyswarm.model.requests import UpdateService
 from pyswarm.model.specs import (
@@ -49,7 +49,7 @@ from pyswarm.orchestrator.leases import Leases
 from pyswarm.orchestrator.order import RECONCILERS
 from pyswarm.store import Store, Transaction
 
-WHY = Because("test")
+WHY = Reason("test")
 ROUNDS_MAX = 32
 
 

@@ -19,8 +19,8 @@ from pyswarm.model.specs import (
     UpdateConfig,
 )
 from pyswarm.model.states import EndpointMode, Protocol, PublishMode, TaskState
+from pyswarm.orchestrator.address_usage import VXLAN_OPTION
 from pyswarm.orchestrator.leases import Leases
-from pyswarm.orchestrator.networks import VXLAN_OPTION
 
 from .harness import WHY, World, a_spec
 

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from pyswarm.api.convert.tasks import show_task
-from pyswarm.machine import Because
+from pyswarm.docker.api.convert.tasks import show_task
+from pyswarm.machine import Reason
 from pyswarm.model.backoff import STEADY_S, retry_note
 from pyswarm.model.defaults import RESTART_DELAYS
 from pyswarm.model.specs import RestartPolicy
 from pyswarm.model.states import RestartCondition, TaskState
 from pyswarm.node.explain import explain_task
-from pyswarm.orchestrator.sentences import told
+from pyswarm.orchestrator.event_messages import told
 
 from .harness import Program, World, a_spec
 
@@ -80,7 +80,7 @@ def test_everybody_hears_of_it() -> None:
     note = "failed 7 times, next try in 40 s"
     assert retry_note(task) == note
     assert show_task(task)["Status"]["Err"] == note  # `docker service ps`
-    assert told(None, task, Because("retry", (7, 40)), {}) == f"web.1 {note}"
+    assert told(None, task, Reason("retry", (7, 40)), {}) == f"web.1 {note}"
     later = task.created_at + 30
     explained = explain_task(world.store, task, now=later)
     why = "the program ended with exit code 1"

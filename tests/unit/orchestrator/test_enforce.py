@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from pyswarm.env import Rng
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model.objects import Node, NodeDescription, Service, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.resources import NANO, GenericResource, ResourceRequirements, Resources
@@ -16,7 +16,7 @@ from pyswarm.model.states import Availability, NodeState, TaskState
 from pyswarm.orchestrator.enforce import Enforcer
 from pyswarm.store import Store
 
-WHY = Because("test")
+WHY = Reason("test")
 ZONE = Placement(constraints=("node.labels.zone==a",))
 
 

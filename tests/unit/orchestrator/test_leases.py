@@ -6,16 +6,15 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from hypothesis import example, given, settings
-from hypothesis import strategies as st
+from hypothesis import example, given, settings, strategies as st
 
 from pyswarm.errors import SwarmError
 from pyswarm.ipam import PoolExhausted, PortInUse
 from pyswarm.model import Network, NetworkSpec, Service, Swarm, replace, service_spec
 from pyswarm.model.specs import EndpointSpec, IPAMConfig, IPAMOptions, PortConfig
 from pyswarm.model.states import PublishMode
+from pyswarm.orchestrator.address_usage import VXLAN_OPTION
 from pyswarm.orchestrator.leases import Leases
-from pyswarm.orchestrator.networks import VXLAN_OPTION
 from pyswarm.store import Store, Transaction
 
 from .harness import WHY

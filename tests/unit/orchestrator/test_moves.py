@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from pyswarm.model.draining import DRAIN_ORDER
-from pyswarm.model.ownsettings import PAUSE_AFTER
+from pyswarm.model.label_settings import PAUSE_AFTER
 from pyswarm.model.replace import replace
 from pyswarm.model.specs import Placement, RestartPolicy, UpdateConfig
 from pyswarm.model.states import Availability, NodeState, RestartCondition, TaskState, UpdateOrder

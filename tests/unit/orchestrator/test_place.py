@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from pyswarm.env import Rng
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model.objects import Network, NetworkAttachment, Node, NodeDescription, Plugin, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.resources import NANO, ResourceRequirements, Resources
@@ -20,7 +20,7 @@ from pyswarm.scheduler import NodeInfo, Scheduler, TaskGroup
 from pyswarm.scheduler.shape import Shape
 from pyswarm.store import Store
 
-WHY = Because("test")
+WHY = Reason("test")
 
 
 class Swarm:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import pyswarm.orchestrator
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model.objects import Task
 from pyswarm.model.specs import ContainerSpec, TaskSpec
 from pyswarm.model.states import TaskState
@@ -85,6 +85,6 @@ def test_every_reason_is_in_the_table_and_every_entry_is_used() -> None:
     quoted = set(re.findall(r'"([a-z]+(?:-[a-z]+)*)"', text))
     assert [code for code in CODES if code not in quoted] == []
     assert sentence(because("scale-down", 3)) == "the service has more than its 3 replicas"
-    assert sentence(Because("from-elsewhere", (1,))) == "from-elsewhere(1)"
+    assert sentence(Reason("from-elsewhere", (1,))) == "from-elsewhere(1)"
     with pytest.raises(AssertionError):
         because("no-such-reason")

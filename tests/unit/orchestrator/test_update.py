@@ -6,8 +6,8 @@ import attrs
 import pytest
 
 from pyswarm.errors import OutOfSequence
+from pyswarm.model.label_settings import PAUSE_AFTER
 from pyswarm.model.objects import Config
-from pyswarm.model.ownsettings import PAUSE_AFTER
 from pyswarm.model.specs import (
     ConfigReference,
     ConfigSpec,

@@ -12,10 +12,9 @@ from pyswarm.durations import BUCKET_SECONDS
 from pyswarm.errors import Unavailable
 from pyswarm.raft import SNAPSHOT_CHUNK_BYTES_MAX, TICK_SECONDS, RaftConfig
 from pyswarm.raft.replica import SLOW_FOLLOWER_ENTRIES
-from pyswarm.runtime import RaftNode, run_raft
-from pyswarm.runtime.raftnode import SNAPSHOT_ENTRIES
-from pyswarm.runtime.storage import MemoryStorage
-from pyswarm.runtime.storage.wal import SEGMENT_BYTES
+from pyswarm.raftnode import SNAPSHOT_ENTRIES, RaftNode, run_raft
+from pyswarm.storage import MemoryStorage
+from pyswarm.storage.wal import SEGMENT_BYTES
 
 PAGE = " ".join((Path(__file__).parents[3] / "docs" / "raft.md").read_text().split())
 

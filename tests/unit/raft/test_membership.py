@@ -18,7 +18,7 @@ from pyswarm.raft import (
 )
 from pyswarm.raft.configuration import changed, decode_configuration, encode_configuration
 from pyswarm.raft.message import Removed, VoteReply, VoteRequest
-from pyswarm.testing.raft_cluster import EPOCH, LocalRaft
+from pyswarm.testing.raft.cluster import EPOCH, LocalRaft
 
 
 def join(cluster: LocalRaft, leader: int, *, promote: bool = True) -> int:

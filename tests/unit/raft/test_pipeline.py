@@ -3,8 +3,16 @@
 from __future__ import annotations
 
 from pyswarm.env import Rng
-from pyswarm.raft import Configuration, HardState, Member, Pipeline, RaftConfig, Ready, Replica
-from pyswarm.raft import Role as RaftRole
+from pyswarm.raft import (
+    Configuration,
+    HardState,
+    Member,
+    Pipeline,
+    RaftConfig,
+    Ready,
+    Replica,
+    Role as RaftRole,
+)
 from pyswarm.raft.pipeline import RETRY_SECONDS
 
 

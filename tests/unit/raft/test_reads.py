@@ -7,7 +7,7 @@ import pytest
 from pyswarm.errors import FailedPrecondition, NotFound, ResourceExhausted, Unavailable
 from pyswarm.raft import Role
 from pyswarm.raft.message import Heartbeat, ReadReply, ReadRequest, TimeoutNow, VoteRequest
-from pyswarm.testing.raft_cluster import EPOCH, LocalRaft
+from pyswarm.testing.raft.cluster import EPOCH, LocalRaft
 
 
 def answered(cluster: LocalRaft, id: int) -> list[object]:

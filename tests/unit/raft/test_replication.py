@@ -11,7 +11,7 @@ from pyswarm.raft.config import ENTRY_BYTES_MAX
 from pyswarm.raft.configuration import encode_configuration
 from pyswarm.raft.message import AppendEntries, AppendReply, Heartbeat, HeartbeatReply
 from pyswarm.raft.storedlog import StoredLog
-from pyswarm.testing.raft_cluster import EPOCH, LocalRaft
+from pyswarm.testing.raft.cluster import EPOCH, LocalRaft
 
 
 def log_of(replica: Replica) -> list[int]:

@@ -21,7 +21,7 @@ from pyswarm.raft.message import (
     InstallSnapshot,
     SnapshotReply,
 )
-from pyswarm.testing.raft_cluster import LocalRaft
+from pyswarm.testing.raft.cluster import LocalRaft
 
 
 def lagging_cluster(commands: int = 20, keep: int = 0, **settings: int) -> LocalRaft:

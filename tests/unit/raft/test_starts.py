@@ -10,7 +10,7 @@ from pyswarm.env import Rng
 from pyswarm.raft import HardState, RaftConfig, Replica, Role, decode, encode
 from pyswarm.raft.entry import Starts
 from pyswarm.raft.message import AppendEntries, Started, StartReply, VoteReply, VoteRequest
-from pyswarm.testing.raft_cluster import EPOCH, LocalRaft
+from pyswarm.testing.raft.cluster import EPOCH, LocalRaft
 
 
 def group(**settings: Any) -> LocalRaft:

@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 
 from pyswarm.env import Rng
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import Node, NodeSpec, Role
-from pyswarm.node.seats import context
+from pyswarm.node.membership import context
 from pyswarm.raft import Configuration, Member
 from pyswarm.sim.workloads.services import Workload
 from pyswarm.store import Store
 
-WHY = Because("test")
+WHY = Reason("test")
 
 
 def asked(*members: Member, left: str = "") -> set[tuple[str, Role]]:

@@ -8,7 +8,7 @@ import pytest
 from pyswarm.env import Rng
 from pyswarm.errors import Internal, InvalidArgument
 from pyswarm.ids import new_id
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import (
     ContainerSpec,
     Node,
@@ -22,7 +22,7 @@ from pyswarm.model import (
 )
 from pyswarm.store import Store, Transaction
 
-WHY = Because("test", ("web", 3, 0.5))
+WHY = Reason("test", ("web", 3, 0.5))
 CONTAINER = ContainerSpec("host", env=("A=" + "b" * 300,))
 SPEC = ServiceSpec("web", TaskSpec(CONTAINER), labels={"a": "b"})
 SERVICE = "s" * 25
@@ -117,9 +117,9 @@ def test_tasks_of_a_service_that_goes_in_the_same_entry() -> None:
 def test_reasons_survive() -> None:
     leader, follower = _pair()
     tx = leader.begin(2, 101.0)
-    tx.delete("service", SERVICE, Because("because", ("x", 1, 2.5)))
+    tx.delete("service", SERVICE, Reason("because", ("x", 1, 2.5)))
     commit = follower.apply(2, leader.encode(tx))
-    assert commit.changes[0].because == Because("because", ("x", 1, 2.5))
+    assert commit.changes[0].because == Reason("because", ("x", 1, 2.5))
 
 
 def _entry(*groups: object) -> bytes:

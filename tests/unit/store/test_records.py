@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import RequestRecord
 from pyswarm.store import Store, expire_requests, records
 
-WHY = Because("test")
+WHY = Reason("test")
 
 
 def _store(*times: float) -> Store:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import (
     Config,
     ConfigSpec,
@@ -21,7 +21,7 @@ from pyswarm.model import (
 from pyswarm.store import SnapshotReader, Store
 from pyswarm.store.snapshot import SLICE_OBJECTS_MAX
 
-WHY = Because("test")
+WHY = Reason("test")
 TASKS = 2 * SLICE_OBJECTS_MAX + 3
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyswarm.errors import AlreadyExists, NotFound, OutOfSequence
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import (
     Node,
     NodeDescription,
@@ -19,7 +19,7 @@ from pyswarm.model import (
 )
 from pyswarm.store import TURN_CHANGES_MAX, Store, Transaction
 
-WHY = Because("test")
+WHY = Reason("test")
 SPEC = ServiceSpec("web", TaskSpec())
 
 
@@ -36,7 +36,7 @@ def _store() -> Store:
 def _shut(tx: Transaction, id: str) -> Task:
     task = tx.task(id)
     assert task is not None
-    return tx.update(replace(task, desired_state=TaskState.SHUTDOWN), Because("shut", (id,)))
+    return tx.update(replace(task, desired_state=TaskState.SHUTDOWN), Reason("shut", (id,)))
 
 
 def test_writes_are_stamped_with_version_and_cluster_time() -> None:
@@ -135,8 +135,8 @@ def test_the_raw_log_and_the_net_changes() -> None:
     """A task created and placed in one turn is one change, because of its creation."""
     tx = _store().begin(4, 200.0)
     mark = tx.mark()
-    task = tx.create(Task("t4", "s1", SPEC.task), Because("scale-up"))
-    tx.update(replace(task, node_id="n1"), Because("place"))
+    task = tx.create(Task("t4", "s1", SPEC.task), Reason("scale-up"))
+    tx.update(replace(task, node_id="n1"), Reason("place"))
     _shut(tx, "t1")
     tx.create(Task("t5", "s1", SPEC.task), WHY)
     tx.delete("task", "t5", WHY)
@@ -155,7 +155,7 @@ def test_deleted_and_made_again_is_one_update() -> None:
     store = _store()
     tx = store.begin(4, 200.0)
     tx.delete("task", "t1", WHY)
-    tx.create(Task("t1", "s1", SPEC.task, slot=9), Because("again"))
+    tx.create(Task("t1", "s1", SPEC.task, slot=9), Reason("again"))
     (change,) = tx.changes()
     assert change.old.slot == 1 and change.new.slot == 9 and change.because.code == "again"
     assert change.new.created_at == 200.0

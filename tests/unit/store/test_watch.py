@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from pyswarm.errors import Compacted
-from pyswarm.machine import Because
+from pyswarm.machine import Reason
 from pyswarm.model import Node, RequestRecord
 from pyswarm.store import Store
 
-WHY = Because("test")
+WHY = Reason("test")
 
 
 def _commit(store: Store, *ids: str) -> None:

@@ -6,7 +6,7 @@ import attrs
 
 from pyswarm.model import Node, ServiceSpec, TaskSpec, TaskState
 from pyswarm.model.objects import Service, Task
-from pyswarm.runtime.web.overview import Overview
+from pyswarm.web.overview import Overview
 
 
 def _service(**fields) -> Service:

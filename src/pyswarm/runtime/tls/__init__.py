@@ -1,4 +1,4 @@
-"""The network between nodes of different processes and hosts, with mutual TLS.
+"""Internal: the network between nodes of different processes and hosts, with mutual TLS.
 
 Read in this order: ``wire`` (messages as bytes, and their permitted senders), ``frames`` (bytes on
 a connection), ``credentials``, ``exchange`` (messages about certificates), ``connection``,
@@ -9,12 +9,11 @@ swarm).
 
 from __future__ import annotations
 
-from .credentials import Credentials
-from .endpoint import TlsEndpoint
-from .external import ExternalCA, ExternalCAFailed, SigningRequest
-from .network import NodeNetwork, TlsNetwork
-
-__all__ = [
-    "Credentials", "ExternalCA", "ExternalCAFailed", "NodeNetwork", "SigningRequest", "TlsEndpoint",
-    "TlsNetwork",
-]  # fmt: skip
+from .credentials import Credentials as Credentials
+from .endpoint import TlsEndpoint as TlsEndpoint
+from .external import (
+    ExternalCA as ExternalCA,
+    ExternalCAFailed as ExternalCAFailed,
+    SigningRequest as SigningRequest,
+)
+from .network import NodeNetwork as NodeNetwork, TlsNetwork as TlsNetwork

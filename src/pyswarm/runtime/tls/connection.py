@@ -14,8 +14,8 @@ from typing import Any
 import trio
 
 from pyswarm.errors import InvalidArgument
+from pyswarm.ioutil.channel import Channel
 from pyswarm.model import Identity
-from pyswarm.runtime.channel import Channel
 from pyswarm.runtime.tls import wire
 from pyswarm.runtime.tls.credentials import peer_of
 from pyswarm.runtime.tls.exchange import Hello, Ping

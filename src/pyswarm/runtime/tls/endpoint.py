@@ -1,7 +1,7 @@
 """A node's connections: links to its peers, and callers without a certificate.
 
-A :class:`Link` leads to one peer. Its key is the peer's node id, or the given address while the id
-is unknown. It sends on at most one connection, opened by either side: if both sides open one at
+A :class:`PeerLink` leads to one peer. Its key is the peer's node id, or the given address while the
+id is unknown. It sends on at most one connection, opened by either side: if both sides open one at
 once, that of the smaller node id stays. A link connects when it has a message to send. After a
 failure it waits a random part of a back-off that grows to 2 s, and refuses messages meanwhile.
 
@@ -25,15 +25,15 @@ import trio
 
 from pyswarm.env import Rng, system_entropy
 from pyswarm.errors import InvalidArgument
+from pyswarm.ioutil.addresses import split
+from pyswarm.ioutil.channel import Channel
+from pyswarm.ioutil.errorgroups import cause_of
 from pyswarm.model import Identity
 from pyswarm.model.session import Heartbeat, OpenSession, ReportStatus, SessionRefused
 from pyswarm.node import SessionBroken
-from pyswarm.node.admission import REMOVED_CODE
-from pyswarm.runtime.channel import Channel
-from pyswarm.runtime.eventloop.errorgroups import cause_of
+from pyswarm.node.join import REMOVED_CODE
 from pyswarm.runtime.network import OnBroken, Receive
 from pyswarm.runtime.tls import wire
-from pyswarm.runtime.tls.addresses import split
 from pyswarm.runtime.tls.connection import Broken, Connection, Refused
 from pyswarm.runtime.tls.credentials import Credentials
 from pyswarm.runtime.tls.exchange import Hello, Ping, RootRequest, RootResponse
@@ -68,7 +68,7 @@ ABOUT_TRUST = ("CERTIFICATE", "UNKNOWN_CA", "UNKNOWN CA")
 REMOVED = "Permission denied: node {} was removed from swarm"
 
 
-class Link:
+class PeerLink:
     """The queue and the connection to one peer."""
 
     __slots__ = ("addr", "connection", "dialing", "failures", "node_id", "queue", "retry_at")
@@ -109,8 +109,8 @@ class TlsEndpoint:
         self._addr = addr
         self._receive = receive
         self._on_broken: OnBroken = lambda broken: None
-        self._by_node: dict[str, Link] = {}
-        self._by_addr: dict[str, Link] = {}
+        self._by_node: dict[str, PeerLink] = {}
+        self._by_addr: dict[str, PeerLink] = {}
         self._strangers: dict[str, Connection] = {}
         self._handshakes: dict[Connection, trio.CancelScope] = {}
         self._members: dict[Connection, None] = {}
@@ -226,7 +226,7 @@ class TlsEndpoint:
 
     # -- links
 
-    def _link(self, node_id: str, addr: str) -> Link | None:
+    def _link(self, node_id: str, addr: str) -> PeerLink | None:
         """Return the link to a node, or None if there are too many links."""
         link = self._by_node.get(node_id) if node_id else self._by_claim(addr)
         if link is None:
@@ -234,7 +234,7 @@ class TlsEndpoint:
                 self._forget_idle()
                 if len(self._by_node) + len(self._by_addr) >= LINKS_MAX:
                     return None
-            link = Link(node_id, addr)
+            link = PeerLink(node_id, addr)
             if node_id:
                 self._by_node[node_id] = link
             else:
@@ -246,7 +246,7 @@ class TlsEndpoint:
             link.connection.addr = addr
         return link
 
-    def _by_claim(self, addr: str) -> Link | None:
+    def _by_claim(self, addr: str) -> PeerLink | None:
         """Return the link to the node at ``addr``, if there is one. A manager's claim to have that
         address is trusted, a worker's is not.
         """
@@ -264,7 +264,7 @@ class TlsEndpoint:
             for key in [key for key, link in links.items() if link.is_idle]:
                 del links[key]
 
-    async def _dial(self, link: Link) -> None:
+    async def _dial(self, link: PeerLink) -> None:
         """Connect a link. If this fails, its queued messages are lost."""
         connection = None
         try:
@@ -281,7 +281,7 @@ class TlsEndpoint:
         connection.addr = link.addr
         await self._live(self._adopt(connection, link), connection)
 
-    def _dial_failed(self, link: Link, problem: BaseException) -> None:
+    def _dial_failed(self, link: PeerLink, problem: BaseException) -> None:
         link.dialing = False
         link.failures += 1
         longest = min(BACKOFF_FIRST_S * 2.0 ** min(link.failures, 10), BACKOFF_MAX_S)
@@ -331,13 +331,13 @@ class TlsEndpoint:
 
     # -- connections
 
-    def _adopt(self, connection: Connection, link: Link | None = None) -> Link:
+    def _adopt(self, connection: Connection, link: PeerLink | None = None) -> PeerLink:
         """Assign a connection to the link of the node in its certificate, and return that link."""
         assert connection.identity is not None
         node_id = connection.identity.node_id
         known = self._by_node.get(node_id)
         if known is None:
-            known = self._by_node[node_id] = link or Link(node_id, connection.hello.addr)
+            known = self._by_node[node_id] = link or PeerLink(node_id, connection.hello.addr)
         if link is not None:
             self._by_addr.update({key: known for key, one in self._by_addr.items() if one is link})
             if link is not known:
@@ -376,7 +376,7 @@ class TlsEndpoint:
         ours_is_smaller = self.identity.node_id < connection.identity.node_id
         return connection.dialed is ours_is_smaller
 
-    async def _live(self, link: Link | None, connection: Connection) -> None:
+    async def _live(self, link: PeerLink | None, connection: Connection) -> None:
         """Run a connection from its handshake to its end."""
         self._members[connection] = None
         try:

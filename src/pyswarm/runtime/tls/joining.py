@@ -19,11 +19,11 @@ import trio
 from pyswarm.ca import FingerprintMismatch, JoinToken, create_csr, create_key
 from pyswarm.env import system_entropy
 from pyswarm.errors import InvalidArgument, SwarmError, Unauthenticated, Unavailable
+from pyswarm.ioutil.addresses import split
+from pyswarm.ioutil.channel import Channel
 from pyswarm.node.manager import MANAGERS
 from pyswarm.node.messages import JoinReply, JoinRequest
-from pyswarm.runtime.channel import Channel
 from pyswarm.runtime.tls import wire
-from pyswarm.runtime.tls.addresses import split
 from pyswarm.runtime.tls.clocks import ClockRefused, check_clock
 from pyswarm.runtime.tls.connection import Broken, Connection, Refused
 from pyswarm.runtime.tls.credentials import Credentials, blind_context, trusting_context

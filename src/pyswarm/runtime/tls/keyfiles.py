@@ -33,11 +33,11 @@ from pyswarm.ca.certificate import load_bundle
 from pyswarm.ca.keys import lock_key, unlock_key
 from pyswarm.errors import Unauthenticated
 from pyswarm.raft.records import damaged
-from pyswarm.runtime.storage import FileDirectory, MemoryDirectory, StateDirectory
-from pyswarm.runtime.storage.errors import MissingFile, disk_errors, read_errors
-from pyswarm.runtime.storage.files import SystemFiles, remove_file, replace_file
 from pyswarm.runtime.tls.credentials import BLOB, Credentials, ForeignCertificate, fit
 from pyswarm.secretstore import UnlockKey
+from pyswarm.storage import FileDirectory, MemoryDirectory, StateDirectory
+from pyswarm.storage.errors import MissingFile, disk_errors, read_errors
+from pyswarm.storage.files import SystemFiles, remove_file, replace_file
 
 DIRECTORY = "certificates"
 ROOT, COMING, AS_OF = "swarm-root-ca.crt", "swarm-coming-ca.crt", "roots-as-of"

@@ -13,9 +13,9 @@ from collections.abc import Callable
 import attrs
 
 from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
+from pyswarm.ioutil import addresses
 from pyswarm.model import Identity
 from pyswarm.runtime.network import Receive
-from pyswarm.runtime.tls import addresses
 from pyswarm.runtime.tls.credentials import Credentials
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
 from pyswarm.runtime.tls.external import ExternalCA

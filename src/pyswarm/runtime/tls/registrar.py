@@ -36,8 +36,8 @@ from pyswarm.errors import (
 )
 from pyswarm.model import Identity, Swarm, TLSInfo
 from pyswarm.node import FromExecutor, FromPeer
-from pyswarm.node.admission import JOINED_AND_REMOVED
-from pyswarm.node.certified import needs_another, objection, own_node, role_for
+from pyswarm.node.certificate_policy import needs_another, objection, own_node, role_for
+from pyswarm.node.join import JOINED_AND_REMOVED
 from pyswarm.node.machine import NOT_A_MANAGER
 from pyswarm.node.messages import JoinReply, JoinRequest
 from pyswarm.runtime.node import RunningNode

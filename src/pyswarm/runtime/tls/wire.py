@@ -24,8 +24,7 @@ from pyswarm.model import session, wire
 from pyswarm.model.objects import KINDS as OBJECTS
 from pyswarm.model.requests import Request
 from pyswarm.node.messages import ForwardReply, ForwardRequest, LeaveNotice, RaftPacket
-from pyswarm.raft import message
-from pyswarm.raft import wire as raft_wire
+from pyswarm.raft import message, wire as raft_wire
 
 WIRE_VERSION = 1  # the first element of every message; other versions are refused
 

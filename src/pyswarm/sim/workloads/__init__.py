@@ -1,6 +1,4 @@
-"""Requests of simulated users, one module for each kind of history."""
+"""Internal: requests of simulated users, one module for each kind of history."""
 
-from .production import Production
-from .services import Setting, Workload
-
-__all__ = ["Production", "Setting", "Workload"]
+from .production import Production as Production
+from .services import Setting as Setting, Workload as Workload

@@ -24,16 +24,22 @@ from typing import Any
 
 from pyswarm.ca.renewal import RETRY_MAX_S
 from pyswarm.env import Rng
+from pyswarm.invariants.state import Violation
 from pyswarm.model import NodeState, Role, RootRotation, SwarmSpec, replace
 from pyswarm.model.requests import RemoveNode, UpdateNode, UpdateSwarm
-from pyswarm.node.certified import role_for
-from pyswarm.sim.certificates import Certificates, Holder, first_root, newest_store, next_root
-from pyswarm.sim.checkers.state import Violation
+from pyswarm.node.certificate_policy import role_for
+from pyswarm.sim.certificates import (
+    Certificates,
+    HostCredentials,
+    first_root,
+    newest_store,
+    next_root,
+)
 from pyswarm.sim.faults import Faults
 from pyswarm.sim.network import NetworkFaults
 from pyswarm.sim.workloads.members import MEMBERS_MIN, MemberWorkload
 from pyswarm.sim.workloads.services import Setting
-from pyswarm.sim.world import EPOCH_S, Host, World
+from pyswarm.sim.world import EPOCH_S, SimulatedHost, World
 from pyswarm.store import Store
 
 YEARS = 0.25  # share of the histories that last a year; each takes as long as several others
@@ -174,7 +180,7 @@ class CertificateWorkload(MemberWorkload):
     def _is_up(self, node_id: str) -> bool:
         return any(host.node_id == node_id for host in self._world.up())
 
-    def _return(self, host: Host) -> None:
+    def _return(self, host: SimulatedHost) -> None:
         """Start a host again. If its certificate has expired, it joins anew after a while."""
         if host.is_up or host.disk.record is None:
             return
@@ -186,7 +192,7 @@ class CertificateWorkload(MemberWorkload):
             self._world.start(host)
             self._world.at(UNHEARD_S, lambda: self._was_heard(host))
 
-    def _was_heard(self, host: Host) -> None:
+    def _was_heard(self, host: SimulatedHost) -> None:
         store = newest_store(self._world)
         node = store.node(host.node_id) if store is not None else None
         if node is not None and node.state is NodeState.READY:
@@ -194,7 +200,7 @@ class CertificateWorkload(MemberWorkload):
             self._heard.append(Violation("expiry", text))
         self._begin_anew(host)
 
-    def _begin_anew(self, host: Host) -> None:
+    def _begin_anew(self, host: SimulatedHost) -> None:
         """Remove a host's state directory, and let it join with a token."""
         self.expired += 1
         self.removed[host.node_id] = None
@@ -230,7 +236,7 @@ class CertificateWorkload(MemberWorkload):
             if now - since > PATIENCE * self._world.pace + RETRY_MAX_S:
                 yield Violation("renewal", f"{host.name} has not renewed its certificate")
 
-    def _should_renew(self, host: Host, holder: Holder, store: Store) -> bool:
+    def _should_renew(self, host: SimulatedHost, holder: HostCredentials, store: Store) -> bool:
         is_due = holder.renewal.at <= EPOCH_S + self._world.now
         is_too_late = self.certificates.is_expired(host)
         return host.is_up and is_due and not is_too_late and store.node(host.node_id) is not None
@@ -248,7 +254,7 @@ class CertificateWorkload(MemberWorkload):
 
     # -- the end
 
-    def mend(self, host: Host, store: Store) -> bool:
+    def mend(self, host: SimulatedHost, store: Store) -> bool:
         """Let nodes that return too late join anew, and repair memberships as people do."""
         for one in list(self._world.up()):
             if self.certificates.is_expired(one):

@@ -14,6 +14,7 @@ from typing import Any
 
 from pyswarm.env import Rng
 from pyswarm.errors import FailedPrecondition, SwarmError
+from pyswarm.invariants.state import Violation
 from pyswarm.model import (
     ConfigSpec,
     ContainerSpec,
@@ -39,7 +40,6 @@ from pyswarm.node import Halted
 from pyswarm.node.calls import Leave
 from pyswarm.node.inputs import FromPeer
 from pyswarm.node.messages import ForwardRequest
-from pyswarm.sim.checkers.state import Violation
 from pyswarm.sim.workloads.services import (
     MANAGERS_MAX,
     MANAGERS_MIN,
@@ -47,7 +47,7 @@ from pyswarm.sim.workloads.services import (
     activations,
     changed_node,
 )
-from pyswarm.sim.world import Host, World
+from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store
 
 HOSTS_MAX = 12  # hosts of one history, including those that have left
@@ -75,7 +75,7 @@ class MemberWorkload(Workload):
         """The last certificate that each node had as a manager. It cannot be revoked."""
         world.observers.append(self._observe)
 
-    def _observe(self, now: float, host: Host, effect: Any) -> None:
+    def _observe(self, now: float, host: SimulatedHost, effect: Any) -> None:
         """Make a node that left forget the swarm, as the runtime does."""
         if isinstance(effect, Halted) and effect.reason == "left":
             host.disk.wipe()
@@ -147,7 +147,7 @@ class MemberWorkload(Workload):
             self._let_join(host, Role.MANAGER if wants_seat else Role.WORKER)
         return None
 
-    def _let_join(self, host: Host, role: Role) -> None:
+    def _let_join(self, host: SimulatedHost, role: Role) -> None:
         self._waiting[host.name] = None
         self._ask_to_join(host, role)
 
@@ -178,7 +178,7 @@ class MemberWorkload(Workload):
         self._go(host)
         return None
 
-    def _go(self, host: Host) -> None:
+    def _go(self, host: SimulatedHost) -> None:
         """Give up the seat first, then leave. A host that is down continues after its return."""
         if host.disk.record is None:
             return
@@ -194,11 +194,11 @@ class MemberWorkload(Workload):
             )
             self._wait_for_seat(host, host.life, self._world.now + ASK_AGAIN_S)
 
-    def _stay(self, host: Host, error: SwarmError | None) -> None:
+    def _stay(self, host: SimulatedHost, error: SwarmError | None) -> None:
         if isinstance(error, FailedPrecondition):
             self._leaving.pop(host.name, None)  # it is the last manager
 
-    def _wait_for_seat(self, host: Host, life: int, until: float) -> None:
+    def _wait_for_seat(self, host: SimulatedHost, life: int, until: float) -> None:
         machine = host.machine
         is_done = host.life != life or machine is None or machine.manager is None
         if host.name not in self._leaving:
@@ -271,7 +271,7 @@ class MemberWorkload(Workload):
 
     # -- the end
 
-    def mend(self, host: Host, store: Store) -> bool:
+    def mend(self, host: SimulatedHost, store: Store) -> bool:
         """Repair the membership as users would; return whether anything was wrong.
 
         Afterwards there are enough managers, every node takes tasks, and nodes that never came,
@@ -284,7 +284,7 @@ class MemberWorkload(Workload):
         hosts = self._world.hosts.values()
         return self._ask_all(host, bodies) or any(self._still_leaves(one, store) for one in hosts)
 
-    def _still_leaves(self, host: Host, store: Store) -> bool:
+    def _still_leaves(self, host: SimulatedHost, store: Store) -> bool:
         is_leaving = host.name in self._leaving and host.disk.record is not None and host.is_up
         return is_leaving and not self._is_lost(host, store)
 
@@ -297,7 +297,7 @@ class MemberWorkload(Workload):
         }
         return [node for node in store.nodes() if node.id in here]
 
-    def _is_lost(self, host: Host, store: Store) -> bool:
+    def _is_lost(self, host: SimulatedHost, store: Store) -> bool:
         """Return whether all managers that a node knows have left during its absence."""
         assert host.machine is not None
         known = {one.addr for one in host.machine.managers}

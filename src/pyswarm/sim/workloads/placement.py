@@ -23,6 +23,7 @@ from typing import Any
 import attrs
 
 from pyswarm.env import Rng
+from pyswarm.invariants.state import Violation
 from pyswarm.machine import Effect
 from pyswarm.model import (
     ContainerSpec,
@@ -43,9 +44,8 @@ from pyswarm.model.draining import DRAIN_ORDER, MOVES_FORMAT
 from pyswarm.model.requests import CreateService, MoveTasks
 from pyswarm.node import Published
 from pyswarm.node.rebalancing import better_places
-from pyswarm.sim.checkers.state import Violation
 from pyswarm.sim.workloads.services import Workload, activations, changed, changed_node
-from pyswarm.sim.world import Host, World
+from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Change, Commit, Store
 
 NAMES = ("cache", "db", "web", "batch", "agent")
@@ -91,7 +91,7 @@ class PlacementWorkload(Workload):
         found = [violation for rule in self._rules for violation in rule.found]
         return super().wrong() + found
 
-    def mend(self, host: Host, store: Store) -> bool:
+    def mend(self, host: SimulatedHost, store: Store) -> bool:
         """Let every node take tasks again, and drop all constraints if a task waits: another
         service's constraints may exclude it from every node."""
         bodies: list[Any] = [*activations(store.nodes())]

@@ -16,6 +16,7 @@ import attrs
 
 from pyswarm.compose import Stack
 from pyswarm.errors import SwarmError
+from pyswarm.invariants.state import Violation
 from pyswarm.model import (
     ConfigSpec,
     NetworkSpec,
@@ -29,9 +30,8 @@ from pyswarm.model import (
 from pyswarm.model.requests import CreateConfig, CreateNetwork, CreateSecret, Step, Together
 from pyswarm.node.stacks import Chosen, referring, steps_to
 from pyswarm.secretstore import Kind
-from pyswarm.sim.checkers.state import Violation
 from pyswarm.sim.workloads.services import Workload, activations, changed, changed_node, forced
-from pyswarm.sim.world import Host
+from pyswarm.sim.world import SimulatedHost
 from pyswarm.store import Store
 
 PAYLOAD = Sealed(1, b"", b"simulated", 9, b"")
@@ -55,7 +55,7 @@ class ProductionWorkload(Workload):
     def _kinds(self) -> tuple[Callable[[Store], Any], ...]:
         return (self._add_or_remove, self._force, self._availability)
 
-    def _body(self, host: Host) -> Any:
+    def _body(self, host: SimulatedHost) -> Any:
         assert host.machine is not None and host.machine.manager is not None
         store = host.machine.manager.store
         return (self._first(store) or super()._body(host)) if store.has_swarm else None
@@ -103,7 +103,7 @@ class ProductionWorkload(Workload):
             return None
         return forced(service)
 
-    def mend(self, host: Host, store: Store) -> bool:
+    def mend(self, host: SimulatedHost, store: Store) -> bool:
         """Restore the file's deployment and numbers of replicas, and let all nodes take tasks."""
         bodies = [self._first(store), *activations(store.nodes())]
         for service in store.services():

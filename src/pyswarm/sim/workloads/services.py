@@ -13,6 +13,7 @@ import attrs
 
 from pyswarm.env import Rng
 from pyswarm.errors import SwarmError
+from pyswarm.invariants.state import Violation
 from pyswarm.model import (
     Availability,
     ConfigReference,
@@ -54,10 +55,9 @@ from pyswarm.model.requests import (
 )
 from pyswarm.model.resources import ResourceRequirements
 from pyswarm.node.config import TICK_S
-from pyswarm.node.seats import holder
-from pyswarm.sim.checkers.state import Violation
+from pyswarm.node.membership import holder
 from pyswarm.sim.faults import Faults
-from pyswarm.sim.world import Host, World
+from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store
 
 SERVICES_MAX = 6
@@ -143,13 +143,13 @@ class Workload:
         """Send no more requests."""
         self._stopped = True
 
-    def mend(self, host: Host, store: Store) -> bool:
+    def mend(self, host: SimulatedHost, store: Store) -> bool:
         """Repair what cannot converge; return whether anything was wrong. Here that is nodes which
         take no tasks, while a task finds no node."""
         waits = any(task.err and not task.node_id for task in store.tasks())
         return waits and self._ask_all(host, activations(store.nodes()))
 
-    def _ask_all(self, host: Host, bodies: Iterable[Any]) -> bool:
+    def _ask_all(self, host: SimulatedHost, bodies: Iterable[Any]) -> bool:
         """Send requests that repair something; return whether there were any."""
         found = list(bodies)
         for body in found:
@@ -184,7 +184,7 @@ class Workload:
                     self._ask(self._rng.choice(hosts), self._beside(body))
         self._again()
 
-    def _ask(self, host: Host, body: Any) -> None:
+    def _ask(self, host: SimulatedHost, body: Any) -> None:
         self.asked += 1
         replaces = isinstance(body, UpdateService) and not body.resume  # resuming twice is harmless
         base = (body.service_id, body.version) if replaces else None
@@ -211,7 +211,7 @@ class Workload:
         elif value is not None:
             self.confirmed.append((type(value).__name__.lower(), value.id, value.version))
 
-    def _body(self, host: Host) -> Any:
+    def _body(self, host: SimulatedHost) -> Any:
         assert host.machine is not None and host.machine.manager is not None
         store = host.machine.manager.store
         return self._rng.choice(self._kinds())(store) if store.has_swarm else None
@@ -381,7 +381,7 @@ class Workload:
             self._ask_to_join(host, Role.MANAGER if wants_seat else Role.WORKER)
         return None
 
-    def _ask_to_join(self, host: Host, role: Role) -> None:
+    def _ask_to_join(self, host: SimulatedHost, role: Role) -> None:
         if host.identity is not None:
             return
         managers = list(self._world.managers())

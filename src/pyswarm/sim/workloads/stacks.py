@@ -14,6 +14,7 @@ from typing import Any
 from pyswarm.compose import Stack
 from pyswarm.compose.stack import NAMESPACE
 from pyswarm.errors import FailedPrecondition
+from pyswarm.invariants.state import Violation
 from pyswarm.model import (
     ContainerSpec,
     EndpointSpec,
@@ -29,10 +30,9 @@ from pyswarm.model import (
     UpdateConfig,
 )
 from pyswarm.model.requests import Together
+from pyswarm.node.stack_undo import inverse, rollback_of
 from pyswarm.node.stacks import Chosen, deployed_stacks, next_name, referring, steps_to
-from pyswarm.node.stackundo import inverse, rollback_of
 from pyswarm.secretstore import Kind
-from pyswarm.sim.checkers.state import Violation
 from pyswarm.sim.workloads.services import Workload
 from pyswarm.store import Store
 

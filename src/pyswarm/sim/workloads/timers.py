@@ -13,6 +13,9 @@ from typing import Any
 import attrs
 
 from pyswarm.env import Rng
+from pyswarm.invariants.approvals import check_approvals
+from pyswarm.invariants.schedules import ScheduledRuns, check_overlaps
+from pyswarm.invariants.state import Violation
 from pyswarm.model import (
     ContainerSpec,
     Global,
@@ -24,14 +27,11 @@ from pyswarm.model import (
     TaskSpec,
     UpdateConfig,
 )
-from pyswarm.model.ownsettings import OVERLAP, PAUSE_AFTER, SCHEDULE
+from pyswarm.model.label_settings import OVERLAP, PAUSE_AFTER, SCHEDULE
 from pyswarm.model.requests import CreateService, UpdateService
 from pyswarm.node import Published
-from pyswarm.sim.checkers.approvals import check_approvals
-from pyswarm.sim.checkers.schedules import ScheduledRuns, check_overlaps
-from pyswarm.sim.checkers.state import Violation
 from pyswarm.sim.workloads.services import REPLICAS_MAX, SERVICES_MAX, Workload, changed, forced
-from pyswarm.sim.world import Host, World
+from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store
 
 CLOCK_SET_MAX_S = 90.0  # a clock is set forward by up to this, and back by up to half of it
@@ -47,7 +47,7 @@ class TimersWorkload(Workload):
         self._runs = ScheduledRuns()
         world.observers.append(self._observe)
 
-    def _observe(self, now: float, host: Host, effect: object) -> None:
+    def _observe(self, now: float, host: SimulatedHost, effect: object) -> None:
         if not isinstance(effect, Published) or effect.commit is None or host.machine is None:
             return
         commit, store = effect.commit, host.machine.store
@@ -63,7 +63,7 @@ class TimersWorkload(Workload):
         """Return also what the rules of this workload found."""
         return super().wrong() + self._wrong
 
-    def mend(self, host: Host, store: Store) -> bool:
+    def mend(self, host: SimulatedHost, store: Store) -> bool:
         """Resume paused updates, too."""
         bodies = [
             UpdateService(service.id, service.version, resume=True)

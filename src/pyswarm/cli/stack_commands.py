@@ -1,0 +1,276 @@
+"""``pyswarm stack`` with a daemon: diff, deploy, export, ls, ps, rm.
+
+Each asks the daemon whose control socket is named by ``--control`` or ``$PYSWARM_CONTROL``. Exit
+codes: 0 done, 1 refused or failed, 2 wrong usage, 3 (``diff``) something would change.
+"""
+
+from __future__ import annotations
+
+import json
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+
+from pyswarm.cli.address import CONTROL, connected
+from pyswarm.cli.output import JSON, print_tasks, table, write_files
+from pyswarm.cli.stack import ENV_FILES, FILES, read_stack, stack as stack, yaml_of
+from pyswarm.errors import SwarmError
+
+if TYPE_CHECKING:
+    from pyswarm.node.stack_diff import StackDiff
+    from pyswarm.sdk.stacks import StackOutcome
+
+TELL_EVERY_S = 3.0  # how often `deploy` checks for new errors while it waits
+F = TypeVar("F", bound=Callable[..., Any])
+
+EXIT_FAILED = 1
+EXIT_CHANGES = 3  # of `diff`, for scripts that check whether there is anything to deploy
+
+
+def with_options(*options: Callable[[F], F]) -> Callable[[F], F]:
+    """Return several options as one decorator."""
+
+    def decorate(function: F) -> F:
+        for option in reversed(options):
+            function = option(function)
+        return function
+
+    return decorate
+
+
+TIMEOUT = click.option(
+    "--timeout",
+    type=click.FloatRange(min=0, min_open=True),
+    metavar="SECONDS",
+    help="How long to wait (default: as long as it takes).",
+)
+SOURCE = with_options(
+    FILES,
+    ENV_FILES,
+    click.option("--prune", is_flag=True, help="Remove what the stack has and the file has not."),
+    click.option(
+        "--with-registry-auth",
+        is_flag=True,
+        help="Give the services the registry credentials that the docker CLI keeps.",
+    ),
+    click.option(
+        "--resolve-image",
+        type=click.Choice(["always", "changed", "never"]),
+        default="changed",
+        help="When to ask registries for the digests of images.",
+    ),
+    click.argument("name"),
+)
+
+
+@stack.command()
+@SOURCE
+@CONTROL
+@JSON
+def diff(
+    name: str,
+    files: tuple[str, ...],
+    env_files: tuple[str, ...],
+    control: str,
+    as_json: bool,
+    **options: Any,
+) -> None:
+    """Show what `deploy` would change in the stack NAME, and which tasks would stop and start.
+
+    Exits 3 if anything would change, 0 if not.
+    """
+    found = read_stack(name, files, env_files)
+    with connected(control) as cluster:
+        changes: StackDiff = cluster.stacks.diff(name, found, **options)
+    for warning in changes.warnings[len(found.warnings) :]:
+        click.echo(f"Warning: {warning}", err=True)
+    click.echo(json.dumps(diff_to_dict(changes)) if as_json else str(changes))
+    if changes:
+        raise click.exceptions.Exit(EXIT_CHANGES)
+
+
+def diff_to_dict(changes: StackDiff) -> dict[str, Any]:
+    """Convert the differences to plain data."""
+    import attrs
+
+    shown = [attrs.asdict(change) for change in changes.changes]
+    return {"stack": changes.stack, "changes": shown, "warnings": changes.warnings}
+
+
+@stack.command()
+@SOURCE
+@CONTROL
+@JSON
+@TIMEOUT
+@click.option("-d", "--detach", is_flag=True, help="Do not wait until the services have converged.")
+@click.option(
+    "--rollback-on-failure",
+    is_flag=True,
+    help="Go back to the stack before if a service fails, also within its monitor period.",
+)
+def deploy(
+    name: str,
+    files: tuple[str, ...],
+    env_files: tuple[str, ...],
+    control: str,
+    as_json: bool,
+    timeout: float | None,
+    detach: bool,
+    rollback_on_failure: bool,
+    **options: Any,
+) -> None:
+    """Make the swarm have the stack NAME as its files say, all of it in one request.
+
+    What says the same as before is left alone. Waits until every service has converged, and exits 1
+    if one has not.
+    """
+    if detach and (rollback_on_failure or timeout):
+        raise click.UsageError("--detach waits for nothing: leave out the other option")
+    found = read_stack(name, files, env_files)
+    started = time.monotonic()
+    with connected(control, write=True) as cluster:
+        deployed = cluster.stacks.deploy(name, found, **options)
+        for warning in deployed.warnings[len(found.warnings) :]:
+            click.echo(f"Warning: {warning}", err=True)
+        if detach:
+            click.echo(json.dumps({"stack": name}) if as_json else f"{name}: deployed")
+            return
+        problem, outcome = _waited(deployed, timeout, monitored=rollback_on_failure)
+        went_back = bool(problem) and rollback_on_failure and _went_back(deployed)
+    took = round(time.monotonic() - started, 3)
+    if as_json:
+        form = {"stack": name, "converged": not problem, "problem": problem, "seconds": took}
+        click.echo(json.dumps({**form, "rolled_back": went_back, "services": _states(outcome)}))
+    else:
+        click.echo(problem or f"{outcome} in {took:.1f} s")
+    if problem:
+        raise click.exceptions.Exit(EXIT_FAILED)
+
+
+def _waited(
+    deployed: Any, timeout: float | None, *, monitored: bool
+) -> tuple[str, StackOutcome | None]:
+    """Return the problem, or "", and the outcome if there is one in time."""
+    try:
+        with telling_errors(deployed):
+            outcome: StackOutcome = deployed.wait_converged(timeout=timeout, monitored=monitored)
+    except SwarmError as error:
+        return str(error), None
+    return "" if outcome.is_converged else str(outcome), outcome
+
+
+@contextmanager
+def telling_errors(deployed: Any) -> Iterator[None]:
+    """Print new errors of the stack's tasks to stderr meanwhile, since a swarm retries for ever."""
+    told: set[tuple[str, str]] = set()
+    is_over = threading.Event()
+
+    def tell() -> None:
+        while not is_over.wait(TELL_EVERY_S):
+            with suppress(SwarmError):
+                for task in deployed.tasks():
+                    said = (task.service_name, task.err)
+                    if task.err and said not in told:
+                        told.add(said)
+                        click.echo(": ".join(said), err=True)
+
+    thread = threading.Thread(target=tell, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        is_over.set()
+        thread.join()
+
+
+def _went_back(deployed: Any) -> bool:
+    try:
+        deployed.rollback()
+    except SwarmError as error:
+        click.echo(f"Not rolled back: {error}", err=True)
+        return False
+    click.echo("Rolled back to the stack before.", err=True)
+    return True
+
+
+def _states(outcome: StackOutcome | None) -> Mapping[str, str]:
+    found = outcome.outcomes if outcome is not None else ()
+    return {one.service.spec.name: type(one).__name__.lower() for one in found}
+
+
+@stack.command()
+@click.argument("name")
+@click.option("--all", "everything", is_flag=True, help="All services of the swarm, as one stack.")
+@click.option(
+    "-o",
+    "--output",
+    type=click.Path(file_okay=False, path_type=Path),
+    metavar="FOLDER",
+    help="Write NAME.yml there, and beside it the configs that are not text.",
+)
+@CONTROL
+def export(name: str, everything: bool, output: Path | None, control: str) -> None:
+    """Print the compose file of the stack NAME, also of one that the docker CLI deployed.
+
+    What must be added by hand is told on stderr: nobody can read the contents of secrets.
+    """
+    with connected(control) as cluster:
+        found = cluster.stacks.export(name, everything=everything)
+    text = yaml_of(found.data)
+    if output is None:
+        click.echo(text, nl=False)
+    else:
+        write_files(output, {f"{name}.yml": text.encode(), **found.files})
+    for line in found.by_hand:
+        click.echo(f"By hand: {line}", err=True)
+    for path in found.files if output is None else ():
+        click.echo(f"By hand: {path} is not text, and not printed: use --output", err=True)
+
+
+@stack.command()
+@CONTROL
+@JSON
+def ls(control: str, as_json: bool) -> None:
+    """List the stacks, also those of the docker CLI."""
+    with connected(control) as cluster:
+        found = {one.name: len(one.value.services) for one in cluster.stacks.list()}
+    if as_json:
+        click.echo(json.dumps([{"name": name, "services": n} for name, n in found.items()]))
+        return
+    table(("NAME", "SERVICES"), [(name, str(number)) for name, number in found.items()])
+
+
+@stack.command()
+@click.argument("name")
+@CONTROL
+@JSON
+def ps(name: str, control: str, as_json: bool) -> None:
+    """List the tasks of the stack NAME."""
+    with connected(control) as cluster:
+        nodes = {node.id: node.hostname for node in cluster.nodes.list()}
+        tasks = [one.value for one in cluster.stacks.get(name).tasks()]
+    print_tasks(tasks, nodes, as_json)
+
+
+@stack.command()
+@click.argument("names", nargs=-1, required=True, metavar="NAME...")
+@CONTROL
+@JSON
+@TIMEOUT
+def rm(names: tuple[str, ...], control: str, as_json: bool, timeout: float | None) -> None:
+    """Remove stacks, and wait until their tasks, networks, secrets and configs are gone.
+
+    Volumes stay, with their data.
+    """
+    with connected(control, write=True) as cluster:
+        for name in names:
+            cluster.stacks.get(name).remove(timeout=timeout)
+            if not as_json:
+                click.echo(f"{name}: removed")
+    if as_json:
+        click.echo(json.dumps({"removed": names}))

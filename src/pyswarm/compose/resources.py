@@ -1,0 +1,201 @@
+"""Reads what the services of a file share: networks, volumes, secrets and configs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import attrs
+
+from pyswarm.compose.entry import Entry
+from pyswarm.compose.keys import IgnoredKey, Key, Keys, by_name, merged, section
+from pyswarm.compose.stack import NAMESPACE
+from pyswarm.compose.values import flag, labels, name, text
+from pyswarm.document import ScalarNode
+from pyswarm.errors import InvalidArgument
+from pyswarm.model.specs import ConfigSpec, Driver, IPAMConfig, IPAMOptions, NetworkSpec, SecretSpec
+
+DRIVER = "overlay"  # of a network without one in the file
+BESIDE_EXTERNAL = ("name", "external")
+"""The keys that apply to an external object. The others say how to create one."""
+
+
+def _external(entry: Entry) -> Any:
+    """Read true, false, or the old form ``{name: …}``."""
+    if entry.value.__class__ is ScalarNode:
+        return entry.flag()
+    return entry.fields({"name": name}).get("name", True)
+
+
+def _addresses(entry: Entry) -> tuple[IPAMConfig, ...]:
+    found = [item.attempt(_address) for item in entry.entries()]
+    return tuple(one for one in found if one is not None)
+
+
+def _address(entry: Entry) -> IPAMConfig:
+    said = entry.fields(IPAM_CONFIG)
+    return IPAMConfig(
+        subnet=said.get("subnet", ""),
+        range=said.get("ip_range", ""),
+        gateway=said.get("gateway", ""),
+        reserved=said.get("aux_addresses", {}),
+    )
+
+
+IPAM_CONFIG: Keys = {
+    "subnet": Key(name, "`10.20.0.0/24`"),
+    "ip_range": Key(name, "the part of it that tasks get addresses from"),
+    "gateway": Key(name, "its gateway"),
+    "aux_addresses": Key(labels, "addresses that tasks do not get"),
+}
+NAMED: Keys = {
+    "name": Key(name, "its full name; without it, `STACK_KEY`"),
+    "external": Key(_external, "`true`: it is in the swarm already, under this name or its key"),
+    "labels": Key(labels, "labels", by_name),
+}
+NETWORK: Keys = {
+    **NAMED,
+    "driver": Key(text, f"the driver, `{DRIVER}` without it"),
+    "driver_opts": Key(labels, "options of the driver", by_name),
+    "attachable": Key(flag, "whether single containers may use it"),
+    "internal": Key(flag, "whether it has no way out"),
+    "enable_ipv6": Key(flag, "whether it has IPv6"),
+    "enable_ipv4": IgnoredKey(),
+    "ipam": section(
+        "its addresses",
+        {
+            "driver": Key(text, "who gives addresses"),
+            "config": Key(_addresses, "its subnets"),
+            "options": Key(labels, "options of the driver", by_name),
+        },
+    ),
+}
+VOLUME: Keys = {
+    **NAMED,
+    "driver": Key(text, "the driver that makes it"),
+    "driver_opts": Key(labels, "options of the driver", by_name),
+}
+PAYLOAD: Keys = {
+    **NAMED,
+    "file": Key(name, "the file with its content"),
+    "content": Key(text, "its content"),
+    "environment": Key(name, "the variable with its content"),
+    "template_driver": Key(name, "`golang`: its content is a template"),
+}
+SECRET: Keys = {
+    **PAYLOAD,
+    "driver": Key(name, "who brings its content, in place of a file"),
+    "driver_opts": Key(labels, "options of the driver", by_name),
+}
+CONFIG: Keys = PAYLOAD
+
+
+@attrs.frozen
+class SharedResource:
+    """A network, volume, secret or config of the file. ``name`` is the full one."""
+
+    name: str
+    external: bool
+    labels: Mapping[str, str]
+    said: Mapping[str, Any]
+    entry: Entry
+
+    def at(self, key: str) -> Entry:
+        """Return the place of ``key`` in the last file that has it."""
+        return self.entry.at(key) if key in (self.entry.value or ()) else self.entry
+
+
+def things(keys: Keys, kind: str) -> Key:
+    """Return a reader for all objects of a kind, by their names in the file."""
+
+    def read_one(entry: Entry) -> dict[str, Any]:
+        said = {} if entry.is_null else entry.fields(keys)
+        if isinstance(said.get("external"), str) and said.get("name", "") not in (
+            "",
+            said["external"],
+        ):
+            raise entry.at("external").refuse("'name' and 'external.name' contradict", "use 'name'")
+        if said.get("external"):
+            for key in said:
+                if key in BESIDE_EXTERNAL:
+                    continue
+                problem = f"an external {kind} is there already, and is not made by this"
+                if kind == "volume":  # as with the docker CLI
+                    raise entry.at(key).refuse(problem, f"leave out {key!r} or 'external'")
+                entry.at(key).warn(problem, f"leave out {key!r}")
+        return {**said, "entry": entry}
+
+    def read(entry: Entry) -> dict[str, Any]:
+        found = {key: one.attempt(read_one) for key, one in entry.named().items()}
+        return {key: said or {"entry": entry.at(key)} for key, said in found.items()}
+
+    def merge(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
+        result = dict(old)
+        for key, said in new.items():
+            before = old.get(key)
+            is_other = before is None or bool(said.get("external")) != bool(before.get("external"))
+            result[key] = said if is_other else _merged(keys, before, said)
+        return result
+
+    return Key(read, f"the {kind}s that services use, by the names they have here", merge, keys)
+
+
+def _merged(keys: Keys, old: Any, new: dict[str, Any]) -> dict[str, Any]:
+    return merged({**keys, "entry": IgnoredKey()}, old, new)
+
+
+def resolved(said: Mapping[str, dict[str, Any]], stack: str) -> dict[str, SharedResource]:
+    """Return the objects of a kind with their full names."""
+    found = {}
+    for key, one in said.items():
+        external = one.get("external", False)
+        full = one.get("name") or (external if isinstance(external, str) else "")
+        full = full or (key if external else f"{stack}_{key}")
+        marked = {**one.get("labels", {}), NAMESPACE: stack}
+        found[key] = SharedResource(full, bool(external), marked, one, one["entry"])
+    return found
+
+
+def default_network(stack: str, entry: Entry) -> SharedResource:
+    """Return the network of services that name none."""
+    return SharedResource(f"{stack}_default", False, {NAMESPACE: stack}, {}, entry)
+
+
+def network_spec(thing: SharedResource) -> NetworkSpec:
+    """Return the spec of a network."""
+    said = thing.said
+    ipam = said.get("ipam", {})
+    return NetworkSpec(
+        name=thing.name,
+        labels=thing.labels,
+        driver=said.get("driver") or DRIVER,
+        driver_options=said.get("driver_opts", {}),
+        ipv6=said.get("enable_ipv6", False),
+        internal=said.get("internal", False),
+        attachable=said.get("attachable", False),
+        ipam=IPAMOptions(ipam.get("driver", ""), ipam.get("config", ()), ipam.get("options", {})),
+    )
+
+
+def secret_spec(thing: SharedResource) -> SecretSpec:
+    """Return the spec of a secret, without its content."""
+    driver = thing.said.get("driver")
+    return SecretSpec(
+        name=thing.name,
+        labels=thing.labels,
+        templating=thing.said.get("template_driver", ""),
+        driver=Driver(driver, thing.said.get("driver_opts", {})) if driver else None,
+    )
+
+
+def config_spec(thing: SharedResource) -> ConfigSpec:
+    """Return the spec of a config, without its content."""
+    templating = thing.said.get("template_driver", "")
+    return ConfigSpec(name=thing.name, labels=thing.labels, templating=templating)
+
+
+def undefined(kind: str, key: str, known: Mapping[str, Any], entry: Entry) -> InvalidArgument:
+    """Return the error for an undefined name."""
+    near = entry.nearest(key, known)
+    problem = f"there is no {kind} {key!r}" + (f", did you mean {near!r}?" if near else "")
+    return entry.refuse(problem, "" if near else f"name it under '{kind}s:' of the file")

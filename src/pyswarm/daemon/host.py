@@ -1,0 +1,542 @@
+"""The verbs of a host (init, join, leave, unlock) and its status.
+
+A host has at most one node. It is in one of five states::
+
+    inactive ──init──────────────▶ active ──leave──▶ inactive
+    inactive ──join──▶ pending ──▶ active ──(removed by the swarm)──▶ pending ──leave──▶ inactive
+    (start)  ──▶ locked ──unlock──▶ active             any ──leave by force──▶ inactive
+    (start)  ──▶ error: the disk or the address cannot be used; ``HostStatus.error`` says why
+
+Verbs run one at a time. Each checks all that it can before it changes anything, and one that fails
+leaves the host as it was. What a verb has begun continues if its caller is cancelled.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import TypeVar
+
+import attrs
+import trio
+
+from pyswarm import sdk
+from pyswarm.agent import Executor
+from pyswarm.daemon.node_runner import FAILED, LEFT, STOPPED, NodeRunner, insisting
+from pyswarm.daemon.saved_addresses import Addresses, AddressFile
+from pyswarm.docker.api.host_operations import (
+    DATA_PATH_PORTS,
+    LEAVING_LOCKED,
+    NEVER_JOINED,
+    STARTING,
+    WORKER,
+    AlreadyInSwarm,
+    CertificatesExpired,
+    HostState,
+    HostStatus,
+    InitSwarm,
+    InvalidDataPathPort,
+    JoinContinues,
+    JoinSwarm,
+    LeaveRefused,
+    NoManager,
+    NotInSwarm,
+    NotLocked,
+    RemoteManager,
+    SwarmLocked,
+    WrongKey,
+)
+from pyswarm.errors import AlreadyExists, InvalidArgument, SwarmError, Unavailable
+from pyswarm.ioutil import addresses
+from pyswarm.ioutil.clock import SystemClock
+from pyswarm.ioutil.errorgroups import plain_errors
+from pyswarm.ioutil.observe import Observer, log_event
+from pyswarm.model import NodeDescription
+from pyswarm.model.defaults import DATA_PATH_PORT
+from pyswarm.model.strings import trimmed
+from pyswarm.raft import RaftConfig
+from pyswarm.runtime.bootstrap import NoNodeHere, default_executor, described
+from pyswarm.runtime.location import CertificateExpired, check_addresses
+from pyswarm.runtime.network import Network
+from pyswarm.runtime.recovery import Resuming
+from pyswarm.runtime.tls import TlsNetwork
+from pyswarm.runtime.tls.endpoint import TlsEndpoint
+from pyswarm.sdk.departure import LEAVING_STOPPED_MANAGER, ManagerLeaves
+from pyswarm.secretstore import UnlockKey
+from pyswarm.storage import DirectoryInUse, FileDirectory, WrongUnlockKey
+from pyswarm.storage.directory import hold
+from pyswarm.storage.errors import disk_errors
+from pyswarm.storage.files import SystemFiles, checked_path
+
+W = TypeVar("W", InitSwarm, JoinSwarm)
+
+JOIN_WAIT_S = 20.0  # how long ``join`` waits, as in Docker; joining then continues
+RESUME_S = 5.0  # between two tries to start a node whose address could not be taken
+LOCK = "host.lock"
+
+
+@attrs.frozen(kw_only=True)
+class HostConfig:
+    """The settings of a host, which apply to every node that it runs."""
+
+    state_dir: Path
+    executor: Callable[[], Executor] | None = None
+    """Makes the executor of each node; None: processes on Linux."""
+    network: Network = attrs.field(factory=TlsNetwork)
+    name: str | None = None
+    labels: Mapping[str, str] = attrs.field(factory=dict)
+    tune_gc: bool = False
+    observer: Observer | None = None
+    raft: RaftConfig | None = None
+
+
+class Host:
+    """A process that may become a node, created by :func:`open_host`."""
+
+    def __init__(self, config: HostConfig, nursery: trio.Nursery) -> None:
+        self.config = config
+        self._nursery = nursery
+        self._verb = trio.Lock()
+        self._memory = AddressFile(config.state_dir)
+        self._addresses = Addresses()
+        self._state = HostState.INACTIVE
+        self._error: SwarmError | None = None
+        self._life: NodeRunner | None = None
+        self._description: NodeDescription | None = None
+        self._knows_swarm = False
+        """Whether the node has heard from its swarm since it started; before, a join is pending."""
+        self._removed = HostStatus()
+        """The last status of a node that its swarm removed, kept until the host leaves."""
+        self._idle: Executor | None = None
+
+    # -- queries
+
+    def state(self) -> HostStatus:
+        """Return the host's present state, without waiting."""
+        member = self._life.member if self._life is not None else None
+        if member is None:
+            host, _, _ = self._addresses.node.rpartition(":")
+            shown = host if self._state is not HostState.INACTIVE else ""
+            error = "" if self._error is None else str(self._error)
+            return attrs.evolve(
+                self._removed, state=self._state, node_addr=shown.strip("[]"), error=error
+            )
+        expired = _has_expired(member)
+        host = member.addr.rpartition(":")[0] or member.addr
+        return HostStatus(
+            state=HostState.ERROR if expired else self._running_state(member),
+            node_id=member.node_id,
+            node_addr=host.strip("[]"),
+            control_available=member.is_manager,
+            error=str(CertificatesExpired()) if expired else _missing(member),
+            remote_managers=_managers(member),
+        )
+
+    def _running_state(self, member: sdk.Member) -> HostState:
+        if self._state is HostState.PENDING and not self._knows_swarm:
+            self._knows_swarm = member.node.machine.agent.node is not None
+        return HostState.ACTIVE if self._knows_swarm else HostState.PENDING
+
+    def member(self) -> sdk.Member:
+        """Return the node if it is a manager that knows its swarm; else raise the reason."""
+        member = self._manager()
+        if not member.node.store.has_swarm:
+            raise NoManager(STARTING)
+        return member
+
+    def _manager(self) -> sdk.Member:
+        """Return the node as a manager, even if it does not know its swarm yet."""
+        member = self._life.member if self._life is not None else None
+        if member is None:
+            if self._state is HostState.LOCKED:
+                raise SwarmLocked
+            if self._state is HostState.INACTIVE:
+                raise NoManager(NEVER_JOINED)
+            if isinstance(self._error, CertificateExpired):
+                raise CertificatesExpired
+            raise NoManager(WORKER if self._state is HostState.PENDING else STARTING)
+        if _has_expired(member):
+            raise CertificatesExpired
+        if not member.is_manager:
+            raise NoManager(WORKER)
+        return member
+
+    def node(self) -> sdk.Member | None:
+        """Return the running node, whatever its role, or None."""
+        return self._life.member if self._life is not None else None
+
+    def describe(self) -> NodeDescription:
+        """Describe this host, in a swarm or not."""
+        if (member := self.node()) is not None:
+            return member.node.machine.agent.description
+        if self._description is None:
+            self._description = described(self._settings(Addresses()), self._asked())
+        return self._description
+
+    def executor(self) -> Executor:
+        """Return the executor, also outside a swarm. Raises ``Unavailable`` while a node starts."""
+        if (member := self.node()) is not None:
+            return member.node.bridge.executor
+        if self._life is not None and not self._life.reason:
+            raise Unavailable("this host's node is starting")
+        return self._asked()
+
+    def _asked(self) -> Executor:
+        if self._idle is None:
+            settings = self._settings(Addresses())
+            self._idle = default_executor(settings)
+        return self._idle
+
+    async def close_idle(self) -> None:
+        """Close the executor for queries outside a swarm: a node creates its own."""
+        idle, self._idle = self._idle, None
+        if idle is not None:
+            with trio.CancelScope(shield=True):
+                await idle.aclose()
+
+    # -- verbs
+
+    async def init(self, wish: InitSwarm) -> str:
+        """Found a swarm; return the node's id.
+
+        With ``force_new_cluster``, a manager that lost its quorum restarts the swarm alone. Raises
+        ``AlreadyInSwarm``, ``InvalidArgument``, ``AlreadyExists`` (the address is taken).
+        """
+        wish = _meant(wish)
+        async with self._verb:
+            if wish.force_new_cluster and self._state is not HostState.INACTIVE:
+                return await self._begin_anew(wish)
+            self._check_outside()
+            found = self._checked(wish)
+            swarm = sdk.new_swarm(
+                default_addr_pools=wish.default_addr_pools,
+                subnet_size=wish.subnet_size,
+                spec=wish.spec,
+                data_path_port=_checked_port(wish.data_path_port),
+            )
+            settings = self._settings(found, wish.availability)
+            self._memory.save(found)
+            try:
+                member = await self._begin(settings, sdk.init_swarm(settings, swarm), found)
+                await sdk.until_ready(member)
+            except SwarmError:
+                await self._forget()
+                raise
+            return member.node_id
+
+    async def join(self, wish: JoinSwarm) -> None:
+        """Join a swarm.
+
+        Raises ``AlreadyInSwarm``, ``InvalidArgument``, the manager's refusal, and ``JoinContinues``
+        if no manager answers in time.
+        """
+        wish = _meant(wish)
+        async with self._verb:
+            self._check_outside()
+            found = self._checked(wish)
+            remotes = _remotes(wish.remote_addrs)
+            if not wish.token:
+                raise InvalidArgument("A valid join token is necessary to join this cluster")
+            token = sdk.checked_token(wish.token)
+            settings = self._settings(found, wish.availability)
+            self._memory.save(found)
+            joining = insisting(sdk.join(settings, remotes, token))
+            with trio.move_on_after(JOIN_WAIT_S) as waiting:
+                try:
+                    member = await self._begin(settings, joining, found, HostState.PENDING)
+                    await sdk.until_joined(member)
+                except SwarmError:
+                    await self._forget()
+                    raise
+            if waiting.cancelled_caught:
+                raise JoinContinues
+            self._state, self._knows_swarm = HostState.ACTIVE, True
+
+    async def unlock(self, key: str) -> None:
+        """Start a locked manager. Raises ``NotLocked``, ``NoManager``, ``WrongKey`` …"""
+        async with self._verb:
+            if self._state is not HostState.LOCKED:
+                self.member()
+                raise NotLocked
+            how = Resuming(UnlockKey.parse(key))
+            settings = self._settings(self._addresses)
+            try:
+                await self._begin(settings, sdk.reopen(settings, how), self._addresses)
+            except SwarmError as error:
+                self._set(HostState.LOCKED, SwarmLocked())
+                if isinstance(error, WrongUnlockKey):
+                    raise WrongKey from None
+                raise
+
+    async def leave(self, *, force: bool = False) -> None:
+        """Leave the swarm and delete its state from this host. Raises ``NotInSwarm`` and, without
+        ``force``, ``LeaveRefused`` with the numbers.
+        """
+        async with self._verb:
+            if self._state is HostState.INACTIVE:
+                raise NotInSwarm
+            member = self.node()
+            if member is not None:
+                try:
+                    with trio.CancelScope(shield=True):
+                        await sdk.leave(member, force=force)
+                except ManagerLeaves as refused:
+                    raise LeaveRefused(str(refused), hint=refused.hint) from None
+            elif not force and self._state is HostState.LOCKED:
+                raise LeaveRefused(LEAVING_LOCKED)
+            elif not force and self._state is HostState.ERROR and self._had_seat():
+                raise LeaveRefused(LEAVING_STOPPED_MANAGER)
+            await self._forget()
+
+    # -- start and end of the node
+
+    async def start(self) -> None:
+        """Continue from the state directory. Raises ``DirectoryInUse``."""
+        async with self._verb:
+            await self._resume()
+        if isinstance(self._error, (AlreadyExists, InvalidArgument)):
+            self._nursery.start_soon(self._resume_later)
+
+    async def _resume(self) -> None:
+        try:
+            self._addresses = self._memory.load()
+            if FileDirectory.is_locked(self.config.state_dir):
+                self._set(HostState.LOCKED, SwarmLocked())
+                return
+            settings = self._settings(self._addresses)
+            await self._begin(settings, sdk.reopen(settings, Resuming()), self._addresses)
+        except NoNodeHere:
+            self._set(HostState.INACTIVE)
+        except DirectoryInUse:
+            raise
+        except SwarmError as error:
+            self._set(HostState.ERROR, error)
+            self._say("node.ended", "warning", reason=FAILED, error=str(error))
+
+    async def _resume_later(self) -> None:
+        """Retry until the address is available.
+
+        An interface may appear after the daemon at boot, or another process may still hold the
+        port.
+        """
+        while self._state is HostState.ERROR:
+            await trio.sleep(RESUME_S)
+            async with self._verb:
+                if self._state is HostState.ERROR:  # a leave may have come first
+                    await self._resume()
+
+    async def _begin(
+        self,
+        settings: sdk.Settings,
+        prepare: sdk.Prepare,
+        found: Addresses,
+        state: HostState = HostState.ACTIVE,
+    ) -> sdk.Member:
+        """Start a node in the background. Raises the error of its preparation."""
+
+        def began(member: sdk.Member) -> None:
+            self._addresses = _as_taken(found, member)
+            self._memory.save(self._addresses)
+            self._say("node.began", node_id=member.node_id, addr=member.addr)
+
+        await self.close_idle()
+        self._life = NodeRunner(settings, prepare, on_begin=began, on_end=self._ended)
+        self._removed = HostStatus()
+        self._set(state)
+        self._knows_swarm = state is HostState.ACTIVE
+        self._addresses = found
+        self._nursery.start_soon(self._life.run)
+        return await self._life.wait_began()
+
+    async def _begin_anew(self, wish: InitSwarm) -> str:
+        """Restart a manager that lost its quorum as the only one, with all its state.
+
+        A manager that started without a quorum does not know which entries of its log are
+        committed, perhaps not even its swarm.
+        """
+        member = self._manager()
+        found = self._checked(wish)
+        if wish.listen_addr == addresses.DEFAULT_LISTEN:  # none requested: keep the present ones
+            found = attrs.evolve(found, listen=self._addresses.listen)
+            found = attrs.evolve(found, advertise=found.advertise or self._addresses.advertise)
+        settings = self._settings(found, wish.availability)
+        before, life = self._addresses, self._life
+        assert life is not None
+        with trio.CancelScope(shield=True):  # a cancelled caller must not leave it stopped
+            await life.end()
+            how = Resuming(member.directory.unlock_key, force_new_cluster=True)
+            try:
+                member = await self._begin(settings, sdk.reopen(settings, how), found)
+            except SwarmError:
+                again = self._settings(before)
+                as_before = Resuming(how.unlock_key)
+                await self._begin(again, sdk.reopen(again, as_before), before)
+                raise
+        await sdk.until_ready(member)
+        return member.node_id
+
+    def _ended(self, life: NodeRunner, member: sdk.Member | None) -> None:
+        """Record why the node stopped."""
+        if life is not self._life or life.reason in (STOPPED, LEFT):
+            return
+        if life.reason == "removed" and member is not None:
+            self._removed = HostStatus(node_id=member.node_id, remote_managers=_managers(member))
+            self._set(HostState.PENDING)
+        else:
+            self._set(HostState.ERROR, life.error)
+        if life.has_begun:
+            self._say("node.ended", "warning", reason=life.reason, error=str(life.error or ""))
+
+    async def _forget(self) -> None:
+        """Delete the node and its state on disk."""
+        with trio.CancelScope(shield=True):
+            if self._life is not None:
+                await self._life.end()
+            self._life, self._removed = None, HostStatus()
+            FileDirectory.wipe(self.config.state_dir)
+            self._memory.forget()
+            self._addresses = Addresses()
+            self._set(HostState.INACTIVE)
+
+    # -- details
+
+    def _set(self, state: HostState, error: SwarmError | None = None) -> None:
+        self._state, self._error = state, error
+
+    def _say(self, event: str, level: str = "info", **fields: str) -> None:
+        log_event(self.config.name or socket.gethostname(), event, level, fields)
+
+    def _check_outside(self) -> None:
+        if self._state is not HostState.INACTIVE:
+            raise AlreadyInSwarm
+
+    def _had_seat(self) -> bool:
+        """Whether the node that cannot start was a manager: then its log still exists."""
+        return bool(SystemFiles().list(self.config.state_dir / "raft"))
+
+    def _checked(self, wish: InitSwarm | JoinSwarm) -> Addresses:
+        """Return the requested addresses, checked. Raises ``InvalidArgument``.
+
+        A joining node can do without an address to advertise, so an invalid one is ignored with a
+        warning in the log, as recorded from Docker.
+        """
+        if not wish.listen_addr:
+            raise InvalidArgument('invalid ListenAddr "": invalid empty address')
+        if isinstance(wish, JoinSwarm) and not wish.remote_addrs:
+            raise InvalidArgument("at least 1 RemoteAddr is required to join")
+        advertise = wish.advertise_addr
+        if isinstance(self.config.network, TlsNetwork):
+            try:
+                check_addresses(self.config.network, wish.listen_addr, advertise or None)
+            except InvalidArgument as problem:
+                if isinstance(wish, InitSwarm) or not advertise:
+                    raise
+                check_addresses(self.config.network, wish.listen_addr, None)
+                self._say("join.advertise-ignored", "warning", addr=advertise, why=str(problem))
+                advertise = ""
+        if wish.data_path_addr:
+            addresses.data_path_address(wish.data_path_addr)
+        return Addresses(
+            listen=wish.listen_addr, advertise=advertise, data_path=wish.data_path_addr
+        )
+
+    def _settings(self, found: Addresses, availability: str = "active") -> sdk.Settings:
+        config = self.config
+        has_sockets = isinstance(config.network, TlsNetwork)
+        return sdk.settings(
+            {
+                "state_dir": config.state_dir,
+                "network": config.network,
+                "make_executor": config.executor,
+                "listen_addr": (found.listen or None) if has_sockets else None,
+                "advertise_addr": found.advertise or None,
+                "data_path_addr": found.data_path or None,
+                "availability": availability,
+                "name": config.name,
+                "labels": config.labels,
+                "tune_gc": config.tune_gc,
+                "observer": config.observer,
+                "raft": config.raft,
+            }
+        )
+
+
+def _meant(wish: W) -> W:
+    """Return the request with its tokens, addresses and words normalized."""
+    texts = {field.name: trimmed(getattr(wish, field.name)) for field in attrs.fields(type(wish))}
+    return attrs.evolve(wish, **texts)
+
+
+def _checked_port(port: int) -> int:
+    """Return the port of the data path; 0 is the default. Raises ``InvalidDataPathPort``."""
+    low, high = DATA_PATH_PORTS
+    if port and not low <= port <= high:
+        raise InvalidDataPathPort(port)
+    return port or DATA_PATH_PORT
+
+
+def _remotes(addrs: tuple[str, ...]) -> tuple[str, ...]:
+    if not all(addrs):
+        raise InvalidArgument("at least 1 RemoteAddr is required to join")
+    return addrs
+
+
+def _as_taken(found: Addresses, member: sdk.Member) -> Addresses:
+    """Return the addresses with the port that was chosen, so that a restart uses it again."""
+    endpoint, listen = member.node.endpoint, found.listen
+    if isinstance(endpoint, TlsEndpoint) and listen and addresses.split(listen).port == 0:
+        listen = f"{listen.rpartition(':')[0]}:{endpoint.port}"
+    return attrs.evolve(found, listen=listen, node=member.addr)
+
+
+def _has_expired(member: sdk.Member) -> bool:
+    """Whether the node's certificate has expired without being renewed."""
+    endpoint = member.node.endpoint
+    if not isinstance(endpoint, TlsEndpoint) or member.node.machine.agent.session_id:
+        return False
+    return endpoint.credentials.certificate.not_after <= SystemClock().realtime()
+
+
+def _missing(member: sdk.Member) -> str:
+    """Return the node's last message about a missing session; "" while it has one."""
+    missing = member.node.machine.agent.missing
+    return f"{missing}\n{missing.hint}" if missing is not None else ""
+
+
+def _managers(member: sdk.Member) -> tuple[RemoteManager, ...]:
+    machine = member.node.machine
+    if machine.manager is not None:
+        return tuple(
+            RemoteManager(one.id, one.manager.addr)
+            for one in machine.manager.store.nodes()
+            if one.manager is not None
+        )
+    return tuple(RemoteManager(one.node_id, one.addr) for one in machine.record().managers)
+
+
+@asynccontextmanager
+async def open_host(config: HostConfig) -> AsyncIterator[Host]:
+    """Open the host of a state directory for the duration of the block.
+
+    At its end the node stops, and its tasks end within their grace periods. Raises
+    ``DirectoryInUse``, ``InvalidArgument``, ``DiskFull`` and ``WriteFailed``.
+    """
+    state_dir = checked_path(config.state_dir, "state_dir")
+    with disk_errors(f"the state directory {state_dir}"):
+        state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        lock = hold(state_dir / LOCK)
+    try:
+        with plain_errors():
+            async with trio.open_nursery() as nursery:
+                host = Host(config, nursery)
+                try:
+                    await host.start()
+                    yield host
+                finally:
+                    nursery.cancel_scope.cancel()
+                    await host.close_idle()
+    finally:
+        os.close(lock)

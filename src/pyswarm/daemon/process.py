@@ -1,0 +1,135 @@
+"""``pyswarm daemon``: a host, its control socket and the Engine API, until a signal ends them.
+
+SIGTERM or SIGINT ends the process cleanly: it takes no more requests, its node's tasks end within
+their grace periods, and its sockets are removed. A crash or ``kill -9`` does no harm: the next
+process continues from the state directory.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+from collections.abc import Sequence
+from pathlib import Path
+
+import attrs
+import trio
+
+from pyswarm.daemon.control import MakeCluster, serving
+from pyswarm.daemon.host import Host, HostConfig, open_host
+from pyswarm.daemon.listener import parse_address
+from pyswarm.ioutil.errorgroups import plain_errors
+from pyswarm.ioutil.observe import log_event
+
+CONTROL = "control.sock"
+"""The control socket's default name, in the state directory."""
+
+PAGE = "page-address"
+"""The file in the state directory that holds the page's address, if that contains a token."""
+
+SIGNALS = (signal.SIGTERM, signal.SIGINT)
+
+
+@attrs.frozen(kw_only=True)
+class DaemonConfig:
+    """The settings of a daemon."""
+
+    host: HostConfig
+    addresses: Sequence[str] = ()
+    """Where the Engine API is served: ``unix:///path.sock``, ``tcp://127.0.0.1:2375``."""
+    control: Path | None = None
+    """The control socket; None: ``control.sock`` in the state directory."""
+    beside: str = ""
+    """The container engine for requests outside swarm mode: ``unix:///run/docker.sock``."""
+    web: str = ""
+    """Where the page and the metrics are served: ``127.0.0.1:8090``; "" for nowhere."""
+    web_certificate: tuple[Path, Path] | None = None
+    """The page's certificate and key; None: a self-signed one, if it needs one."""
+
+
+async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
+    """Run until a signal arrives, then stop gracefully.
+
+    Raises ``DirectoryInUse`` (another daemon), ``InvalidArgument``, ``AlreadyExists`` and
+    ``Unavailable`` (an address), before anything runs.
+    """
+    for address in config.addresses:
+        parse_address(address)
+    control = config.control or config.host.state_dir / CONTROL
+    name = config.host.name or socket.gethostname()
+    with trio.open_signal_receiver(*SIGNALS) as signals, plain_errors():
+        async with (
+            open_host(config.host) as host,
+            serving(host, control, make_cluster),
+            trio.open_nursery() as nursery,
+        ):
+            if config.addresses:
+                await nursery.start(_serve_engine, host, config.addresses, config.beside)
+            page = await nursery.start(_serve_page, host, config, make_cluster)
+            log_event(
+                name,
+                "daemon.ready",
+                "info",
+                {
+                    "state": str(host.state().state),
+                    "control": str(control),
+                    "engine": " ".join(config.addresses),
+                    "web": page,
+                },
+            )
+            notify("READY=1")
+            async for number in signals:
+                log_event(name, "daemon.stops", "info", {"signal": signal.Signals(number).name})
+                break
+            notify("STOPPING=1")
+            nursery.cancel_scope.cancel()
+    log_event(name, "daemon.stopped", "info", {})
+
+
+async def _serve_engine(
+    host: Host, addresses: Sequence[str], beside: str, *, task_status: trio.TaskStatus[None]
+) -> None:
+    from pyswarm.docker.registry import RegistryClient
+    from pyswarm.docker.server.server import serve
+
+    images = RegistryClient()
+    await serve(host, addresses, images=images, beside=beside, task_status=task_status)
+
+
+async def _serve_page(
+    host: Host,
+    config: DaemonConfig,
+    make_cluster: MakeCluster,
+    *,
+    task_status: trio.TaskStatus[str],
+) -> None:
+    """Serve the page. Report its address, or the file that holds it if it is secret."""
+    if not config.web:
+        task_status.started("")
+        return
+    from pyswarm.web import options, served
+
+    where = options(config.web, certificate=config.web_certificate)
+    file = config.host.state_dir / PAGE
+    if where.token and file.exists():  # keep links and scrapes valid
+        where = attrs.evolve(where, token=file.read_text().rstrip("/\n").rpartition("/")[2])
+    async with served(lambda: make_cluster(host.member()), where) as page:
+        if where.token:
+            file.touch(mode=0o600)
+            file.write_text(f"{page.url}\n")
+        task_status.started(f"see {file}" if where.token else page.url)
+        await trio.sleep_forever()
+
+
+def notify(text: str) -> None:
+    """Notify systemd of readiness (``Type=notify``), if it asks for that."""
+    path = os.environ.get("NOTIFY_SOCKET", "")
+    if not path:
+        return
+    address = "\0" + path[1:] if path.startswith("@") else path
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
+        try:
+            sock.sendto(text.encode(), address)
+        except OSError as problem:
+            log_event("daemon", "daemon.unnotified", "warning", {"problem": str(problem)})

@@ -1,0 +1,118 @@
+"""Forwards DNS questions that are not about this swarm to the host's servers.
+
+Messages are forwarded unchanged except for their id. A client that receives a truncated answer asks
+again over TCP, and its question is then forwarded over TCP. If a server does not answer within a
+second, or answers with an error, the next one is asked as well, and the first good answer counts.
+"""
+
+from __future__ import annotations
+
+import secrets
+import socket
+from collections.abc import Callable
+from itertools import count
+
+import trio
+
+from pyswarm.dataplane.dns.messages import HEAD_BYTES, TCP_BYTES_MAX, refusal
+from pyswarm.dataplane.dns.resolvconf import ResolvConf, Server
+
+NEXT_S = 1.0  # the wait for an answer before the next server, or the same one again, is asked
+GOOD = (0, 3)  # NOERROR and NXDOMAIN; any other code means that the server does not know
+
+
+class Forwarder:
+    """Forwards each question to the servers that ``conf()`` names at that time."""
+
+    def __init__(self, conf: Callable[[], ResolvConf]) -> None:
+        self._conf = conf
+        self._turn = count()
+
+    async def ask(self, question: bytes, *, by_tcp: bool = False) -> bytes:
+        """Return the answer, or SERVFAIL if none arrives in time."""
+        conf = self._conf()
+        first = next(self._turn) % len(conf.servers) if conf.rotate else 0
+        servers = (*conf.servers[first:], *conf.servers[:first])
+        by_tcp = by_tcp or conf.use_tcp
+        found = refusal(question, "SERVFAIL")
+        failed = trio.Event()
+        with trio.move_on_after(conf.timeout * conf.attempts):
+            async with trio.open_nursery() as nursery:
+
+                async def ask(server: Server) -> None:
+                    nonlocal found
+                    answer = b""
+                    with trio.move_on_after(conf.timeout):
+                        answer = await _ask(server, question, by_tcp=by_tcp)
+                    if answer:
+                        found = answer
+                    if answer and answer[3] & 15 in GOOD:
+                        nursery.cancel_scope.cancel()
+                    failed.set()
+
+                for server in servers * conf.attempts:
+                    failed = trio.Event()
+                    nursery.start_soon(ask, server)
+                    with trio.move_on_after(NEXT_S):
+                        await failed.wait()
+        return found
+
+
+async def _ask(server: Server, question: bytes, *, by_tcp: bool) -> bytes:
+    """Return one server's answer, or b"" if it cannot be reached."""
+    number = secrets.token_bytes(2)
+    sent = number + question[2:]
+    kind = socket.SOCK_STREAM if by_tcp else socket.SOCK_DGRAM
+    try:
+        [found, *_] = await trio.socket.getaddrinfo(*server, type=kind, flags=socket.AI_NUMERICHOST)
+        # A socket for each question has a random port, which makes answers hard to spoof.
+        with trio.socket.socket(found[0], kind) as sock:
+            await sock.connect(found[4])
+            if by_tcp:
+                return question[:2] + (await _exchange(trio.SocketStream(sock), sent))[2:]
+            await sock.send(sent)
+            while True:
+                answer = await sock.recv(TCP_BYTES_MAX)
+                if _answers(answer, sent):
+                    return question[:2] + answer[2:]
+    except (OSError, trio.BrokenResourceError, EOFError):
+        return b""
+
+
+async def _exchange(stream: trio.SocketStream, sent: bytes) -> bytes:
+    await stream.send_all(len(sent).to_bytes(2, "big") + sent)
+    answer = await read_message(stream)
+    if not _answers(answer, sent):
+        raise EOFError
+    return answer
+
+
+def _answers(answer: bytes, question: bytes) -> bool:
+    """Return whether ``answer`` belongs to this question, and is not spoofed."""
+    end = _question_end(question)
+    is_reply = len(answer) >= HEAD_BYTES and answer[:2] == question[:2] and bool(answer[2] & 0x80)
+    repeats = answer[HEAD_BYTES:end].lower() == question[HEAD_BYTES:end].lower()
+    return is_reply and (repeats or answer[4:6] == b"\0\0")  # some refuse without repeating it
+
+
+def _question_end(message: bytes) -> int:
+    at = HEAD_BYTES
+    while at < len(message) and message[at]:
+        at += 1 + message[at]
+    return at + 5
+
+
+async def read_message(stream: trio.SocketStream) -> bytes:
+    """Return the next message of a TCP connection. Raises ``EOFError`` at its end."""
+    size = int.from_bytes(await _read(stream, 2), "big")
+    return await _read(stream, size)
+
+
+async def _read(stream: trio.SocketStream, size: int) -> bytes:
+    data = b""
+    while len(data) < size:
+        part = await stream.receive_some(size - len(data))
+        if not part:
+            raise EOFError
+        data += part
+    return data

@@ -1,0 +1,120 @@
+"""DNS messages: parsing of questions and writing of answers (RFC 1035, with EDNS of RFC 6891).
+
+A malformed question is answered with FORMERR before any lookup.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import attrs
+from dnslib import (
+    AAAA,
+    EDNS0,
+    PTR as Pointer,
+    QTYPE,
+    RCODE,
+    RR,
+    SRV,
+    A,
+    DNSError,
+    DNSLabel,
+    DNSRecord,
+)
+
+from pyswarm.network import Answer, Record
+
+QUESTION_BYTES_MAX = 4096
+"""Questions have some hundred bytes; the largest ones with options are far below this."""
+
+PLAIN_BYTES_MAX = 512  # the largest answer over UDP unless the question allows more
+UDP_BYTES_MAX = 4096  # the largest answer over UDP at all: more would arrive in fragments, or not
+TCP_BYTES_MAX = 65_535
+
+RECORDS_MAX = 2000
+"""The most addresses in one answer: those of a larger service would not fit into a message."""
+
+TTL_S = 0  # clients must not cache answers: a task may be gone the next moment
+HEAD_BYTES = 12
+_ANSWER_BIT, _QUERY, _INTERNET, _ANY = 0x80, 0, 1, 255
+
+
+@attrs.frozen
+class Question:
+    """A client's question. ``size`` is the largest answer that the client accepts over UDP."""
+
+    name: str
+    kind: str
+    size: int
+    record: DNSRecord = attrs.field(repr=False)
+
+
+class Refusal(Exception):
+    """Raised for a question that gets an error code only. ``reply`` is that answer, or b"" if none
+    is sent."""
+
+    def __init__(self, reply: bytes = b"") -> None:
+        super().__init__(reply)
+        self.reply = reply
+
+
+def read(data: bytes) -> Question:
+    """Parse the question in a message. Raises :class:`Refusal` if it cannot be answered."""
+    if len(data) < HEAD_BYTES or data[2] & _ANSWER_BIT:
+        raise Refusal  # answering an answer could start an endless loop
+    if data[2] >> 3 & 15 != _QUERY:
+        raise Refusal(refusal(data, "NOTIMP"))
+    counts = [int.from_bytes(data[at : at + 2], "big") for at in (4, 6, 8, 10)]
+    if len(data) > QUESTION_BYTES_MAX or counts[:3] != [1, 0, 0]:
+        raise Refusal(refusal(data, "FORMERR"))
+    try:
+        record = DNSRecord.parse(data)
+        name = str(record.q.qname)
+    except (DNSError, ValueError):
+        raise Refusal(refusal(data, "FORMERR")) from None
+    if record.q.qclass not in (_INTERNET, _ANY):
+        raise Refusal(refusal(data, "REFUSED"))
+    sizes = [one.rclass for one in record.ar if one.rtype == QTYPE.OPT]
+    size = min(max(sizes[0], PLAIN_BYTES_MAX), UDP_BYTES_MAX) if sizes else PLAIN_BYTES_MAX
+    return Question(name, str(QTYPE.get(record.q.qtype)), size, record)
+
+
+def refusal(question: bytes, code: str) -> bytes:
+    """Return an answer that has only an error code, such as ``SERVFAIL``."""
+    asked = question[2] & 0x79  # opcode and the bit "recursion desired"
+    head = bytes((asked | _ANSWER_BIT, 0x80 | int(RCODE.reverse[code])))
+    return question[:2] + head + bytes(8)
+
+
+def write(question: Question, answer: Answer, *, size: int, turn: int = 0) -> bytes:
+    """Return ``answer`` as a message. One that exceeds ``size`` bytes is sent without records and
+    marked as truncated, so that the client asks again over TCP. ``turn`` rotates the records."""
+    asked = question.record
+    reply = asked.reply()
+    if not answer.exists:
+        reply.header.rcode = RCODE.NXDOMAIN
+    count = len(answer.records)
+    first = turn % count if count else 0
+    records = (answer.records[first:] + answer.records[:first])[:RECORDS_MAX]
+    reply.add_answer(*_lines(records, question))
+    reply.add_ar(*_lines(answer.more[:RECORDS_MAX], question))
+    if any(one.rtype == QTYPE.OPT for one in asked.ar):
+        reply.add_ar(EDNS0(udp_len=UDP_BYTES_MAX))
+    data = bytes(reply.pack())
+    if len(data) > size and answer.more:
+        reply.ar = [one for one in reply.ar if one.rtype == QTYPE.OPT]
+        data = bytes(reply.pack())
+    if len(data) > size:
+        reply.rr = []
+        reply.header.tc = 1
+        data = bytes(reply.pack())
+    return data
+
+
+def _lines(records: Iterable[Record], question: Question) -> Iterable[RR]:
+    asked = question.name.rstrip(".").lower()
+    for one in records:
+        name = question.record.q.qname if one.name == asked else DNSLabel(one.name)
+        data = {"A": A, "AAAA": AAAA, "PTR": Pointer}.get(one.kind)
+        value = data(one.value) if data is not None else SRV(0, 0, one.port, one.value)
+        yield RR(name, getattr(QTYPE, one.kind), ttl=TTL_S, rdata=value)

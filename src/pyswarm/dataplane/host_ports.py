@@ -1,0 +1,160 @@
+"""Gives tasks that share their host's network a place to listen, and finds where they listen.
+
+Each task gets an address of its own (127.x.y.z, where the host has the whole 127.0.0.0/8, as Linux
+does) and, for each published port, a port that is free on the host. A program may use either: the
+node finds where its processes really listen. So a program that ignores both and listens at its
+target port is found as well, as long as it is the only one on its host.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+from collections.abc import Iterable
+from contextlib import suppress
+from ipaddress import IPv4Address, ip_address
+from random import Random
+from zlib import crc32
+
+import attrs
+
+from pyswarm.agent import TaskContext, parse_environment
+from pyswarm.ioutil.process_table import listening
+from pyswarm.model import PortConfig, PublishMode, Task
+from pyswarm.model.states import Protocol
+from pyswarm.network.loopback import is_of_network
+
+FIRST_PORT, LAST_PORT = 20_000, 29_999
+"""The range of the ports given to tasks: below those that a swarm publishes by itself (from 30000)
+and those that the kernel gives to outgoing connections (from 32768)."""
+
+OWN_NETWORK = int(IPv4Address("127.64.0.0"))
+OWN_BITS = 22  # addresses of tasks are 127.64.0.0/10: away from those that people give to nodes
+ADDRESS = "PYSWARM_LISTEN_ADDR"
+DNS = "PYSWARM_DNS"  # the variable with the address and port of the task's DNS server
+
+HAS_LOOPBACK_NETWORK = sys.platform == "linux"
+"""Whether this host has all of 127.0.0.0/8. Others have 127.0.0.1 alone, unless root adds more."""
+
+
+def own_address(task_id: str) -> str:
+    """Return the task's own loopback address; two tasks of a host hardly ever share one."""
+    if not HAS_LOOPBACK_NETWORK:
+        return "127.0.0.1"
+    number = crc32(task_id.encode()) % (2**OWN_BITS - 2) + 1
+    return str(IPv4Address(OWN_NETWORK + number))
+
+
+def is_own_address(address: str) -> bool:
+    """Return whether :func:`own_address` returns such an address."""
+    found = ip_address(address)
+    own = found.version == 4 and int(found) >> OWN_BITS == OWN_NETWORK >> OWN_BITS
+    return own or is_of_network(address)
+
+
+def port_name(port: PortConfig) -> str:
+    """Return the name of the variable that holds the port for a target port."""
+    return f"PYSWARM_PORT_{port.target_port}_{str(port.protocol).upper()}"
+
+
+def _is_forwarded(port: PortConfig) -> bool:
+    """Return whether the node itself takes the published port; a task has the others."""
+    return port.publish_mode is PublishMode.INGRESS and port.protocol is not Protocol.SCTP
+
+
+class HostPorts:
+    """The ports given to the tasks of one node."""
+
+    def __init__(self) -> None:
+        self._random = Random()
+        self._given: dict[str, dict[str, str]] = {}
+        self._used: dict[int, None] = {}
+
+    def env(self, task: Task) -> dict[str, str]:
+        """Return where a task shall listen, unless the service sets these variables."""
+        if task.id not in self._given:
+            ports = task.endpoint.ports if task.endpoint is not None else ()
+            meshed = [one for one in ports if _is_forwarded(one)]
+            env = {port_name(one): str(self._free_port(one.protocol)) for one in meshed}
+            self._given[task.id] = env | ({ADDRESS: own_address(task.id)} if env else {})
+        container = task.spec.container
+        own = parse_environment(container.env) if container is not None else {}
+        return {name: one for name, one in self._given[task.id].items() if name not in own}
+
+    def forget(self, task_id: str) -> None:
+        """Release the task's ports."""
+        for text in self._given.pop(task_id, {}).values():
+            if text.isdecimal():
+                self._used.pop(int(text), None)
+
+    def _free_port(self, protocol: Protocol) -> int:
+        kind = socket.SOCK_DGRAM if protocol is Protocol.UDP else socket.SOCK_STREAM
+        for _ in range(LAST_PORT - FIRST_PORT):
+            port = self._random.randint(FIRST_PORT, LAST_PORT)
+            if port in self._used:
+                continue
+            with socket.socket(socket.AF_INET, kind) as probe, suppress(OSError):
+                probe.bind(("", port))
+                self._used[port] = None
+                return port
+        return 0
+
+
+def free_port(protocol: str) -> int:
+    """Return a port that nobody on this host has at the moment."""
+    kind = socket.SOCK_DGRAM if protocol == "udp" else socket.SOCK_STREAM
+    with socket.socket(socket.AF_INET, kind) as probe:
+        probe.bind(("", 0))
+        return int(probe.getsockname()[1])
+
+
+def in_namespace(task: TaskContext) -> TaskContext:
+    """Return the task with a network namespace of its own, where it may listen at all addresses."""
+    told = {ADDRESS: "0.0.0.0"} if ADDRESS in task.host_env else {}
+    return attrs.evolve(
+        task, env={**task.env, **told, **task.names_env()}, host_env={}, names_env=dict
+    )
+
+
+def reached_inside(
+    pids: Iterable[int], task: TaskContext, wanted: tuple[int, str], address: str
+) -> tuple[str, int] | None:
+    """Do the same as :func:`reached_at` for a task with a network namespace of its own, which its
+    host reaches at ``address``. A program that listens at the loopback address alone cannot be
+    reached there, which is the task's choice."""
+    found = reached_at(pids, task, wanted)
+    return (address, found[1]) if found is not None else None
+
+
+def reached_at(
+    pids: Iterable[int], task: TaskContext, wanted: tuple[int, str], *, is_alone: bool = True
+) -> tuple[str, int] | None:
+    """Return where the processes ``pids`` of a task serve the target port ``wanted`` (with its
+    protocol).
+
+    They listen at the port that their environment names, at the target port or at the published
+    one; the last two count at any address only if the processes are the task's alone.
+    """
+    number, protocol = wanted
+    env = task.env
+    ports = task.task.endpoint.ports if task.task.endpoint is not None else ()
+    own = [p for p in ports if p.target_port == number and str(p.protocol) == protocol]
+    named = env.get(f"PYSWARM_PORT_{number}_{protocol.upper()}", "")
+    told = int(named) if named.isdecimal() else number
+    if sys.platform == "linux" and not os.path.isdir("/proc/self/net"):
+        return "127.0.0.1", told
+    found = listening(pids, protocol)
+    address = env.get(ADDRESS, "")
+    for port in (told, number, *(one.published_port for one in own)):
+        hosts = [host for host, at in found if at == port]
+        if address in hosts:
+            return address, port
+        if hosts and (is_alone or port == told):
+            return connectable(hosts[0]), port
+    return None
+
+
+def connectable(host: str) -> str:
+    """Return an address to connect to for a listening one."""
+    return {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)

@@ -1,0 +1,32 @@
+"""Connection draining: waits for a task's connections to become idle before the task is stopped.
+
+By then the leader has told every node to send new clients elsewhere. A short delay covers nodes
+that learn this late. After it, only connections on which data flows delay the stop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from pyswarm.dataplane.mesh.loop import PollLoop
+from pyswarm.dataplane.mesh.relay import Relay
+
+NOTICE_S = 0.3  # how long other nodes may take to learn that a task stops
+QUIET_S = 0.5  # a connection without a byte for so long counts as idle
+LOOK_S = 0.05  # the interval between two checks
+
+
+def drain(
+    loop: PollLoop, relays: Callable[[], Iterable[Relay]], limit: float, done: Callable[[], None]
+) -> None:
+    """Call ``done`` once none of ``relays`` is busy, after ``limit`` seconds at the latest."""
+    notice, deadline = loop.now + min(NOTICE_S, limit), loop.now + limit
+
+    def look() -> None:
+        is_busy = any(loop.now - one.at < QUIET_S for one in relays())
+        if loop.now >= deadline or (loop.now >= notice and not is_busy):
+            done()
+        else:
+            loop.later(LOOK_S, look)
+
+    look()

@@ -1,0 +1,181 @@
+"""An event loop in its own thread, which waits for sockets and calls their handlers.
+
+Forwarding does not need trio's tasks, and avoids their cost: here an event costs one function call,
+which reads and writes at once. Only :meth:`PollLoop.post` may be called from other threads.
+"""
+
+from __future__ import annotations
+
+import heapq
+import logging
+import os
+import select
+import socket
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import count
+from typing import Any
+
+from pyswarm.dataplane.mesh.pipe import Pipe
+from pyswarm.ioutil.open_files import raise_limit
+
+logger = logging.getLogger("pyswarm.mesh")
+
+IN, OUT = select.POLLIN, select.POLLOUT  # the same bits for ``epoll`` and for ``poll``
+READ_BYTES = 256 * 1024  # the size of a read: a quarter of what a socket's buffer grows to
+PLAIN_BYTES = READ_BYTES  # the size of a read of decrypted data
+SCARCE_BYTES = 4 * 1024  # the size of a read while too much data waits for slow readers
+WAITING_BYTES_MAX = 64 * 1024 * 1024  # data waiting for slow readers before reads become small
+
+FILES_KEPT = 512
+"""Open files reserved for the rest of this process: a node whose clients took them all could not
+write its log. If half of the process's limit is less, that half is reserved."""
+
+Handler = Callable[[int], None]  # called with the events that occurred
+
+
+def _share(limit: int) -> int:
+    """Return the number of this process's open files that clients and tasks may use."""
+    return max(limit - FILES_KEPT, limit // 2)
+
+
+def _no_yard(_: int) -> socket.socket:
+    raise OSError("no task here has a network namespace")
+
+
+class PollLoop:
+    """The event loop and its thread. Its owner calls ``start`` and ``stop``."""
+
+    def __init__(self, name: str, open_in_yard: Callable[[int], socket.socket] = _no_yard) -> None:
+        self.open_in_yard = open_in_yard
+        """Opens a socket of the given kind in the yard
+        (:mod:`pyswarm.dataplane.rootless.userns`)."""
+        self.now = time.monotonic()  # when the last events came
+        self._buffer = memoryview(bytearray(READ_BYTES))
+        self.window = self._buffer  # a shared buffer, which a handler may use until it returns
+        self.plain = memoryview(bytearray(PLAIN_BYTES))  # the same for decrypted data
+        self.pipe = Pipe.open(READ_BYTES)
+        self._waiting = 0
+        self._handlers: dict[int, Handler] = {}
+        self._inbox: deque[Callable[[], None]] = deque()
+        self._timers: list[tuple[float, int, Callable[[], None]]] = []
+        self._tie = count()
+        self._last: list[Callable[[], None]] = []
+        self._files_max = _share(raise_limit())
+        self._ends = False
+        self._poll: Any = select.epoll() if hasattr(select, "epoll") else select.poll()
+        self._unit = 1.0 if hasattr(select, "epoll") else 1000.0
+        self._read_fd, self._write_fd = os.pipe()
+        os.set_blocking(self._read_fd, False)
+        os.set_blocking(self._write_fd, False)
+        self.watch(self._read_fd, IN, self._take_in)
+        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+
+    # -- from any thread
+
+    def start(self) -> None:
+        """Start the thread."""
+        self._thread.start()
+
+    def post(self, function: Callable[..., None], *args: Any) -> None:
+        """Call ``function(*args)`` in the thread."""
+        self._inbox.append(lambda: function(*args))
+        with suppress(OSError):  # full: the thread wakes up anyway; closed: it has ended
+            os.write(self._write_fd, b"\0")
+
+    def stop(self) -> None:
+        """End the thread after all posted calls, and wait for its end."""
+        self.post(self._end)
+        self._thread.join()
+        os.close(self._write_fd)
+
+    # -- in the thread
+
+    @property
+    def is_full(self) -> bool:
+        """Whether no more clients should be accepted: file descriptors are running out."""
+        return len(self._handlers) >= self._files_max
+
+    @property
+    def is_scarce(self) -> bool:
+        """Whether too much data waits for slow readers."""
+        return self._waiting > WAITING_BYTES_MAX
+
+    def watch(self, fd: int, events: int, handler: Handler) -> None:
+        """Call ``handler`` for each of ``events`` on a socket, and always for errors."""
+        self._handlers[fd] = handler
+        self._poll.register(fd, events)
+
+    def change(self, fd: int, events: int) -> None:
+        """Change the events of a socket."""
+        self._poll.modify(fd, events)
+
+    def forget(self, fd: int) -> None:
+        """Stop watching a socket. Call this before closing it."""
+        if self._handlers.pop(fd, None) is not None:
+            self._poll.unregister(fd)
+
+    def later(self, seconds: float, function: Callable[[], None]) -> None:
+        """Call ``function`` after ``seconds``. The call cannot be cancelled, so ``function`` must
+        check whether it is still needed.
+        """
+        heapq.heappush(self._timers, (self.now + seconds, next(self._tie), function))
+
+    def at_end_of_turn(self, function: Callable[[], None]) -> None:
+        """Call ``function`` after all events that are ready now."""
+        self._last.append(function)
+
+    def waits(self, size: int) -> None:
+        """Count ``size`` more bytes that wait for slow readers; a negative size counts fewer."""
+        self._waiting += size
+        self.window = self._buffer[:SCARCE_BYTES] if self.is_scarce else self._buffer
+
+    def _run(self) -> None:
+        poll, handlers = self._poll.poll, self._handlers
+        while not self._ends:
+            timeout = self._due()
+            for fd, event in poll(timeout):
+                handler = handlers.get(fd)
+                if handler is not None:  # an earlier event of this round may have removed it
+                    try:
+                        handler(event)
+                    except Exception:
+                        logger.exception("the routing mesh: a connection failed")
+                        self.forget(fd)
+        self._close()
+
+    def _due(self) -> float:
+        """Run the timers that are due; return how long to wait for events."""
+        self.now = time.monotonic()
+        while self._timers and self._timers[0][0] <= self.now:
+            self._call(heapq.heappop(self._timers)[2])
+        while self._last:
+            self._call(self._last.pop())
+        if not self._timers:
+            return -1
+        return max(0.0, self._timers[0][0] - self.now) * self._unit
+
+    def _call(self, function: Callable[[], None]) -> None:
+        try:
+            function()
+        except Exception:
+            logger.exception("the routing mesh: something went wrong")
+
+    def _take_in(self, _: int) -> None:
+        with suppress(BlockingIOError):
+            os.read(self._read_fd, 4096)
+        while self._inbox:
+            self._call(self._inbox.popleft())
+
+    def _end(self) -> None:
+        self._ends = True
+
+    def _close(self) -> None:
+        if hasattr(self._poll, "close"):
+            self._poll.close()
+        if self.pipe is not None:
+            self.pipe.close()
+        os.close(self._read_fd)

@@ -1,0 +1,407 @@
+"""The node's side of the routing mesh: turns the leader's messages into rules for the forwarding
+thread.
+
+Its rules follow only from what the leader last said. Each message gives new rules for the services
+that it concerns, and the differences from the present rules are applied.
+
+The tasks of an executor that cannot report where they listen (it lacks
+:class:`~pyswarm.agent.ReachesTasks`) bind the published ports themselves. Such a node leaves these
+ports to its tasks.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
+from ipaddress import ip_address
+from typing import Any, Protocol, runtime_checkable
+
+import attrs
+import trio
+
+from pyswarm.agent import Agent
+from pyswarm.agent.abilities import ReachesTasks
+from pyswarm.dataplane.host_ports import HAS_LOOPBACK_NETWORK, connectable, free_port
+from pyswarm.dataplane.mesh.drain import drain
+from pyswarm.dataplane.mesh.loop import PollLoop
+from pyswarm.dataplane.mesh.loopback_proxy import LoopbackProxies
+from pyswarm.dataplane.mesh.relay import Relay
+from pyswarm.dataplane.mesh.sockets import Place
+from pyswarm.dataplane.mesh.tcp_proxy import OTHERS, Found, ProxyCallbacks, TcpProxy
+from pyswarm.dataplane.mesh.tunnel import Answered, Question
+from pyswarm.dataplane.mesh.tunnels import Tunnels
+from pyswarm.dataplane.mesh.udp_proxy import DatagramGate
+from pyswarm.dataplane.rootless import NodeNetworks, obstacle
+from pyswarm.dataplane.rootless.node_networks import YARD
+from pyswarm.errors import SwarmError
+from pyswarm.ioutil.channel import Channel
+from pyswarm.model import PortConfig, PublishMode, Task, TaskState
+from pyswarm.model.session import Traffic
+from pyswarm.model.states import Protocol as Transport
+from pyswarm.network import Forward, Port, Target, TrafficView, data_plane
+from pyswarm.network.topology import Subject
+
+logger = logging.getLogger("pyswarm.mesh")
+
+Observe = Callable[[str, str, dict[str, Any]], None]  # ``observe(event, level, fields)``
+
+DIALS_MAX = 8  # tunnels that a node opens at once
+QUIET_S = 300.0  # the pause before the same port is reported again
+
+
+@runtime_checkable
+class CarriesTraffic(Protocol):
+    """An endpoint that can open connections for traffic."""
+
+    on_tunnel: Callable[[Channel, str], None]
+    """Called with each connection by which another node asks for tasks here, and that node's id."""
+
+    @property
+    def host(self) -> str:
+        """The address at which the node listens."""
+        ...
+
+    async def open_tunnel(self, node_id: str, addr: str) -> Channel | None:
+        """Open a connection to another node for traffic only, or return None."""
+        ...
+
+
+def published_at(host: str) -> tuple[str, ...]:
+    """Return the addresses at which a node that listens at ``host`` opens published ports: all, as
+    Docker does, or only its own if that is a loopback address, since such nodes share a host."""
+    if ip_address(host.partition("%")[0]).is_loopback:
+        return (host,)
+    return ("0.0.0.0", "::")
+
+
+class Mesh:
+    """Forwards connections to published ports while :meth:`running`."""
+
+    def __init__(
+        self, agent: Agent, endpoint: object, observe: Observe, networks: NodeNetworks
+    ) -> None:
+        self.is_on = isinstance(endpoint, CarriesTraffic)
+        self.view = TrafficView()
+        self.rules: dict[Port, Forward] = {}  # the rules in force
+        self._hosts: Sequence[str] = ()
+        self._own_host = ""
+        self.shares_host = True
+        self._endpoint: CarriesTraffic | None = None
+        if isinstance(endpoint, CarriesTraffic):
+            self._hosts = published_at(endpoint.host)
+            self._own_host = connectable(endpoint.host)
+            self._endpoint = endpoint
+            endpoint.on_tunnel = self._serve
+        self._observe = observe
+        self._agent = agent
+        self._on_host: dict[Port, Forward] = {}
+        """The rules for ports that tasks publish on this node alone."""
+        self._of_service: dict[str, tuple[Port, ...]] = {}
+        self._gates: dict[Port, TcpProxy | DatagramGate] = {}
+        """Used only in the loop's thread."""
+        self._networks = networks
+        self._doorways = LoopbackProxies(networks.view, lambda: agent.node_id, self._place)
+        self._finding: dict[tuple[str, Question], list[Found]] = {}
+        """Callbacks that wait for a task's address; used only in the loop's thread."""
+        self._tunnels: Tunnels | None = None
+        self._loop: PollLoop | None = None
+        self._dials = trio.CapacityLimiter(DIALS_MAX)
+        self._executor: object = None
+        self._nursery: trio.Nursery | None = None
+        self._token: trio.lowlevel.TrioToken | None = None
+        self._said: dict[Port, float] = {}
+
+    def learn(self, news: Traffic) -> None:
+        """Apply the differences in the leader's news."""
+        if not self.is_on:
+            return
+        touched = self.view.learn(news)
+        if touched and self._loop is not None:
+            self._loop.post(self._forget_places)
+        new = data_plane(self.view, touched)
+        for id in touched:
+            for port in self._of_service.pop(id, ()):
+                rule = self.rules.get(port)
+                if port not in new and rule is not None and rule.service_id == id:
+                    del self.rules[port]
+                    self._tell(self._close, port)
+        for port, forward in new.items():
+            of_service = self._of_service.get(forward.service_id, ())
+            self._of_service[forward.service_id] = (*of_service, port)
+            if self.rules.get(port) != forward:
+                self.rules[port] = forward
+                self._tell(self._use, port, forward, self._expects_task(forward.service_id))
+
+    def follow(self, touched: Iterable[Subject]) -> None:
+        """Apply the changes of these subjects in the networks of this node's tasks."""
+        if self.is_on and HAS_LOOPBACK_NETWORK:
+            zone = YARD if self._networks.space is not None else ""
+            self._doorways.follow(touched, self._tell, zone)
+
+    def publish(self, task: Task) -> tuple[PortConfig, ...]:
+        """Forward the ports that a task publishes on its own node alone to its network namespace.
+        Return them with their numbers; :meth:`withdraw` closes them."""
+        found: list[PortConfig] = []
+        for one in task.endpoint.ports if task.endpoint is not None and self._hosts else ():
+            if one.publish_mode is not PublishMode.HOST or one.protocol is Transport.SCTP:
+                continue
+            number = one.published_port or free_port(str(one.protocol))
+            found.append(attrs.evolve(one, published_port=number))
+            port = Port(str(one.protocol), number)
+            target = Target(task.id, self._agent.node_id, "", one.target_port)
+            forward = self._on_host.get(port) or Forward(
+                task.service_id, task.service_name, one.target_port
+            )
+            self._lead(port, forward, (*forward.targets, target))
+        return tuple(found)
+
+    def withdraw(self, task_id: str) -> None:
+        """Close the ports that an ended task published on this node, unless another task has them
+        too."""
+        for port, forward in tuple(self._on_host.items()):
+            left = tuple([one for one in forward.targets if one.task_id != task_id])
+            if left != forward.targets:
+                self._lead(port, forward, left)
+
+    def _lead(self, port: Port, forward: Forward, targets: tuple[Target, ...]) -> None:
+        if not targets:
+            del self._on_host[port]
+            self._tell(self._close, port)
+            return
+        self._on_host[port] = attrs.evolve(forward, targets=targets)
+        self._tell(self._use, port, self._on_host[port], False)
+
+    async def make_way(self, task: Task) -> None:
+        """Close ports for a moment before a task starts, so that it can bind them: those that its
+        service is known to bind, and published ones that a failed task may have needed itself."""
+        ports = self._doorways.wide_ports(task.service_id) if self.shares_host else ()
+        own = self._own_ports(task)
+        if not (ports or own) or self._loop is None:
+            return
+        over = trio.Event()
+        self._loop.post(self._doorways.make_way_in_loop, ports)
+        self._loop.post(self._make_way, own)
+        self._loop.post(self._in_node, over.set)
+        await over.wait()
+
+    async def drain(self, task_id: str, limit: float) -> None:
+        """Wait until the task's connections are idle, for at most ``limit`` seconds, before it is
+        stopped.
+        """
+        task = self._agent.task(task_id)
+        if self._loop is None or self._token is None or task is None or task.endpoint is None:
+            return
+        if not any(one.publish_mode is PublishMode.INGRESS for one in task.endpoint.ports):
+            return
+        over = trio.Event()
+        with trio.move_on_after(limit):
+            self._loop.post(self._drain, task_id, limit, lambda: self._in_node(over.set))
+            await over.wait()
+
+    def _own_ports(self, task: Task) -> list[Port]:
+        """Return the ports published by their own number, if a task of the service has failed
+        here: perhaps because this node had bound them."""
+        agent = self._agent
+        ended = [agent.task(id) for id, one in agent.tasks() if one.state is TaskState.FAILED]
+        if not any(one is not None and one.service_id == task.service_id for one in ended):
+            return []
+        return [
+            Port(str(one.protocol), one.published_port)
+            for one in (task.endpoint.ports if task.endpoint is not None else ())
+            if one.publish_mode is PublishMode.INGRESS and one.target_port == one.published_port
+        ]
+
+    def _expects_task(self, service_id: str) -> bool:
+        """Return whether a task of the service is about to start on this node."""
+        agent = self._agent
+        tasks = [agent.task(id) for id, status in agent.tasks() if status.state < TaskState.RUNNING]
+        return any(one is not None and one.service_id == service_id for one in tasks)
+
+    @asynccontextmanager
+    async def running(self, executor: object) -> AsyncIterator[None]:
+        """Forward connections to the tasks of ``executor`` for the duration of the block."""
+        if not self.is_on:
+            yield
+            return
+        self._executor = executor
+        self.shares_host = bool(obstacle(executor))
+        if not isinstance(executor, ReachesTasks):
+            self._hosts = ()
+        self._token = trio.lowlevel.current_trio_token()
+        async with trio.open_nursery() as nursery:
+            self._nursery = nursery
+            try:
+                yield
+            finally:
+                self._nursery = None
+                nursery.cancel_scope.cancel()
+                if (loop := self._loop) is not None:
+                    self._loop = None
+                    loop.post(self._end)
+                    loop.stop()
+
+    # -- the loop's thread
+
+    def _place(self) -> tuple[PollLoop, ProxyCallbacks]:
+        assert self._loop is not None
+        return self._loop, self
+
+    def _tell(self, function: Callable[..., None], *args: Any) -> None:
+        """Call a function in the loop's thread, which the first call starts."""
+        if self._loop is None:
+            if self._token is None:
+                return
+            self._loop = PollLoop("pyswarm mesh", self._networks.open_socket)
+            self._tunnels = Tunnels(self._loop, self)
+            self._loop.start()
+        self._loop.post(function, *args)
+
+    def _use(self, port: Port, forward: Forward, expects_task: bool) -> None:
+        gate = self._gates.get(port)
+        if gate is None:
+            assert self._loop is not None
+            make = TcpProxy if port.protocol == "tcp" else DatagramGate
+            gate = self._gates[port] = make(self._loop, self, self._hosts, port)
+        gate.use(forward, expects_task=expects_task)
+
+    def _close(self, port: Port) -> None:
+        gate = self._gates.pop(port, None)
+        if gate is not None:
+            gate.close()
+
+    def _make_way(self, ports: list[Port]) -> None:
+        for port in ports:
+            if gate := self._gates.get(port):
+                gate.make_way()
+
+    def _take_in(self, channel: Channel, peer: str) -> None:
+        assert self._tunnels is not None
+        self._tunnels.serve(channel, peer)
+
+    def _drain(self, task_id: str, limit: float, done: Callable[[], None]) -> None:
+        assert self._loop is not None
+        assert self._tunnels is not None
+        all_relays = [
+            gate.relays for gate in self._gates.values() if isinstance(gate, TcpProxy)
+        ] + [self._tunnels.relays]
+
+        def relays() -> list[Relay]:
+            return [relay for some in all_relays for relay, id in some.items() if id == task_id]
+
+        drain(self._loop, relays, limit, done)
+
+    def _found(self, asked: tuple[str, Question], place: Place | None) -> None:
+        for found in self._finding.pop(asked):
+            found(place)
+
+    def _forget_places(self) -> None:
+        assert self._tunnels is not None
+        self._tunnels.places.clear()
+
+    def _end(self) -> None:
+        for gate in self._gates.values():
+            gate.end()
+        self._doorways.end_in_loop()
+        if self._tunnels is not None:
+            self._tunnels.end()
+
+    # -- what gates ask for, in the loop's thread
+
+    def is_here(self, target: Target) -> bool:
+        """Return whether the task runs on this node."""
+        return target.node_id == self._agent.node_id
+
+    def locate(self, wanted: Question, found: Found, *, peer: str = "") -> None:
+        """Ask the executor where a task of this node listens, once for all callers that wait.
+        ``peer`` is the node that asks, "" for this one.
+        """
+        waiting = self._finding.setdefault((peer, wanted), [])
+        waiting.append(found)
+        if len(waiting) == 1:
+            self._in_node(self._start, self._find, peer, wanted)
+
+    def ask(self, target: Target, question: Question, answered: Answered) -> None:
+        """Ask the task's node for a stream to the task."""
+        assert self._tunnels is not None
+        self._tunnels.ask(target, question, answered)
+
+    def dial(self, target: Target, opened: Callable[[Channel | None], None]) -> None:
+        """Open a new connection to the node of a task."""
+        self._in_node(self._start, self._dial, target, opened)
+
+    def taken(self, port: Port, error: str, hint: str = OTHERS) -> None:
+        """Report a port that cannot be opened, or accepts no more clients."""
+        self._in_node(self._say_taken, port, error, hint)
+
+    def _in_node(self, function: Callable[..., None], *args: Any) -> None:
+        assert self._token is not None
+        with suppress(trio.RunFinishedError):
+            self._token.run_sync_soon(function, *args)
+
+    # -- in the node's loop
+
+    def _start(self, function: Callable[..., Awaitable[None]], *args: Any) -> None:
+        if self._nursery is not None:
+            self._nursery.start_soon(function, *args)
+
+    def _serve(self, channel: Channel, peer: str) -> None:
+        if self._token is not None:
+            self._tell(self._take_in, channel, peer)
+        else:
+            channel.close()
+
+    async def _dial(self, target: Target, opened: Callable[[Channel | None], None]) -> None:
+        assert self._endpoint is not None
+        async with self._dials:
+            channel = await self._endpoint.open_tunnel(target.node_id, target.addr)
+        if self._loop is not None:
+            self._loop.post(opened, channel)
+
+    async def _find(self, peer: str, wanted: Question) -> None:
+        place: Place | None = None
+        port = self._published(wanted, is_own=not peer)
+        if port is None and not self._shares_network(peer, wanted):
+            pass  # other nodes reach only published ports, and tasks on their own networks
+        elif not isinstance(self._executor, ReachesTasks):
+            place = (self._own_host, port.published_port) if port is not None else None
+        else:
+            try:
+                place = await self._executor.reach(wanted.task_id, wanted.port, wanted.protocol)
+            except SwarmError:
+                pass  # the task has ended
+            except Exception:
+                logger.exception("executor: where task %s listens is not known", wanted.task_id)
+        if self._loop is not None:
+            self._loop.post(self._found, (peer, wanted), place)
+
+    def _shares_network(self, peer: str, wanted: Question) -> bool:
+        """Return whether the task is on a network of the node that asks."""
+        task = self._agent.task(wanted.task_id)
+        known = self._doorways.view.networks
+        found = [known.get(one.network_id) for one in task.networks] if task is not None else []
+        return any(one is not None and (not peer or peer in one.members) for one in found)
+
+    def _published(self, wanted: Question, *, is_own: bool) -> PortConfig | None:
+        task = self._agent.task(wanted.task_id)
+        ports = task.endpoint.ports if task is not None and task.endpoint is not None else ()
+        for one in ports:
+            is_wanted = (one.target_port, str(one.protocol)) == (wanted.port, wanted.protocol)
+            if is_wanted and (is_own or one.publish_mode is PublishMode.INGRESS):
+                return one
+        return None
+
+    def _say_taken(self, port: Port, error: str, hint: str) -> None:
+        now = trio.current_time()
+        if now - self._said.get(port, -math.inf) < QUIET_S:
+            return
+        self._said[port] = now
+        forward = self.rules.get(port)
+        fields = {
+            "port": str(port),
+            "service": forward.service_name if forward is not None else "",
+            "error": error,
+            "hint": hint,
+        }
+        self._observe("port.taken", "warning", fields)

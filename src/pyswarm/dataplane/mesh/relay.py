@@ -1,0 +1,265 @@
+"""Joins two sockets: data received from one is sent to the other.
+
+Data goes straight to the other side's socket. Large reads stay in the kernel where it can splice,
+or pass through one buffer that all connections share. Only data that a slow reader does not accept
+is copied, once, and nothing more is read for that reader until this data is sent. One side may end
+while the other continues; the relay ends with the second, or with the first error.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from os import read, write
+
+from pyswarm.dataplane.mesh.loop import IN, OUT, READ_BYTES, SCARCE_BYTES, PollLoop
+
+IDLE_S = 900.0
+"""The idle timeout of a connection, the same as in the kernel's own load balancer (IPVS)."""
+
+STALL_S = 60.0  # the timeout for a reader that accepts none of its waiting data
+
+CROWDED_IDLE_S, SCARCE_STALL_S = 60.0, 5.0
+"""The same timeouts while no more clients can be accepted, and while too much data waits for slow
+readers: clients that send or read nothing must not keep others out for long."""
+
+SWEEP_S = 5.0  # the interval between searches for such connections
+
+SMALL_BYTES = SCARCE_BYTES
+"""Messages below this size are read as new bytes, which costs less than a view of the shared
+buffer."""
+
+Bytes = bytes | memoryview
+
+
+class Side:
+    """One side of a relay: the socket of a client or of a task."""
+
+    __slots__ = (
+        "events",
+        "fd",
+        "has_ended",
+        "is_finished",
+        "loop",
+        "other",
+        "relay",
+        "rest",
+        "room",
+        "send",
+        "sends_much",
+        "since",
+        "sock",
+    )
+    relay: Relay
+    other: Side
+
+    def __init__(
+        self, loop: PollLoop, sock: socket.socket, send: Callable[[Bytes], int] | None = None
+    ) -> None:
+        self.loop = loop
+        self.sock = sock
+        self.send = send or sock.send
+        """Sends as many bytes as there is room for, and returns their number."""
+        self.fd = sock.fileno()
+        self.events = 0
+        self.has_ended = False  # the peer sends nothing more
+        self.is_finished = False  # the peer was told that it receives nothing more
+        self.sends_much = False  # the last read brought more than a small message
+        self.rest = b""  # data that the socket has not accepted yet
+        self.room = READ_BYTES  # how much may be sent at once
+        self.since = 0.0  # when the socket last accepted some of ``rest``
+
+    def ready(self, event: int) -> None:
+        """Handle an event of the loop. Most are a small message that the other side takes at once:
+        that needs two system calls and no other call."""
+        other = self.other
+        is_usual = event == IN == self.events and not (self.sends_much or other.rest)
+        if not is_usual or other.room < SMALL_BYTES:
+            self.handle(event)
+            return
+        try:
+            data = read(self.fd, SMALL_BYTES)
+        except BlockingIOError:
+            return
+        except OSError:
+            self.relay.close()
+            return
+        self.relay.at = self.loop.now
+        if not data:
+            self.end()
+            return
+        self.sends_much = len(data) == SMALL_BYTES
+        if type(other) is not Side:
+            other.put(data)
+            return
+        try:
+            if (sent := write(other.fd, data)) < len(data):
+                other._keep(data[sent:])
+        except BlockingIOError:
+            other._keep(data)
+        except OSError:
+            self.relay.close()
+
+    def handle(self, event: int) -> None:
+        """Handle any event."""
+        if event & OUT and self.rest:
+            self._flush()
+        if self.events & IN:
+            if event & ~OUT:
+                self.pump()
+        elif event & ~OUT and self.relay.is_open:
+            self.relay.close()  # the connection broke before all data was sent
+
+    def pump(self) -> None:
+        """Forward the available data to the other side."""
+        if self.sends_much and self.splice():
+            return
+        relay, window = self.relay, self.loop.window
+        try:
+            size = self.sock.recv_into(window, min(len(window), self.other.room))
+        except BlockingIOError:
+            return
+        except OSError:
+            relay.close()
+            return
+        relay.at, self.sends_much = self.loop.now, size >= SMALL_BYTES
+        if size:
+            self.other.put(window[:size])
+        else:
+            self.end()
+
+    def splice(self) -> bool:
+        """Forward the available data inside the kernel; return False if none came that way."""
+        loop, other = self.loop, self.other
+        if loop.pipe is None or type(other) is not Side or other.rest:
+            return False
+        size, rest = loop.pipe.move(self.fd, other.fd, len(loop.window))
+        if size:
+            self.relay.at, self.sends_much = loop.now, size >= SMALL_BYTES
+        if rest:
+            other.put(rest)
+        return size > 0
+
+    def put(self, data: Bytes) -> None:
+        """Send data to this side's peer."""
+        sent = 0
+        if not self.rest:
+            try:
+                sent = self.send(data)
+            except BlockingIOError:
+                pass
+            except OSError:
+                self.relay.close()
+                return
+            if sent == len(data):
+                return
+        self._keep(bytes(data[sent:]))
+
+    def _keep(self, rest: bytes) -> None:
+        """Keep data that the socket did not accept, and stop reading the other side meanwhile."""
+        if not self.rest:
+            self.since = self.loop.now
+        self.rest += rest
+        self.loop.waits(len(rest))
+        self.wait_for(self.events | OUT)
+        self.other.wait_for(self.other.events & ~IN)
+
+    def _flush(self) -> None:
+        try:
+            sent = self.send(self.rest)
+        except BlockingIOError:
+            return
+        except OSError:
+            self.relay.close()
+            return
+        self.loop.waits(-sent)
+        self.rest = self.rest[sent:]
+        self.since = self.relay.at = self.loop.now
+        if self.rest:
+            return
+        self.wait_for(self.events & ~OUT)
+        if self.is_finished:
+            self._end_if_over()
+        elif self.other.has_ended:
+            self.finish()
+        else:
+            self.other.wait_for(self.other.events | IN)
+
+    def end(self) -> None:
+        """Handle the end of this peer's data."""
+        self.has_ended = True
+        self.wait_for(self.events & ~IN)
+        if not self.other.rest:
+            self.other.finish()
+
+    def finish(self) -> None:
+        """Tell this peer that it has received everything."""
+        self.is_finished = True
+        self.say_end()
+        self._end_if_over()
+
+    def _end_if_over(self) -> None:
+        if self.has_ended and not self.rest:
+            self.relay.close(is_clean=True)
+
+    def say_end(self) -> None:
+        """Shut down the sending direction, unless the relay is about to close the socket."""
+        if not self.has_ended:
+            with suppress(OSError):
+                self.sock.shutdown(socket.SHUT_WR)
+
+    def release(self, is_clean: bool) -> None:
+        """Close the socket at the relay's end. ``is_clean``: both sides ended without error."""
+        self.sock.close()
+
+    def wait_for(self, events: int) -> None:
+        """Watch the socket for these events only. Without any it is not watched at all: the kernel
+        would go on reporting that the peer has hung up."""
+        former, self.events = self.events, events
+        if events == former:
+            return
+        if not events:
+            self.loop.forget(self.fd)
+        elif not former:
+            self.loop.watch(self.fd, events, self.ready)
+        else:
+            self.loop.change(self.fd, events)
+
+
+class Relay:
+    """A client and a task. ``on_end`` is called once, when both sides are released."""
+
+    __slots__ = ("at", "client", "is_open", "loop", "on_end", "task")
+
+    def __init__(self, client: Side, task: Side, on_end: Callable[[Relay], None]) -> None:
+        self.loop = client.loop
+        self.at = self.loop.now  # when a byte last came
+        self.on_end = on_end
+        self.is_open = True
+        self.client, self.task = client, task
+        client.other, task.other = task, client
+        for side in (client, task):
+            side.relay = self
+            side.wait_for(IN | OUT if side.rest else IN)
+
+    def is_stale(self) -> bool:
+        """Return whether the relay was idle, or one side has not read, for too long."""
+        loop = self.loop
+        stall = SCARCE_STALL_S if loop.is_scarce else STALL_S
+        if any(one.rest and loop.now - one.since > stall for one in (self.client, self.task)):
+            return True
+        return loop.now - self.at > (CROWDED_IDLE_S if loop.is_full else IDLE_S)
+
+    def close(self, *, is_clean: bool = False) -> None:
+        """End both sides now."""
+        if not self.is_open:
+            return
+        self.is_open = False
+        for side in (self.client, self.task):
+            side.wait_for(0)
+            if side.rest:
+                self.loop.waits(-len(side.rest))
+        for side in (self.client, self.task):
+            side.release(is_clean and not side.rest)
+        self.on_end(self)

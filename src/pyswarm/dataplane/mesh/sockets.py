@@ -1,0 +1,123 @@
+"""Sockets of the routing mesh: published ports, and connections to tasks of this host."""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+
+from pyswarm.dataplane.mesh.loop import OUT, PollLoop
+from pyswarm.dataplane.rootless.node_networks import YARD
+
+CONNECT_S = 3.0  # how long one task may take to accept a connection
+_IN_PROGRESS = (0, errno.EINPROGRESS, errno.EWOULDBLOCK, errno.EINTR)
+
+UNSENT_BYTES_MAX = 128 * 1024
+"""The limit of unsent data that the kernel buffers for one connection. By default it buffers 4 MB,
+and would do so for each of many clients that read nothing."""
+
+UNREAD_BYTES_MAX = 128 * 1024
+"""The receive buffer for a task of this host: a few reads. The kernel would let it grow to several
+MB, which only pays where latency is high."""
+
+BACKLOG = 4096  # clients that the kernel queues until they are accepted
+
+_UNSENT = getattr(socket, "TCP_NOTSENT_LOWAT", None)
+
+Place = tuple[str, int]  # an address and a port
+
+Done = Callable[[socket.socket | None], None]
+
+
+def open_socket(loop: PollLoop, host: str, kind: int) -> tuple[socket.socket, str]:
+    """Return a socket for ``host``, and the address by which the kernel knows that host."""
+    if host.endswith(YARD):
+        return loop.open_in_yard(kind), host.removesuffix(YARD)
+    return socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, kind), host
+
+
+def open_port(loop: PollLoop, hosts: Iterable[str], port: int, kind: int) -> list[socket.socket]:
+    """Return a socket bound to ``port`` for each of ``hosts``, without IPv6 where the system has
+    none; TCP sockets listen. Raises ``OSError`` if a port is taken, and closes all sockets then."""
+    found: list[socket.socket] = []
+    try:
+        for host in hosts:
+            try:
+                found.append(open_socket(loop, host, kind)[0])
+            except OSError:
+                if ":" in host:
+                    continue  # this system has no IPv6
+                raise
+            try:
+                _bind(found[-1], host.removesuffix(YARD), port)
+            except OSError as error:
+                if ":" not in host or error.errno != errno.EADDRNOTAVAIL:
+                    raise
+                found.pop().close()  # IPv6 is switched off
+    except OSError:
+        for sock in found:
+            sock.close()
+        raise
+    return found
+
+
+def _bind(sock: socket.socket, host: str, port: int) -> None:
+    sock.setblocking(False)
+    if ":" in host:
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+    if sock.type == socket.SOCK_STREAM:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    sock.bind((host, port))
+    if sock.type == socket.SOCK_STREAM:
+        sock.listen(BACKLOG)
+
+
+def connect(loop: PollLoop, place: Place, done: Done) -> None:
+    """Connect to ``place`` and call ``done`` with the socket, or with None if that fails."""
+    try:
+        sock, host = open_socket(loop, place[0], socket.SOCK_STREAM)
+    except OSError:
+        done(None)
+        return
+    sock.setblocking(False)
+    send_at_once(sock)
+    with suppress(OSError):
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, UNREAD_BYTES_MAX)
+    if sock.connect_ex((host, place[1])) not in _IN_PROGRESS or _is_connected(sock):
+        _answer(sock, done)  # a connection within one host is established at once
+        return
+    fd, waits = sock.fileno(), [True]
+
+    def over(_: int = 0) -> None:
+        if waits:
+            waits.clear()
+            loop.forget(fd)
+            _answer(sock, done)
+
+    loop.watch(fd, OUT, over)
+    loop.later(CONNECT_S, over)
+
+
+def send_at_once(sock: socket.socket) -> None:
+    """Disable Nagle's algorithm, and limit the unsent data that the kernel buffers."""
+    with suppress(OSError):
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if _UNSENT is not None:
+            sock.setsockopt(socket.IPPROTO_TCP, _UNSENT, UNSENT_BYTES_MAX)
+
+
+def _answer(sock: socket.socket, done: Done) -> None:
+    if _is_connected(sock):
+        done(sock)
+    else:
+        sock.close()
+        done(None)
+
+
+def _is_connected(sock: socket.socket) -> bool:
+    try:
+        sock.getpeername()
+    except OSError:
+        return False
+    return True

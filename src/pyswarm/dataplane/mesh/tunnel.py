@@ -1,0 +1,417 @@
+"""A TLS connection between two nodes that carries clients of one to tasks of the other.
+
+Each client is a *stream* of frames. So one handshake serves all clients of a node, an idle client
+costs no more than its place in a table, and data that several send at the same time travels as one
+TLS record, in one packet.
+
+::
+
+    stream (4 bytes)  kind (1)  length (3, big endian)  content
+
+The client's node opens a stream with a question (task, port, protocol, in msgpack) and receives yes
+or no. After a yes both ends forward data. For UDP each frame is a datagram.
+
+Each stream has flow control: it sends only as much as the other end has given it *room* for, so a
+client that reads nothing delays no other. The window starts small and doubles while it is used up.
+"""
+
+from __future__ import annotations
+
+import ssl
+import struct
+from collections.abc import Callable
+
+import attrs
+import msgpack
+
+from pyswarm.dataplane.mesh.loop import IN, OUT, PollLoop
+from pyswarm.dataplane.mesh.relay import Bytes, Side
+from pyswarm.dataplane.mesh.sockets import send_at_once
+from pyswarm.ioutil.channel import RECORD_BYTES, Channel
+
+HEAD = struct.Struct(">II")
+LENGTH_MAX = 2**24 - 1
+
+
+DATA, ASK, YES, NO = range(4)
+END, BREAK = 4, 5  # this side sends no more data; the stream is aborted
+ROOM = 6  # the other side may send so many more bytes; the frame's length is their number
+QUESTION_MAX = 65_535
+
+FIRST_ROOM = 16 * 1024
+"""The first window of a stream: as much as TCP itself lets a new connection send."""
+
+ROOM_MAX = 1024 * 1024  # the largest window: enough for 100 MB/s to a node that is 10 ms away
+
+LARGE = 32 * 1024
+"""Frames of this size or more are sent at once, without a copy into a batch."""
+
+ANSWER_S = 3.0  # how long the other node may take to find its task
+
+
+@attrs.frozen
+class Question:
+    """The task and port that a client wants."""
+
+    task_id: str
+    port: int
+    protocol: str = "tcp"
+
+    def to_bytes(self) -> bytes:
+        packed: bytes = msgpack.packb((self.task_id, self.port, self.protocol))
+        return packed
+
+    @classmethod
+    def from_bytes(cls, data: bytes) -> Question:
+        """Decode a question. Raises ``ValueError`` if ``data`` is not one."""
+        try:
+            task_id, port, protocol = msgpack.unpackb(data)
+        except Exception:
+            raise ValueError("not a question") from None
+        if type(task_id) is not str or type(port) is not int or protocol not in ("tcp", "udp"):
+            raise ValueError("not a question")
+        return cls(task_id, port, protocol)
+
+
+class Tunnel:
+    """One end of a connection between two nodes. Runs in the loop's thread."""
+
+    def __init__(
+        self,
+        loop: PollLoop,
+        channel: Channel,
+        on_asked: Callable[[Stream, bytes], None] | None = None,
+        on_closed: Callable[[], object] = lambda: None,
+    ) -> None:
+        """Take over ``channel``, whose TLS handshake is done. Only an end with ``on_asked`` accepts
+        questions, and calls it with each new stream. ``on_closed`` is called once."""
+        assert channel.tls is not None
+        self.loop = loop
+        self.sock = channel.sock
+        send_at_once(self.sock)
+        self.is_open = True
+        self.is_blocked = False  # whether the socket's buffer is full
+        self.streams: dict[int, Stream] = {}
+        self.waiting: dict[Stream, None] = {}
+        """Streams that have data to send while the tunnel is blocked."""
+        self.since = loop.now  # when its last stream ended
+        self._on_asked, self._on_closed = on_asked, on_closed
+        self._tls: ssl.SSLObject = channel.tls
+        self._incoming, self._outgoing = channel.incoming, channel.outgoing
+        self._last = 0
+        self._queue: list[bytes] = []
+        self._unsent = b""
+        self._head = b""
+        self._number, self._kind, self._left = 0, DATA, 0
+        """The stream and kind of the frame that is being received, and its missing bytes."""
+        self._word = b""
+        self._fd = self.sock.fileno()
+        loop.watch(self._fd, IN, self._ready)
+        loop.post(self._decipher)  # data that arrived with the end of the handshake
+
+    def ask(self, question: Question, answered: Callable[[bool], None]) -> Stream:
+        """Open a stream. ``answered`` is called with whether the task accepts it, and never if the
+        other end does not answer."""
+        self._last += 1
+        stream = self.streams[self._last] = Stream(self, self._last)
+        stream.on_answer = answered
+        self.say(stream.number, ASK, question.to_bytes())
+        return stream
+
+    def close(self) -> None:
+        """Close the connection now, with all its streams."""
+        if self.is_open:
+            self.is_open = False
+            self.loop.forget(self._fd)
+            self.sock.close()
+            self._on_closed()
+            for stream in list(self.streams.values()):
+                stream.lost()
+
+    # -- to the other end
+
+    def say(self, number: int, kind: int, data: Bytes = b"", length: int = 0) -> None:
+        """Send a frame, in one batch with all others of this round of the loop."""
+        if not self._queue:
+            self.loop.at_end_of_turn(self._flush)
+        head = HEAD.pack(number, kind << 24 | (len(data) or length))
+        if len(data) < LARGE:
+            self._queue.append(head + data if data else head)
+        else:
+            self._queue.append(head)
+            self._flush(data)
+
+    def _flush(self, last: Bytes = b"") -> None:
+        if not self._queue or not self.is_open:
+            return
+        plain, self._queue = b"".join(self._queue), []
+        try:
+            self._tls.write(plain)
+            if last:
+                self._tls.write(last)
+        except ssl.SSLError:
+            self.close()
+            return
+        self._unsent += self._outgoing.read()
+        if not self.is_blocked:
+            self._send()
+
+    def _send(self) -> None:
+        try:
+            sent = self.sock.send(self._unsent)
+        except BlockingIOError:
+            sent = 0
+        except OSError:
+            self.close()
+            return
+        self._unsent = self._unsent[sent:]
+        if self.is_blocked != bool(self._unsent):
+            self.is_blocked = bool(self._unsent)
+            self.loop.change(self._fd, IN | OUT if self.is_blocked else IN)
+
+    def _ready(self, event: int) -> None:
+        if event & OUT and self._unsent:
+            self._send()
+            while self.waiting and not self.is_blocked and self.is_open:
+                stream = next(iter(self.waiting))
+                del self.waiting[stream]
+                stream.handle(OUT)
+        if event & ~OUT and self.is_open:
+            self._pump()
+
+    # -- from the other end
+
+    def _pump(self) -> None:
+        window = self.loop.window
+        try:
+            size = self.sock.recv_into(window)
+        except BlockingIOError:
+            return
+        except OSError:
+            size = 0
+        if not size:
+            self.close()
+            return
+        self._incoming.write(window[:size])
+        self._decipher()
+
+    def _decipher(self) -> None:
+        plain, incoming, tls, size = self.loop.plain, self._incoming, self._tls, 0
+        while self.is_open and incoming.pending:  # empty reads cost an exception
+            try:
+                got = int(tls.read(RECORD_BYTES, plain[size:]))
+            except ssl.SSLWantReadError:
+                break
+            except ssl.SSLError:
+                got = 0
+            if not got:
+                self.close()
+            size += got
+            if len(plain) - size < RECORD_BYTES:
+                self._take(plain[:size])
+                size = 0
+        if size:
+            self._take(plain[:size])
+
+    def _take(self, data: memoryview) -> None:
+        at, size, streams = 0, len(data), self.streams
+        while at < size and self.is_open:
+            if self._left or self._head or size - at < HEAD.size:
+                at += self._go_on(data[at:])
+                continue
+            number, word = HEAD.unpack_from(data, at)
+            at += HEAD.size
+            if word <= LENGTH_MAX and at + word <= size:  # a whole frame of data, as most are
+                stream = streams.get(number)
+                if stream is not None:
+                    stream.hear(data[at : at + word])
+                at += word
+            else:
+                self._begin(number, word)
+
+    def _go_on(self, data: memoryview) -> int:
+        """Read more of an incomplete frame, or of its head; return how many bytes."""
+        if self._left:
+            part = data[: self._left]
+            self._left -= len(part)
+            self._hear(part)
+            return len(part)
+        part = data[: HEAD.size - len(self._head)]
+        self._head += part
+        if len(self._head) == HEAD.size:
+            head, self._head = self._head, b""
+            self._begin(*HEAD.unpack(head))
+        return len(part)
+
+    def _begin(self, number: int, word: int) -> None:
+        """Handle the head of a frame."""
+        kind, length = word >> 24, word & LENGTH_MAX
+        stream = self.streams.get(number)
+        if kind == DATA or (kind == ASK and length <= QUESTION_MAX):
+            self._number, self._kind, self._left = number, kind, length
+        elif stream is None and kind in (YES, NO, END, BREAK, ROOM):
+            pass  # the stream has already ended on this side
+        elif stream is not None and kind == ROOM:
+            stream.gain(length)
+        elif stream is not None and kind == END:
+            stream.end()
+        elif stream is not None and kind == BREAK:
+            stream.lost()
+        elif stream is not None and kind in (YES, NO):
+            stream.on_answer(kind == YES)
+        else:
+            self.close()
+
+    def _hear(self, part: memoryview) -> None:
+        stream = self.streams.get(self._number)
+        if self._kind == DATA:
+            if stream is not None:
+                stream.hear(part, is_whole=not self._left)
+            return
+        self._word += part
+        if self._left:
+            return
+        word, self._word = self._word, b""
+        if self._on_asked is None or stream is not None:
+            self.close()
+            return
+        stream = self.streams[self._number] = Stream(self, self._number)
+        self._on_asked(stream, word)
+
+
+class Stream(Side):
+    """One client in a tunnel, as a side of a relay."""
+
+    __slots__ = (
+        *("_allowed", "_is_lost", "_part", "_window"),
+        *("is_joined", "number", "on_answer", "on_datagram", "on_lost", "tunnel"),
+    )
+
+    def __init__(self, tunnel: Tunnel, number: int) -> None:
+        super().__init__(tunnel.loop, tunnel.sock, self._say)
+        self.tunnel, self.number = tunnel, number
+        self.on_answer: Callable[[bool], None] = _ignore
+        self.on_lost: Callable[[], None] = lambda: None
+        """Called if the other end is lost before a relay has begun."""
+        self.on_datagram: Callable[[bytes], None] | None = None
+        """Set for a UDP flow, and called with each whole frame."""
+        self.room = FIRST_ROOM
+        self._window = self._allowed = FIRST_ROOM  # the peer's window, and what is left of it
+        self._part = b""
+        self._is_lost = False
+        self.is_joined = False  # whether it is a side of a relay
+
+    def put(self, data: Bytes) -> None:
+        if self.rest or len(data) >= self.room or self.tunnel.is_blocked:
+            super().put(data)
+        else:
+            self.room -= len(data)
+            self.tunnel.say(self.number, DATA, data)
+
+    def _say(self, data: Bytes) -> int:
+        """Send as much of ``data`` as there is room for; return how many bytes."""
+        tunnel = self.tunnel
+        if tunnel.is_blocked:
+            tunnel.waiting[self] = None
+            return 0
+        size = min(len(data), self.room)
+        if size:
+            self.room -= size
+            tunnel.say(self.number, DATA, data[:size])
+            if not self.room:
+                self.other.wait_for(self.other.events & ~IN)
+        return size
+
+    def say_datagram(self, data: bytes) -> None:
+        """Send a datagram, or drop it if the tunnel is blocked."""
+        if data and not self.tunnel.is_blocked:
+            self.tunnel.say(self.number, DATA, data)
+
+    def gain(self, size: int) -> None:
+        """Enlarge the room by ``size`` bytes, and send waiting data."""
+        is_waited_for = not self.room
+        self.room += size
+        if self.rest:
+            self._flush()
+        elif is_waited_for and not self.other.has_ended:
+            self.other.wait_for(self.other.events | IN)
+
+    def hear(self, part: memoryview, *, is_whole: bool = True) -> None:
+        """Handle the data of a frame, or a part of it."""
+        if self.on_datagram is not None:
+            self._part += part
+            if is_whole:
+                data, self._part = self._part, b""
+                self.on_datagram(data)
+            return
+        self._allowed -= len(part)
+        if self._allowed < 0 or not self.is_joined or self.has_ended:
+            self.tunnel.close()  # the other end violates the protocol
+            return
+        self.relay.at = self.loop.now
+        self.other.put(part)
+        if self._allowed <= self._window // 2:
+            self._allow()
+
+    def _allow(self) -> None:
+        """Let the other end send more, if the data that it sent is being forwarded."""
+        if self.events & IN and self._allowed <= self._window // 2:
+            self._window = FIRST_ROOM if self.loop.is_scarce else min(2 * self._window, ROOM_MAX)
+            more = self._window - self._allowed
+            if more > 0:
+                self._allowed += more
+                self.tunnel.say(self.number, ROOM, length=more)
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the stream is still open."""
+        return self.number in self.tunnel.streams
+
+    def answer(self, *, is_yes: bool) -> None:
+        """Tell the other node whether the task accepts the client."""
+        self.tunnel.say(self.number, YES if is_yes else NO)
+        if not is_yes:
+            self._is_lost = True  # NO has ended the stream: no BREAK is needed
+            self.drop()
+
+    def lost(self) -> None:
+        """End the stream after the other end has aborted it or is gone."""
+        self._is_lost = True
+        if self.is_joined:
+            self.relay.close()
+        else:
+            self.drop()
+            self.on_lost()
+
+    def drop(self) -> None:
+        """Abort the stream, unless it has ended already."""
+        if self.tunnel.streams.pop(self.number, None) is not None:
+            self.tunnel.since = self.loop.now
+            self.tunnel.waiting.pop(self, None)
+            if not self._is_lost:
+                self.tunnel.say(self.number, BREAK)
+
+    # -- as a side of a relay
+
+    def pump(self) -> None:
+        """Do nothing: the tunnel reads the data and calls :meth:`hear`."""
+
+    def wait_for(self, events: int) -> None:
+        self.events, self.is_joined = events, True
+        self._allow()
+
+    def say_end(self) -> None:
+        self.tunnel.say(self.number, END)
+
+    def release(self, is_clean: bool) -> None:
+        self._is_lost = self._is_lost or (is_clean and self.has_ended and self.is_finished)
+        self.drop()
+
+
+def _ignore(_: bool) -> None:
+    """Ignore an answer to no question."""
+
+
+Answered = Callable[[Stream | None, bool], None]
+"""``answered(stream, is_reached)``: a stream to the task, or None if it is refused; ``is_reached``
+tells whether the task's node has answered."""

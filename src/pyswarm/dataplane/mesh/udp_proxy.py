@@ -1,0 +1,238 @@
+"""One published UDP port of this node.
+
+All datagrams of a client go to one task, whose answers return to the client. This is a *flow*; it
+ends when it has been idle for :data:`FLOW_S`, or when the task ends. The client's next datagram
+then starts another flow. Datagrams for tasks of other nodes go through tunnels, each as a frame.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+
+from pyswarm.dataplane.mesh.loop import IN, PollLoop
+from pyswarm.dataplane.mesh.sockets import Place, open_port, open_socket
+from pyswarm.dataplane.mesh.tcp_proxy import FIRST_S, TAKEN_S, UNREACHED_S, ProxyCallbacks
+from pyswarm.dataplane.mesh.tunnel import Question, Stream
+from pyswarm.env import Rng, system_entropy
+from pyswarm.network import Balancer, Forward, Port, Target
+from pyswarm.network.proxy_protocol import Address, proxy_header
+
+FLOW_S = 60.0
+"""The idle timeout of a flow; that of Linux's connection tracking is 30 to 120 s."""
+
+FLOWS_MAX = 16_384  # flows of one port at once; a new one replaces the one idle for longest
+SWEEP_S = 5.0  # the interval between searches for idle flows
+DATAGRAMS_PER_EVENT = 64  # datagrams read from one socket before others get their turn
+
+EARLY_MAX = 16
+"""Datagrams of a client that are queued until its task is found; more are dropped, which UDP
+allows."""
+
+
+class Flow:
+    """One client and its task. ``send`` queues datagrams until the task is found."""
+
+    __slots__ = ("at", "close", "early", "has_ended", "send", "target")
+
+    def __init__(self, target: Target, at: float) -> None:
+        self.target = target
+        self.at = at
+        self.has_ended = False
+        self.early: list[bytes] = []
+        self.send: Callable[[bytes], None] = self._keep
+        self.close: Callable[[], None] = lambda: None
+
+    def _keep(self, data: bytes) -> None:
+        if len(self.early) < EARLY_MAX:
+            self.early.append(data)
+
+    def found(self, send: Callable[[bytes], None], close: Callable[[], None]) -> None:
+        """Set the path to the task, and send the queued datagrams; close it if the flow has ended
+        meanwhile."""
+        if self.has_ended:
+            close()
+            return
+        self.send, self.close = send, close
+        early, self.early = self.early, []
+        for data in early:
+            send(data)
+
+
+class DatagramGate:
+    """Forwards the datagrams of one port. Runs in the loop's thread."""
+
+    def __init__(
+        self,
+        loop: PollLoop,
+        around: ProxyCallbacks,
+        hosts: Sequence[str],
+        port: Port,
+        *,
+        is_published: bool = True,
+    ) -> None:
+        self.loop = loop
+        self.around = around
+        self.port = port
+        self.balancer = Balancer(rng=Rng(int.from_bytes(system_entropy(8), "big")))
+        self.forward = Forward("", "")
+        self.flows: dict[tuple[socket.socket, Address], Flow] = {}
+        self.is_closed = False
+        self._hosts = hosts
+        self._is_published = is_published
+        self._sockets: list[socket.socket] = []
+        loop.later(SWEEP_S, self._sweep)
+
+    def use(self, forward: Forward, *, expects_task: bool = False) -> None:
+        """Apply a new rule. Flows to tasks that are no longer targets end."""
+        self.forward = forward
+        self.balancer.use(forward.targets)
+        known = {one.task_id for one in forward.targets}
+        for key in [key for key, flow in self.flows.items() if flow.target.task_id not in known]:
+            self._drop(key)
+        self._open()
+
+    def close(self) -> None:
+        """Close the port and end all flows at once, since UDP has no end of a connection."""
+        self.is_closed = True
+        for key in list(self.flows):
+            self._drop(key)
+        self._stop_listening()
+
+    end = close
+
+    # -- the port
+
+    def make_way(self) -> None:
+        """Close the port for a moment, so that a program of this host that is about to start can
+        bind it."""
+        if self._sockets:
+            self._stop_listening()
+            self.loop.later(FIRST_S, self._open)
+
+    def _open(self) -> None:
+        if self.is_closed or self._sockets:
+            return
+        try:
+            self._sockets = open_port(self.loop, self._hosts, self.port.number, socket.SOCK_DGRAM)
+        except OSError as error:
+            if self._is_published:
+                self.around.taken(self.port, error.strerror or str(error))
+            self.loop.later(TAKEN_S, self._open)
+        for sock in self._sockets:
+            self.loop.watch(sock.fileno(), IN, partial(self._take, sock))
+
+    def _stop_listening(self) -> None:
+        for sock in self._sockets:
+            self.loop.forget(sock.fileno())
+            sock.close()
+        self._sockets = []
+
+    # -- datagrams
+
+    def _take(self, sock: socket.socket, _: int) -> None:
+        for _ in range(DATAGRAMS_PER_EVENT):
+            try:
+                data, client = sock.recvfrom(65_535)
+            except OSError:
+                return
+            flow = self.flows.get((sock, client)) or self._begin(sock, client)
+            if flow is not None:
+                flow.at = self.loop.now
+                flow.send(data)
+
+    def _begin(self, sock: socket.socket, client: Address) -> Flow | None:
+        target = self.balancer.choose(now=self.loop.now)
+        if target is None:
+            return None
+        if len(self.flows) >= FLOWS_MAX:
+            self._drop(min(self.flows, key=lambda key: self.flows[key].at))
+        flow = self.flows[sock, client] = Flow(target, self.loop.now)
+        if self.forward.proxy_protocol:
+            flow.send(proxy_header(client, sock.getsockname(), datagram=True))
+        question = Question(target.task_id, target.port, "udp")
+
+        def answer(data: bytes) -> None:
+            flow.at = self.loop.now
+            with suppress(OSError):
+                sock.sendto(data, client)
+
+        def lost() -> None:
+            self.balancer.rest(target.task_id, self.loop.now + UNREACHED_S)
+            if self.flows.get((sock, client)) is flow:
+                self._drop((sock, client))
+
+        def answered(stream: Stream | None, _: bool) -> None:
+            if stream is None:
+                lost()
+                return
+            stream.on_datagram, stream.on_lost = answer, lost
+            flow.found(stream.say_datagram, stream.drop)
+
+        if self.around.is_here(target):
+            self.around.locate(question, lambda place: self._located(place, flow, answer, lost))
+        else:
+            self.around.ask(target, question, answered)
+        return flow
+
+    def _located(
+        self,
+        place: Place | None,
+        flow: Flow,
+        answer: Callable[[bytes], None],
+        lost: Callable[[], None],
+    ) -> None:
+        send_and_close = connect_datagrams(self.loop, place, answer) if place is not None else None
+        if send_and_close is None:
+            lost()
+        else:
+            flow.found(*send_and_close)
+
+    def _drop(self, key: tuple[socket.socket, Address]) -> None:
+        flow = self.flows.pop(key)
+        self.balancer.ended(flow.target.task_id)
+        flow.has_ended = True
+        flow.close()
+
+    def _sweep(self) -> None:
+        old = self.loop.now - FLOW_S
+        for key in [key for key, flow in self.flows.items() if flow.at < old]:
+            self._drop(key)
+        if not self.is_closed:
+            self.loop.later(SWEEP_S, self._sweep)
+
+
+def connect_datagrams(
+    loop: PollLoop, place: Place, answer: Callable[[bytes], None]
+) -> tuple[Callable[[bytes], None], Callable[[], None]] | None:
+    """Return functions that send to a task of this host and that end the flow, or None. ``answer``
+    receives the task's datagrams.
+    """
+    try:
+        sock, host = open_socket(loop, place[0], socket.SOCK_DGRAM)
+        sock.setblocking(False)
+        sock.connect((host, place[1]))
+    except OSError:
+        return None
+
+    def hear(_: int) -> None:
+        for _ in range(DATAGRAMS_PER_EVENT):
+            try:
+                data = sock.recv(65_535)
+            except OSError:
+                return
+            answer(data)
+
+    def send(data: bytes) -> None:
+        with suppress(OSError):  # refused, or the buffer is full: UDP may lose datagrams
+            sock.send(data)
+
+    def close() -> None:
+        if sock.fileno() >= 0:
+            loop.forget(sock.fileno())
+            sock.close()
+
+    loop.watch(sock.fileno(), IN, hear)
+    return send, close

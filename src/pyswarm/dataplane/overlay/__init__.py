@@ -1,0 +1,16 @@
+"""Internal: overlay networks between tasks in the kernel (Linux, root, ``pyswarm-
+orchestrator[overlay]``).
+
+``networks`` runs in the node's own event loop: it turns the leader's messages into rules, and gives
+tasks their namespaces. The rest runs in a thread of its own: ``kernel`` combines ``fabric``
+(bridges and VXLAN links) and ``gateway`` (the route to the host and beyond); ``filters`` writes
+nftables rules, ``flows`` removes tracked connections, ``namespaces`` makes and enters network
+namespaces.
+"""
+
+from pyswarm.dataplane.overlay.task_networks import (
+    TaskNetworks as TaskNetworks,
+    carries_networks as carries_networks,
+    missing as missing,
+    obstacle as obstacle,
+)

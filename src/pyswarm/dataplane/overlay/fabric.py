@@ -1,0 +1,303 @@
+"""The networks of one node in the kernel: a namespace with a bridge and a VXLAN link for each.
+
+The node holds the only reference to that namespace, so the kernel removes everything in it when the
+node ends, in whatever way. The host sees only the gateway (:mod:`.gateway`), so overlay addresses
+never conflict with the host's. All methods run in one thread, which has entered the namespace.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from typing import Any
+
+import attrs
+from pyroute2 import IPRoute
+from pyroute2.netlink.exceptions import NetlinkDumpInterrupted, NetlinkError
+
+from pyswarm.dataplane.overlay import filters, namespaces, tunnels
+from pyswarm.dataplane.overlay.flows import forget_flows
+from pyswarm.dataplane.overlay.pings import Pings
+from pyswarm.network.overlay import Balance, Neighbour, OwnAddress, Peer, Rule, Segment, Tunnels
+
+VXLAN_BYTES = 50, 70
+"""The bytes that VXLAN adds to each packet, between hosts with IPv4 and with IPv6."""
+
+MTU_MAX, MTU_USUAL = 65_535, 1500
+
+SETTINGS = {
+    "ipv4/ip_forward": "1",
+    "ipv6/conf/all/forwarding": "1",
+    "ipv4/conf/all/send_redirects": "0",
+    "ipv4/conf/default/send_redirects": "0",
+    "bridge/bridge-nf-call-iptables": "0",
+    "bridge/bridge-nf-call-ip6tables": "0",
+    "ipv6/conf/default/accept_dad": "0",
+    "ipv4/ping_group_range": f"{os.getegid()} {os.getegid()}",  # the group that may send pings
+}
+TASK_SETTINGS = {
+    "ipv4/ip_unprivileged_port_start": "0",
+    "ipv6/conf/default/accept_dad": "0",
+    "ipv6/conf/all/accept_dad": "0",
+}
+"""A task has all ports of its namespace to itself, so those below 1024 need no privilege."""
+
+LISTED_AGAIN = 20
+"""The attempts to read a list that changes meanwhile. A thousand addresses take milliseconds."""
+
+NTF_SELF, NTF_MASTER = 2, 4
+ISOLATED = "IFLA_BRPORT_ISOLATED"
+
+
+@attrs.frozen
+class Plug:
+    """One interface of a task, with its bridge and addresses."""
+
+    bridge: str
+    name: str
+    mac: str
+    addresses: tuple[str, ...]
+    """With prefix lengths."""
+    mtu: int = 0
+    gateway: str = ""
+    """The address of the default route; "" if the route does not use this interface."""
+    is_isolated: bool = False
+    """Whether the interface reaches only the host, and no other task on its bridge."""
+
+
+class Fabric:
+    """The namespace, bridges and VXLAN links of one node."""
+
+    def __init__(self, key: str = "") -> None:
+        """Make the namespace. ``key`` is the node's private key, for encrypted networks."""
+        self._key = key
+        self._tunnels: tunnels.WireGuardInterface | None = None
+        self.host = namespaces.current()
+        """The host's own namespace, in which VXLAN packets are sent and received."""
+        namespaces.leave()
+        self.namespace = namespaces.current()
+        namespaces.set_sysctls(SETTINGS)
+        self.links = IPRoute()
+        self._on_host = self._links_in(self.host)
+        self.links.link("set", index=1, state="up")
+        filters.apply(filters.FABRIC)
+        self.pings = Pings()
+        self._segments: dict[str, Segment] = {}
+        self._indexes: dict[str, int] = {}
+        self._mtus: dict[str, int] = {}
+        self._ports = 0
+
+    def close(self) -> None:
+        """Release the namespace: the kernel removes everything in it."""
+        if self._tunnels is not None:
+            self._tunnels.close()
+        self.pings.close()
+        self.links.close()
+        self._on_host.close()
+        namespaces.enter(self.host)
+        os.close(self.namespace)
+        os.close(self.host)
+
+    def apply(self, gone: Sequence[Rule], new: Sequence[Rule]) -> None:
+        """Apply a difference between rules; see :func:`pyswarm.network.difference`. After an error
+        the same call may be repeated."""
+        balances = [[one for one in some if isinstance(one, Balance)] for some in (gone, new)]
+        filters.apply(filters.balanced(*balances))
+        forget_flows(*balances)
+        replaced = [one.network_id for one in new if isinstance(one, Segment)]
+        for one in gone:
+            if isinstance(one, Segment):
+                self._remove_segment(one, keeps_bridge=one.network_id in replaced)
+            else:
+                self._remove(one)
+        for one in new:
+            self._add(one)
+
+    def bridge_of(self, network_id: str) -> str:
+        """Return the name of a network's bridge, or "" if this node does not carry the network."""
+        found = self._segments.get(network_id)
+        return _bridge(found) if found is not None else ""
+
+    def add_bridge(self, name: str, mtu: int = MTU_USUAL, **fields: Any) -> int:
+        """Make a bridge that is up; return its index."""
+        self.links.link("add", ifname=name, kind="bridge", br_mcast_snooping=0, **fields)
+        index = self._indexes[name] = self._index(name)
+        self.links.link("set", index=index, mtu=mtu, state="up")
+        self._mtus[name] = mtu
+        return index
+
+    def adopt(self, link: str, bridge: str) -> None:
+        """Attach a link, which was moved to this namespace, to a bridge."""
+        index = self._index(link)
+        self.links.link("set", index=index, master=self._indexes[bridge], state="up")
+
+    def plug(self, namespace: int, plugs: Iterable[Plug]) -> list[int]:
+        """Add interfaces to a task's namespace; return the indexes of their other ends here."""
+        plugs, ports = tuple(plugs), []
+        for one in plugs:
+            self._ports += 1
+            name = f"p{self._ports}"
+            mtu = one.mtu or self._mtus[one.bridge]
+            peer = {"ifname": one.name, "net_ns_fd": namespace, "address": one.mac, "mtu": mtu}
+            self.links.link("add", ifname=name, kind="veth", mtu=mtu, peer=peer)
+            index = self._index(name)
+            ports.append(index)
+            self.links.link("set", index=index, master=self._indexes[one.bridge], state="up")
+            if one.is_isolated:
+                self.links.brport("set", index=index, isolated=1)
+        with namespaces.inside(namespace):
+            namespaces.set_sysctls(TASK_SETTINGS)
+            with IPRoute() as links:
+                links.link("set", index=1, state="up")
+                for one in plugs:
+                    _configure(links, one)
+        return ports
+
+    def unplug(self, ports: Iterable[int]) -> None:
+        """Remove the interfaces of a task, even if a process still holds its namespace."""
+        for index in ports:
+            _ignoring(errno.ENODEV, self.links.link, "del", index=index)
+
+    # -- inside
+
+    def _add(self, rule: Rule) -> None:
+        """Apply a new rule. A rule whose segment does not exist yet is skipped:
+        :func:`~pyswarm.network.difference` repeats it with the segment."""
+        match rule:
+            case Tunnels():
+                if self._tunnels is None:
+                    mtu = self._host_mtu(self._on_host, rule.host) - tunnels.BYTES[":" in rule.host]
+                    places = self.links, self._on_host, self.namespace
+                    self._tunnels = tunnels.WireGuardInterface(rule, self._key, *places, mtu)
+                self._tunnels.share(rule.secret)
+            case Peer():
+                if self._tunnels is not None:
+                    self._tunnels.meet(rule)
+            case Segment():
+                if rule.network_id not in self._segments:
+                    self._add_segment(rule)
+            case OwnAddress() if rule.network_id in self._segments:
+                self._own("replace", rule)
+            case Neighbour() if rule.network_id in self._segments:
+                self._meet("replace", "replace", rule)
+
+    def _remove(self, rule: Rule) -> None:
+        match rule:
+            case Peer():
+                if self._tunnels is not None:
+                    self._tunnels.part(rule)
+            case OwnAddress():
+                if rule.network_id in self._segments:
+                    _ignoring(errno.EADDRNOTAVAIL, self._own, "del", rule)
+            case Neighbour():
+                if rule.network_id in self._segments:
+                    _ignoring(errno.ENOENT, self._meet, "del", "del", rule)
+
+    def _remove_segment(self, rule: Segment, *, keeps_bridge: bool) -> None:
+        """Remove a segment. ``keeps_bridge`` keeps its bridge, to which tasks may be attached."""
+        name = _bridge(rule)
+        for link in (_tunnel(rule),) if keeps_bridge else (_tunnel(rule), name):
+            if (index := self._indexes.pop(link, 0)) != 0:
+                _ignoring(errno.ENODEV, self.links.link, "del", index=index)
+        self._segments.pop(rule.network_id, None)
+        if not keeps_bridge:
+            filters.apply(filters.forwarding(name, is_on=False))
+
+    def _add_segment(self, rule: Segment) -> None:
+        is_long = ":" in rule.host
+        links = self.links if rule.is_encrypted else self._on_host
+        mtu = min(self._host_mtu(links, rule.host) - VXLAN_BYTES[is_long], rule.mtu or MTU_MAX)
+        bridge, tunnel = _bridge(rule), _tunnel(rule)
+        # The link is made from the host's namespace, which sends and receives its packets, but
+        # directly in this namespace, so that it never appears on the host.
+        links.link(
+            "add",
+            ifname=tunnel,
+            kind="vxlan",
+            net_ns_fd=self.namespace,
+            vxlan_id=rule.vxlan_id,
+            vxlan_port=rule.port,
+            vxlan_learning=False,
+            vxlan_proxy=True,
+            **{"vxlan_local6" if is_long else "vxlan_local": rule.host},
+        )
+        self._indexes[tunnel] = self._index(tunnel)
+        self.links.link("set", index=self._indexes[tunnel], mtu=mtu)
+        master = self._indexes.get(bridge) or self.add_bridge(bridge, mtu)
+        self.links.link("set", index=self._indexes[tunnel], master=master, state="up")
+        filters.apply(filters.forwarding(bridge, is_on=True))
+        self._segments[rule.network_id] = rule
+
+    def _own(self, verb: str, rule: OwnAddress) -> None:
+        """Add or remove an address of the node itself."""
+        index = self._indexes[_bridge(self._segments[rule.network_id])]
+        plain, _, prefix = rule.address.partition("/")
+        if verb != "del" and rule.mac:
+            self.links.link("set", index=index, address=rule.mac)
+        self.links.addr(verb, index=index, address=plain, prefixlen=int(prefix))
+
+    def _meet(self, bridging: str, resolving: str, rule: Neighbour) -> None:
+        """Add or remove a neighbour's forwarding entry, and its addresses' ARP or NDP entries."""
+        index = self._indexes[_tunnel(self._segments[rule.network_id])]
+        self.links.fdb(
+            bridging, ifindex=index, lladdr=rule.mac, dst=rule.host, port=rule.port, flags=NTF_SELF
+        )
+        for address in rule.addresses:
+            fields = {"state": "permanent"} if resolving != "del" else {}
+            self.links.neigh(resolving, ifindex=index, dst=address, lladdr=rule.mac, **fields)
+
+    def _host_mtu(self, links: IPRoute, host: str) -> int:
+        """Return the MTU of the interface with this address, or else of the default route."""
+        found = [one.get("index") for one in whole(lambda: links.get_addr(address=host))]
+        if not found:
+            found = [one.get("oif") for one in whole(links.get_default_routes)]
+        for index in found:
+            if index:
+                return int(links.get_links(index)[0].get("mtu"))
+        return MTU_USUAL
+
+    def _index(self, name: str) -> int:
+        return int(self.links.link_lookup(ifname=name)[0])
+
+    def _links_in(self, namespace: int) -> IPRoute:
+        with namespaces.inside(namespace):
+            return IPRoute()
+
+
+def whole(ask: Callable[[], Iterable[Any]]) -> list[Any]:
+    """Return the kernel's complete list. The kernel sends long lists in parts, and marks one that
+    changed meanwhile (``NLM_F_DUMP_INTR``): then it is read again, as in Docker."""
+    for _ in range(LISTED_AGAIN):
+        with suppress(NetlinkDumpInterrupted):
+            return list(ask())
+    return list(ask())
+
+
+def _bridge(segment: Segment) -> str:
+    return f"b{segment.vxlan_id}"
+
+
+def _tunnel(segment: Segment) -> str:
+    return f"x{segment.vxlan_id}"
+
+
+def _configure(links: IPRoute, plug: Plug) -> None:
+    """Configure the task's end of an interface, from within its namespace."""
+    index = links.link_lookup(ifname=plug.name)[0]
+    for address in plug.addresses:
+        plain, _, prefix = address.partition("/")
+        links.addr("add", index=index, address=plain, prefixlen=int(prefix))
+    links.link("set", index=index, state="up")
+    if plug.gateway:
+        links.route("add", dst="default", gateway=plug.gateway, oif=index)
+
+
+def _ignoring(number: int, function: Any, *words: Any, **fields: Any) -> None:
+    """Call ``function``, and ignore the kernel's error ``number``: there was nothing to do."""
+    try:
+        function(*words, **fields)
+    except NetlinkError as error:
+        if error.code != number:
+            raise

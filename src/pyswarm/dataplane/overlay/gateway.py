@@ -1,0 +1,111 @@
+"""The route between a host and the tasks that have network namespaces of their own.
+
+Each task gets an interface on one bridge. The host sees only a link to that bridge, whose name is
+unique to the node. Over this link the host reaches the tasks, for their published ports, and they
+reach the outside with the host's address. Tasks do not reach each other over it.
+
+The link disappears with the node. Its nftables table remains after a ``kill -9``; it has the link's
+name, so the next node recognizes and removes it.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterable
+from ipaddress import IPv4Network, ip_network
+from zlib import crc32
+
+from pyroute2 import IPRoute
+
+from pyswarm.dataplane.overlay import filters, namespaces
+from pyswarm.dataplane.overlay.fabric import Fabric, Plug, whole
+from pyswarm.ipam import Subnet
+from pyswarm.network.overlay import mac_of
+
+BRIDGE, UPLINK = "gateway", "uplink"
+
+RANGE, PREFIX = ip_network("172.16.0.0/12"), 20
+"""The range from which container engines take their networks; they too look for a free subnet."""
+
+FORWARDING = "ipv4/ip_forward"
+
+
+class Gateway:
+    """The gateway of one node. Methods run in the fabric's thread."""
+
+    def __init__(self, fabric: Fabric, node_id: str) -> None:
+        self._fabric = fabric
+        self.name = f"{filters.NAME}{crc32(node_id.encode()) & 0xFFFFFF:06x}"
+        self._left_out: dict[int, None] = {}
+        fabric.add_bridge(BRIDGE)
+        with namespaces.inside(fabric.host), IPRoute() as links:
+            filters.sweep()
+            self._subnet = Subnet(str(free_subnet(_used(links), crc32(node_id.encode()))))
+            peer = {"ifname": UPLINK, "net_ns_fd": fabric.namespace}
+            links.link("add", ifname=self.name, kind="veth", peer=peer)
+            index = links.link_lookup(ifname=self.name)[0]
+            links.addr("add", index=index, address=self._subnet.gateway, prefixlen=PREFIX)
+            links.link("set", index=index, state="up")
+            filters.apply(filters.gateway(self.name, self._subnet.cidr))
+            _allow_forwarding()
+        fabric.adopt(UPLINK, BRIDGE)
+
+    def plug(self, name: str, address: str, *, leads_out: bool, more: Iterable[str] = ()) -> Plug:
+        """Return a task's interface, with its leased ``address`` and ``more`` addresses."""
+        gateway = self._subnet.gateway if leads_out else ""
+        addresses = (f"{address}/{PREFIX}", *more)
+        return Plug(BRIDGE, name, mac_of(address), addresses, gateway=gateway, is_isolated=True)
+
+    def lease(self) -> str:
+        """Return a free address, at which the host will reach a task."""
+        return self._subnet.allocate()
+
+    def release(self, address: str) -> None:
+        """Free the address of an ended task."""
+        self._subnet.release(address)
+
+    def leave_out(self, ports: Iterable[int]) -> None:
+        """Exempt packets between hosts to these UDP ports from connection tracking."""
+        new = [one for one in dict.fromkeys(ports) if one not in self._left_out]
+        if new:
+            with namespaces.inside(self._fabric.host):
+                filters.apply("\n".join(filters.untracked(self.name, one) for one in new))
+            self._left_out.update(dict.fromkeys(new))
+
+    def close(self) -> None:
+        """Remove the link and the table from the host."""
+        with namespaces.inside(self._fabric.host), IPRoute() as links:
+            for index in links.link_lookup(ifname=self.name):
+                links.link("del", index=index)
+            filters.sweep()
+
+
+def free_subnet(used: Iterable[IPv4Network], first: int) -> IPv4Network:
+    """Return a subnet that overlaps none of ``used``. The search begins at block ``first``, which
+    differs between nodes that share a host."""
+    used = tuple(used)
+    blocks = list(RANGE.subnets(new_prefix=PREFIX))
+    for number in range(len(blocks)):
+        block = blocks[(first + number) % len(blocks)]
+        assert isinstance(block, IPv4Network)
+        if not any(block.overlaps(one) for one in used):
+            return block
+    raise OSError(f"no free /{PREFIX} in {RANGE} for the way between this host and its tasks")
+
+
+def _used(links: IPRoute) -> list[IPv4Network]:
+    """Return the destinations of the host's routes, without the default route."""
+    found = []
+    for route in whole(lambda: links.get_routes(family=socket.AF_INET)):
+        if (to := route.get("dst")) and route.get("dst_len"):
+            found.append(IPv4Network(f"{to}/{route['dst_len']}", strict=False))
+    return found
+
+
+def _allow_forwarding() -> None:
+    """Enable IP forwarding on the host. It stays enabled, since other programs, such as container
+    engines, may rely on it."""
+    with open(f"/proc/sys/net/{FORWARDING}", encoding="ascii") as file:
+        is_on = file.read().strip() == "1"
+    if not is_on:
+        namespaces.set_sysctls({FORWARDING: "1"})

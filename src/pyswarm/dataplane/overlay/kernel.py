@@ -1,0 +1,95 @@
+"""The kernel's side of a node's networks: the fabric, and the gateway to the host."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Sequence
+from functools import wraps
+from typing import ParamSpec, TypeVar
+
+from pyroute2.netlink.exceptions import NetlinkError
+
+from pyswarm.dataplane.overlay import namespaces
+from pyswarm.dataplane.overlay.fabric import Fabric, Plug
+from pyswarm.dataplane.overlay.gateway import Gateway
+from pyswarm.network.overlay import Rule, Segment, Tunnels
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def _refused(function: Callable[P, T]) -> Callable[P, T]:
+    """Convert the function's netlink errors to ``OSError``."""
+
+    @wraps(function)
+    def call(*args: P.args, **kwargs: P.kwargs) -> T:
+        try:
+            return function(*args, **kwargs)
+        except NetlinkError as error:
+            raise OSError(error.code, os.strerror(error.code).lower()) from error
+
+    return call
+
+
+class Kernel:
+    """Applies rules and connects tasks. It is created and used in one thread, which enters the
+    fabric's namespace; only ``pings`` is for any thread. All methods raise ``OSError``."""
+
+    @_refused
+    def __init__(self, node_id: str, key: str) -> None:
+        self._fabric = Fabric(key)
+        self.pings = self._fabric.pings
+        try:
+            self._gateway = Gateway(self._fabric, node_id)
+        except BaseException:
+            self._fabric.close()
+            raise
+
+    @_refused
+    def close(self) -> None:
+        """Remove everything that was made."""
+        try:
+            self._gateway.close()
+        finally:
+            self._fabric.close()
+
+    @_refused
+    def apply(self, gone: Sequence[Rule], new: Sequence[Rule]) -> None:
+        """Apply a difference between rules."""
+        self._fabric.apply(gone, new)
+        self._gateway.leave_out(
+            one.port
+            for one in new
+            if isinstance(one, Tunnels) or (isinstance(one, Segment) and not one.is_encrypted)
+        )
+
+    def plug_of(self, network_id: str, name: str, mac: str, addresses: tuple[str, ...]) -> Plug:
+        """Return a task's interface on a network."""
+        return Plug(self._fabric.bridge_of(network_id), name, mac, addresses)
+
+    @_refused
+    def plug(
+        self, plugs: Iterable[Plug], other: Iterable[str], namespace: int | None, *, leads_out: bool
+    ) -> tuple[int, list[int], str]:
+        """Add a task's interfaces and one to the host, which gets the ``other`` addresses too.
+
+        Return the task's namespace, the indexes of the interfaces' ends here, and the address at
+        which the host reaches the task.
+        """
+        plugs = list(plugs)
+        address = self._gateway.lease()
+        own = os.dup(namespace) if namespace is not None else namespaces.new()
+        try:
+            name = f"eth{len(plugs)}"
+            last = self._gateway.plug(name, address, leads_out=leads_out, more=other)
+            return own, self._fabric.plug(own, [*plugs, last]), address
+        except BaseException:
+            os.close(own)
+            self._gateway.release(address)
+            raise
+
+    @_refused
+    def unplug(self, ports: Iterable[int], address: str) -> None:
+        """Remove the interfaces of an ended task, and free its address."""
+        self._fabric.unplug(ports)
+        self._gateway.release(address)

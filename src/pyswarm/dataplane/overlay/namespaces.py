@@ -1,0 +1,64 @@
+"""Functions by which a thread makes and enters Linux network namespaces.
+
+A namespace exists as long as a process, a descriptor or a socket refers to it, so nothing has to be
+removed after a node was killed.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from pyswarm.executors.process import sandbox
+
+_OWN = "/proc/thread-self/ns/net"
+
+
+def current() -> int:
+    """Return a descriptor of the calling thread's namespace."""
+    return os.open(_OWN, os.O_RDONLY | os.O_CLOEXEC)
+
+
+def enter(namespace: int) -> None:
+    """Move the calling thread, and the processes that it starts from now on, to ``namespace``."""
+    sandbox.call("setns", sandbox.libc.setns(namespace, sandbox.CLONE_NEWNET))
+
+
+def leave() -> None:
+    """Move the calling thread to a new, empty namespace."""
+    sandbox.call("unshare", sandbox.libc.unshare(sandbox.CLONE_NEWNET))
+
+
+@contextmanager
+def inside(namespace: int) -> Iterator[None]:
+    """Move the calling thread to ``namespace`` for the duration of the block."""
+    before = current()
+    try:
+        enter(namespace)
+        yield
+    finally:
+        enter(before)
+        os.close(before)
+
+
+def new() -> int:
+    """Return a descriptor of a new namespace; the calling thread stays in its own."""
+    before = current()
+    try:
+        leave()
+        return current()
+    finally:
+        enter(before)
+        os.close(before)
+
+
+def set_sysctls(values: dict[str, str]) -> None:
+    """Write settings below ``/proc/sys/net`` of the calling thread's namespace; skip those that
+    this kernel lacks."""
+    for name, value in values.items():
+        try:
+            with open(f"/proc/sys/net/{name}", "w", encoding="ascii") as file:
+                file.write(value)
+        except FileNotFoundError:
+            pass

@@ -1,0 +1,345 @@
+"""A node's overlay networks: keeps the kernel in the state that the leader's messages describe.
+
+Each message becomes rules (:mod:`pyswarm.network.overlay`), and their difference to the rules in
+force is applied. A task that uses a network gets a network namespace with an interface for each of
+its networks, and one to the outside (:meth:`TaskNetworks.attach`).
+"""
+
+from __future__ import annotations
+
+import importlib.util
+import os
+import shutil
+import sys
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+
+import attrs
+import trio
+
+from pyswarm.agent import Agent, NetworksChanged
+from pyswarm.agent.abilities import JoinsNetworks
+from pyswarm.agent.executor import Attachment, TaskFailed, TaskRejected, TemporaryFailure
+from pyswarm.dataplane.overlay import filters, keys, namespaces
+from pyswarm.ioutil.capabilities import NAMES, can_make_namespaces, effective
+from pyswarm.ioutil.thread import OwnThread
+from pyswarm.model import Network, Task
+from pyswarm.network import NetworksView, difference, overlay_rules
+from pyswarm.network.overlay import Rule, Segment, mac_of, with_prefix
+from pyswarm.network.reachability import Reach
+from pyswarm.network.topology import Subject
+
+if TYPE_CHECKING:
+    from pyswarm.dataplane.overlay.fabric import Plug
+    from pyswarm.dataplane.overlay.kernel import Kernel
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+Observe = Callable[[str, str, dict[str, Any]], None]  # ``observe(event, level, fields)``
+
+HOST_NETWORK = "PYSWARM_HOST_NETWORK"
+"""The environment variable that keeps the tasks of a node on their host's network."""
+
+KNOWN_WITHIN_S = 20.0  # how long a task waits until its node knows its networks
+RETRY_S = 1.0  # the pause after the kernel refused rules
+ASK_S = 1.0  # the interval between pings to other nodes
+
+
+def missing() -> str:
+    """Return what this host lacks to carry networks in its kernel, or "" if nothing."""
+    if sys.platform != "linux":
+        return "networks of tasks need Linux"
+    if not can_make_namespaces() or not effective() >> NAMES.index("NET_ADMIN") & 1:
+        return "networks of tasks need a node that runs as root"
+    if importlib.util.find_spec("pyroute2") is None:
+        return "networks of tasks need the extra pyswarm-orchestrator[overlay]"
+    if shutil.which("nft") is None:
+        return "networks of tasks need the program nft (package nftables)"
+    return ""
+
+
+def obstacle(executor: object) -> str:
+    """Return why the tasks of this executor get no network namespaces on this host, or ""."""
+    if os.environ.get(HOST_NETWORK):
+        return f"{HOST_NETWORK} is set"
+    if not isinstance(executor, JoinsNetworks):
+        return "its executor does not join networks"
+    return missing() or ("" if executor.joins_networks else "its executor does not join networks")
+
+
+def carries_networks(executor: object) -> bool:
+    """Return whether the tasks of this executor get network namespaces on this host."""
+    return not obstacle(executor)
+
+
+@attrs.define(eq=False)
+class _Attached:
+    """A task's namespace, the other ends of its interfaces, and its address for the host."""
+
+    namespace: int
+    ports: list[int]
+    address: str
+
+    def is_in(self, namespace: int | None) -> bool:
+        """Return whether this is still the task's namespace: an engine may have replaced it."""
+        return namespace is None or os.path.sameopenfile(self.namespace, namespace)
+
+
+class TaskNetworks:
+    """The overlay networks of one node's tasks."""
+
+    def __init__(self, agent: Agent, view: NetworksView, observe: Observe) -> None:
+        self.is_on = False
+        self._view = view
+        self.rules: dict[Subject, tuple[Rule, ...]] = {}  # the rules in force
+        self._leaving: frozenset[str] = frozenset()
+        """The networks that are being removed; a task that needs one waits until it is back."""
+        self._agent = agent
+        self._observe = observe
+        self._touched: dict[Subject, None] = {}
+        self._news = trio.Event()
+        self._applied = trio.Event()
+        self._heard = trio.Event()
+        self._told: bool | None = None
+        """Whether the leader's version sends networks; None before its first message."""
+        self._thread = OwnThread("pyswarm networks")
+        self._kernel: Kernel | None = None
+        self._key = ""  # the private key, if this kernel has WireGuard
+        self._attached: dict[str, _Attached] = {}
+        self._attaching = trio.Lock()
+        self.followers: tuple[Callable[[Sequence[Subject]], None], ...] = ()
+        """Called with the subjects that have changed in the view."""
+
+    def learn(self, said: NetworksChanged) -> None:
+        """Apply the leader's news to the view."""
+        self._touch(self._view.learn(said.news, full=said.full))
+        if said.full:
+            self._told = said.is_told
+            self._heard.set()
+
+    @asynccontextmanager
+    async def running(self, executor: object) -> AsyncIterator[None]:
+        """Keep the kernel up to date for the duration of the block, if the tasks of ``executor``
+        can have networks; remove everything afterwards."""
+        self.is_on = carries_networks(executor)
+        if not self.is_on:
+            yield
+            return
+        if not keys.lacks_wireguard():
+            self._key, _ = keys.key_pair(executor)
+        try:
+            await self._thread.run(filters.sweep)
+        except OSError as error:
+            self.is_on = False
+            self._say_failed(error)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._follow)
+            nursery.start_soon(self._look)
+            try:
+                yield
+            finally:
+                nursery.cancel_scope.cancel()
+                with trio.CancelScope(shield=True):
+                    await self._close()
+
+    def wants_host(self, task: Task) -> bool:
+        """Return whether the task's service uses the host's network (``--network host``)."""
+        ids = [one.id for one in self._agent.networks if one.spec.driver == "host"]
+        return any(one.network_id in ids for one in task.networks)
+
+    async def is_for(self, task: Task) -> bool:
+        """Return whether a task gets its own namespace: it has an address on a swarm's network, and
+        the leader's version sends that network's members. Waits for the leader's first message."""
+        if not self.is_on or not any(one.addresses for one in task.networks):
+            return False
+        while self._told is None:
+            await self._heard.wait()
+        return self._told
+
+    def has(self, task_id: str) -> bool:
+        """Return whether the task has its interfaces."""
+        return task_id in self._attached
+
+    async def attach(self, task: Task, namespace: int | None = None) -> Attachment:
+        """Make a network namespace for a task, or add the interfaces to ``namespace`` (a
+        descriptor). Raises :class:`TemporaryFailure` if a network is not known here in time."""
+        await self._wait_known(task)
+        if not self.is_on:
+            raise TaskFailed("the node has stopped")
+        async with self._attaching:  # also against a task that is attached twice
+            known = self._attached.get(task.id)
+            if known is not None and not known.is_in(namespace):
+                await self.detach(task.id)
+                known = None
+            if known is None:
+                try:
+                    kernel = await self._opened()
+                    known = await self._thread.run(self._plug, kernel, task, namespace)
+                except OSError as error:
+                    raise TaskFailed(f"cannot join the task's networks: {error}") from error
+                self._attached[task.id] = known
+        return Attachment(known.namespace, known.address)
+
+    async def run_within(
+        self, task_id: str, function: Callable[P, Sequence[T]], *args: P.args, **kwargs: P.kwargs
+    ) -> Sequence[T]:
+        """Call a function in the namespace of an attached task: sockets that it opens stay there.
+        Return an empty sequence if the task has ended meanwhile."""
+        known = self._attached.get(task_id)
+        if known is None:
+            return ()
+
+        def inside() -> Sequence[T]:
+            with namespaces.inside(known.namespace):
+                return function(*args, **kwargs)
+
+        return await self._thread.run(inside)
+
+    async def detach(self, task_id: str) -> None:
+        """Remove the interfaces of an ended task."""
+        known = self._attached.pop(task_id, None)
+        if known is not None and self._kernel is not None:
+            await self._thread.run(self._unplug, self._kernel, known)
+
+    # -- inside
+
+    def _touch(self, touched: Sequence[Subject]) -> None:
+        """Schedule new rules for subjects that changed in the view, and tell the followers."""
+        self._touched.update(dict.fromkeys(touched))
+        self._news.set()
+        for follow in self.followers:
+            follow(touched)
+
+    async def _close(self) -> None:
+        kernel, self._kernel = self._kernel, None
+        self.is_on = False
+        if kernel is not None:
+            try:
+                await self._thread.run(kernel.close)
+            except OSError as error:
+                self._say_failed(error)
+        while self._attached:
+            os.close(self._attached.popitem()[1].namespace)
+        self._thread.stop()
+
+    async def _follow(self) -> None:
+        doubtful: dict[Subject, tuple[Rule, ...]] = {}
+        while True:
+            await self._news.wait()
+            self._news = trio.Event()
+            touched, self._touched = self._touched, {}
+            wanted = overlay_rules(
+                self._view, self._agent.node_id, touched, encrypts=bool(self._key)
+            )
+            gone, new = difference(self.rules, wanted, doubtful)
+            if gone or new:
+                self._leaving = frozenset([one.network_id for one in gone if type(one) is Segment])
+                try:
+                    kernel = await self._opened()
+                    await self._thread.run(kernel.apply, gone, new)
+                except OSError as error:
+                    self._say_failed(error)
+                    if not self.is_on:
+                        return
+                    for one, rules in wanted.items():
+                        doubtful[one] = (*doubtful.get(one, self.rules.get(one, ())), *rules)
+                    self._touched = {**touched, **self._touched}
+                    await trio.sleep(RETRY_S)
+                    self._news.set()
+                    continue
+            doubtful.clear()
+            self.rules.update(wanted)
+            for subject in [one for one, rules in wanted.items() if not rules]:
+                del self.rules[subject]
+            self._leaving = frozenset()
+            self._applied.set()
+            self._applied = trio.Event()
+
+    async def _look(self) -> None:
+        """Ping the other nodes on this node's networks, over the same path as the networks'
+        traffic."""
+        reach, asked = Reach(), dict[str, str]()
+        while self.is_on:
+            await trio.sleep(ASK_S)
+            if (kernel := self._kernel) is None:
+                continue
+            there = kernel.pings.answers()
+            nodes = self._view.nodes()
+            nodes.pop(self._agent.node_id, None)
+            before = reach.lost
+            turn = reach.turn(nodes, [id for id, address in asked.items() if address in there])
+            asked = {id: nodes[id].addresses[0] for id in turn}
+            kernel.pings.ask(asked.values())
+            if reach.lost != before:
+                self._observe("networks.reach", "warning", {"lost": sorted(reach.lost)})
+                self._touch(self._view.lose(reach.lost))
+
+    async def _opened(self) -> Kernel:
+        """Return the kernel's side, which the first network or task creates."""
+        if self._kernel is None:
+            try:
+                self._kernel = await self._thread.run(_open, self._agent.node_id, self._key)
+            except OSError:
+                self.is_on = False  # the kernel lacks a feature: tasks share the host's network
+                raise
+        return self._kernel
+
+    async def _wait_known(self, task: Task) -> None:
+        """Wait until all networks of a task are in force here."""
+        for one in task.networks:
+            view = self._view.networks.get(one.network_id)
+            if view is not None and view.network.is_encrypted and not self._key:
+                name = view.network.spec.name
+                raise TaskRejected(
+                    f"network {name} is encrypted, and the kernel of this node has no WireGuard"
+                )
+        names: list[str] = []
+        with trio.move_on_after(KNOWN_WITHIN_S):
+            while names := [one.network_id for one in task.networks if not self._has(one)]:
+                await self._applied.wait()
+        if names:
+            raise TemporaryFailure(f"network {names[0]} is not known on this node yet")
+
+    def _has(self, attachment: Any) -> bool:
+        id = attachment.network_id
+        rules = self.rules.get((id, "network", id), ())
+        is_here = id not in self._leaving and any(isinstance(one, Segment) for one in rules)
+        return is_here or not attachment.addresses or self._is_ingress(id)
+
+    def _is_ingress(self, network_id: str) -> bool:
+        found = [one for one in self._agent.networks if one.id == network_id]
+        return any(one.spec.ingress for one in found)
+
+    def _plug(self, kernel: Kernel, task: Task, namespace: int | None) -> _Attached:
+        """Add the interfaces of a task. Runs in the thread."""
+        plugs: list[Plug] = []
+        networks: list[Network] = []
+        other: list[str] = []
+        for one in task.networks:
+            known = self._view.networks.get(one.network_id)
+            if known is None:  # ingress, whose traffic arrives through the gateway
+                other += [f"{address.partition('/')[0]}/32" for address in one.addresses]
+                continue
+            networks.append(known.network)
+            plain = [address.partition("/")[0] for address in one.addresses]
+            addresses = tuple([with_prefix(known.network, address) for address in plain])
+            name = f"eth{len(plugs)}"
+            plugs.append(kernel.plug_of(one.network_id, name, mac_of(plain[0]), addresses))
+        leads_out = bool(other) or not all(one.spec.internal for one in networks)
+        return _Attached(*kernel.plug(plugs, other, namespace, leads_out=leads_out))
+
+    def _unplug(self, kernel: Kernel, known: _Attached) -> None:
+        kernel.unplug(known.ports, known.address)
+        os.close(known.namespace)
+
+    def _say_failed(self, error: OSError) -> None:
+        hint = "this kernel needs bridges, VXLAN and NAT by nftables, and the VXLAN port free"
+        self._observe("networks.failed", "warning", {"error": str(error), "hint": hint})
+
+
+def _open(node_id: str, key: str) -> Kernel:
+    from pyswarm.dataplane.overlay.kernel import Kernel  # imports pyroute2, which is optional
+
+    return Kernel(node_id, key)

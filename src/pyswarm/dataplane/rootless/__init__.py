@@ -1,0 +1,11 @@
+"""Internal: networks between tasks without privileges (Linux).
+
+``networks`` gives tasks their network namespaces, as :mod:`pyswarm.dataplane.overlay` does for
+root. They are in a user namespace (``space``), which a separate process keeps open (``keeper``).
+Traffic from other nodes and to virtual IPs passes through the mesh.
+"""
+
+from pyswarm.dataplane.rootless.node_networks import (
+    NodeNetworks as NodeNetworks,
+    obstacle as obstacle,
+)

@@ -1,0 +1,105 @@
+"""The process that keeps the network namespaces of an ordinary user's tasks.
+
+``unshare`` starts a Python interpreter in new user and network namespaces, where it has root's
+rights, and this file's text is its program. It only carries out requests; all knowledge of networks
+is in :mod:`pyswarm.dataplane.rootless.userns`.
+
+Requests arrive at two ``SOCK_SEQPACKET`` sockets, descriptors 0 and 1. Each has its own process, so
+that a request for sockets need not wait for a script. A request is JSON, and may carry a
+descriptor; the answer is an error message, or "":
+
+``run SCRIPT``        run it with ``sh``; ``$NAMESPACE`` is the path of the descriptor
+``new``               make a network namespace, and return its descriptor
+``open KIND COUNT``   open sockets, in the network namespace of the descriptor, if any
+``guard``             kill the process of the descriptor when the socket is closed
+
+When the node closes its end of the sockets, or ends itself, both processes end, and the kernel
+removes the namespaces.
+"""
+
+import ctypes
+import json
+import os
+import signal
+import socket
+import subprocess
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+CLONE_NEWNET = 0x40000000
+IP_FREEBIND = 15
+PACKET_BYTES_MAX = 1 << 17
+OWN = "/proc/self/ns/net"
+
+libc = ctypes.CDLL(None, use_errno=True)
+
+
+def call(result: int) -> None:
+    if result != 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number))
+
+
+def run(script: str, given: "list[int]") -> None:
+    env = {**os.environ, "NAMESPACE": "".join(f"/proc/self/fd/{one}" for one in given)}
+    done = subprocess.run(
+        ["sh", "-e"], input=script, env=env, pass_fds=given, capture_output=True, text=True
+    )
+    if done.returncode != 0:
+        raise OSError(done.stderr.strip().rpartition("\n")[2] or "it failed")
+
+
+def opened(kind: int, count: int) -> "list[int]":
+    """Return sockets that can be bound to addresses which do not exist yet."""
+    made = []
+    for _ in range(count):
+        one = socket.socket(socket.AF_INET, kind)
+        one.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
+        made.append(one.detach())
+    return made
+
+
+def obey(verb: str, words: "list[Any]", given: "list[int]", home: int) -> "list[int]":
+    """Carry out a request; return the descriptors for the answer."""
+    if verb == "run":
+        run(words[0], given)
+        return []
+    try:
+        if verb == "new":
+            call(libc.unshare(CLONE_NEWNET))
+            return [os.open(OWN, os.O_RDONLY)]
+        for namespace in given:
+            call(libc.setns(namespace, CLONE_NEWNET))
+        return opened(*words)
+    finally:
+        call(libc.setns(home, CLONE_NEWNET))
+
+
+def serve(line: socket.socket) -> None:
+    home, guarded = os.open(OWN, os.O_RDONLY), []
+    while True:
+        packet, given, _, _ = socket.recv_fds(line, PACKET_BYTES_MAX, 1)
+        if not packet:
+            break
+        (verb, *words), made, error = json.loads(packet), [], ""
+        if verb == "guard":
+            guarded += [os.dup(one) for one in given]
+        else:
+            try:
+                made = obey(verb, words, given, home)
+            except OSError as problem:
+                error = problem.strerror or str(problem)
+        socket.send_fds(line, [json.dumps(error).encode()], made)
+        for descriptor in (*given, *made):
+            os.close(descriptor)
+    for process in guarded:
+        try:
+            signal.pidfd_send_signal(process, signal.SIGKILL)
+        except OSError:
+            pass  # the process has ended
+
+
+if __name__ == "__main__":
+    serve(socket.socket(fileno=0 if os.fork() else 1))

@@ -1,0 +1,187 @@
+"""The networks of a node's tasks: in the kernel if the node runs as root, else in a user
+namespace."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from functools import partial
+from ipaddress import ip_address, ip_network
+from typing import TYPE_CHECKING
+
+import trio
+
+from pyswarm.agent import Agent, NetworksChanged
+from pyswarm.agent.abilities import EntersUserNamespaces
+from pyswarm.agent.executor import Attachment, TaskFailed, TemporaryFailure
+from pyswarm.dataplane import overlay
+from pyswarm.dataplane.hosts_files import DNS_PORT, INSIDE, opened
+from pyswarm.dataplane.overlay import filters
+from pyswarm.dataplane.overlay.task_networks import HOST_NETWORK, KNOWN_WITHIN_S, Observe, _Attached
+from pyswarm.dataplane.rootless.userns import HIDDEN_PORT, HIDE, UserNamespace, missing
+from pyswarm.ioutil.capabilities import can_make_namespaces
+from pyswarm.model import PublishMode, Task
+from pyswarm.model.objects import NetworkAttachment
+from pyswarm.network import NetworksView
+
+if TYPE_CHECKING:
+    from pyswarm.dataplane.overlay.kernel import Kernel
+
+YARD = "%yard"  # appended to an address of the yard (see ``space``), not of the host
+
+
+def obstacle(executor: object) -> str:
+    """Return why the tasks of this executor share their host's network, or "" if they do not."""
+    reason = overlay.obstacle(executor)
+    if not reason or can_make_namespaces() or os.environ.get(HOST_NETWORK):
+        return reason
+    can_enter = isinstance(executor, EntersUserNamespaces) and executor.enters_user_namespaces
+    return missing() if can_enter else reason
+
+
+def _hide() -> Sequence[None]:
+    """Redirect DNS questions to the hidden port. Runs in a task's namespace."""
+    filters.apply(HIDE)
+    return ()
+
+
+class NodeNetworks(overlay.TaskNetworks):
+    """The networks of one node's tasks, with or without root."""
+
+    def __init__(self, agent: Agent, view: NetworksView, observe: Observe) -> None:
+        super().__init__(agent, view, observe)
+        self.space: UserNamespace | None = None
+        """The user namespace with the tasks' networks, if the node does not run as root."""
+        self._leads_here = False
+        """Whether this node forwards ports of mode ``host`` to tasks; container engines do that
+        themselves."""
+        self._plugged: dict[str, tuple[int, str]] = {}
+        self._subnets: dict[str, tuple[str, ...]] = {}
+
+    @asynccontextmanager
+    async def running(self, executor: object) -> AsyncIterator[None]:
+        """Provide networks for the tasks of ``executor`` for the duration of the block."""
+        self._leads_here = isinstance(executor, EntersUserNamespaces)
+        if not overlay.obstacle(executor) or obstacle(executor):
+            async with super().running(executor):
+                yield
+            return
+        self.is_on, self.space = True, UserNamespace()
+        try:
+            yield
+        finally:
+            self.is_on = False
+            with trio.CancelScope(shield=True):
+                await self._thread.run(self.space.close)
+            while self._plugged:
+                os.close(self._plugged.popitem()[1][0])
+            self._thread.stop()
+
+    def learn(self, said: NetworksChanged) -> None:
+        super().learn(said)
+        if self.space is not None:
+            self._applied.set()
+            self._applied = trio.Event()
+
+    def has(self, task_id: str) -> bool:
+        return task_id in self._plugged or super().has(task_id)
+
+    async def is_for(self, task: Task) -> bool:
+        ports = task.endpoint.ports if task.endpoint is not None else ()
+        is_open_here = any(one.publish_mode is PublishMode.HOST for one in ports)
+        if self.is_on and self._leads_here and is_open_here:
+            return True  # the node forwards these ports to the task's namespace
+        return await super().is_for(task)
+
+    async def attach(self, task: Task, namespace: int | None = None) -> Attachment:
+        space = self.space
+        if space is None:
+            return await super().attach(task, namespace)
+        with trio.move_on_after(KNOWN_WITHIN_S) as scope:
+            while any(self._is_unheard(one) for one in task.networks):
+                await self._applied.wait()
+        if scope.cancelled_caught:
+            raise TemporaryFailure("a network of the task is not known on this node yet")
+        async with self._attaching:
+            if not self.is_on:
+                raise TaskFailed("the node has stopped")
+            if task.id not in self._plugged:
+                try:
+                    await self._thread.run(space.open)
+                except OSError as error:
+                    self.is_on = False  # the next task shares the host's network
+                    hint = "tasks share the network of their host from now on"
+                    self._observe("networks.failed", "warning", {"error": str(error), "hint": hint})
+                    raise TaskFailed(str(error)) from error
+                try:
+                    self._plugged[task.id] = await self._thread.run(self._plug_in, space, task)
+                except OSError as error:
+                    raise TaskFailed(f"cannot join the task's networks: {error}") from error
+        found, address = self._plugged[task.id]
+        return Attachment(found, address + YARD, space.owner)
+
+    async def open_resolver(self, task: Task) -> Sequence[socket.socket]:
+        """Open the sockets of an attached task's DNS server. The task sends questions to port 53;
+        if it may need that port itself, the server listens at another one."""
+        if task.id in self._plugged and self.space is not None:
+            make = partial(self.space.open_socket, namespace=self._plugged[task.id][0])
+            return await self._thread.run(opened, INSIDE, HIDDEN_PORT, make)
+        ports = task.endpoint.ports if task.endpoint is not None else ()
+        if all(one.target_port != DNS_PORT for one in ports):
+            return await self.run_within(task.id, opened, INSIDE)
+        await self.run_within(task.id, _hide)
+        return await self.run_within(task.id, opened, INSIDE, HIDDEN_PORT)
+
+    async def detach(self, task_id: str) -> None:
+        if self.space is None:
+            await super().detach(task_id)
+        elif (known := self._plugged.pop(task_id, None)) is not None:
+            await self._thread.run(self.space.unplug, *known)
+
+    def open_socket(self, kind: int) -> socket.socket:
+        """Open a socket in the yard, from any thread. Raises ``OSError``."""
+        if self.space is None:
+            raise OSError("this node's tasks have no yard")
+        return self.space.open_socket(kind)
+
+    @property
+    def view(self) -> NetworksView:
+        """The networks that the leader has sent to this node."""
+        return self._view
+
+    # -- inside
+
+    def _is_unheard(self, attachment: NetworkAttachment) -> bool:
+        id = attachment.network_id
+        return (
+            bool(attachment.addresses)
+            and id not in self._view.networks
+            and not self._is_ingress(id)
+        )
+
+    def _plug(self, kernel: Kernel, task: Task, namespace: int | None) -> _Attached:
+        if task.networks:
+            return super()._plug(kernel, task, namespace)
+        return _Attached(*kernel.plug([], (), namespace, leads_out=True))
+
+    def _plug_in(self, space: UserNamespace, task: Task) -> tuple[int, str]:
+        """Make a task's namespace and interface. Runs in the thread. IPv4 only, as between
+        nodes."""
+        for id in [id for id in self._subnets if id not in self._view.networks]:
+            for subnet in self._subnets.pop(id):
+                space.forget(subnet)
+        networks: list[tuple[str, str]] = []
+        leads_out = not task.networks
+        for one in task.networks:
+            known = self._view.networks.get(one.network_id)
+            leads_out = leads_out or known is None or not known.network.spec.internal
+            subnets = [ip_network(ipam.subnet) for ipam in known.network.ipam] if known else []
+            for text in one.addresses:
+                address = ip_address(text.partition("/")[0])
+                around = [str(subnet) for subnet in subnets if address in subnet]
+                if around and address.version == 4:
+                    networks.append((str(address), around[0]))
+                    self._subnets[one.network_id] = (around[0],)
+        return space.plug(networks, leads_out=leads_out)

@@ -1,0 +1,365 @@
+"""A user namespace with the networks of one node's tasks, for a node that does not run as root.
+
+The *yard* is a network namespace between the host and the tasks. Each task has its own namespace,
+with a *cable* (a veth pair) to the yard. The yard routes its packets to the other tasks on its
+networks, and outside through a user-mode network stack (:data:`STACKS`). All other overlay
+addresses are local to the yard: there the mesh listens for connections from tasks, and connects to
+tasks, with sockets that :meth:`UserNamespace.open_socket` returns.
+
+Methods block for some milliseconds, and can be called from any thread.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from functools import cache
+from threading import Lock
+
+from pyswarm.executors.process.launcher import source
+from pyswarm.ioutil.open_files import restore_limit
+from pyswarm.ipam import Subnet
+
+ENTER = ("unshare", "--user", "--map-current-user", "--keep-caps", "--net")
+
+STACKS = {
+    "slirp4netns": ("--configure", "--mtu=65520", "--disable-host-loopback", "{pid}", "tap0"),
+    "pasta": (
+        *("--foreground", "--config-net", "--quiet", "--no-map-gw", "--ns-ifname=tap0"),
+        *("-4", "--address=10.0.2.100", "--netmask=24", "--gateway=10.0.2.2"),
+        *("-t", "none", "-u", "none", "-T", "none", "-U", "none", "{pid}"),
+    ),
+}
+"""The user-mode network stacks, which connect a network namespace to the host's network without
+privileges. The first that is installed is used. Neither reaches the host's loopback addresses."""
+
+TUN = "/dev/net/tun"  # both stacks open it; some hosts, and most containers, keep it from users
+
+PROBE = """
+ip link add one type veth peer name other
+nft add table ip probe
+echo 1 > /proc/sys/net/ipv4/ip_forward
+"""
+"""A script that tries every operation that the kernel may refuse, before any task needs it."""
+
+PLACES = ":/usr/local/sbin:/usr/sbin:/sbin"
+"""The folders of ``nft`` on many systems, which are not in an ordinary user's ``PATH``."""
+
+PROGRAMS = ("unshare", "nsenter", "ip", "nft")
+
+REACH = "169.254.0.0/16"
+"""Link-local addresses, at which the yard and its tasks reach each other."""
+
+HIDDEN_PORT = 50_053
+HIDE = f"""
+table ip pyswarm {{
+  chain asking {{
+    type nat hook output priority -100;
+    ip daddr 127.0.0.11 meta l4proto {{ tcp, udp }} th dport 53 dnat to 127.0.0.11:{HIDDEN_PORT}
+  }}
+}}
+"""
+"""Redirects DNS questions in a task's namespace to the server's hidden port, so that the task's
+program may listen at port 53 itself."""
+
+MTU = 65_520  # no packet on a cable leaves the host unchanged: the stack makes new ones
+
+SOCKETS_KEPT = 32
+"""Sockets that one request opens, so that few clients wait for the keeper process."""
+
+PACKET_BYTES_MAX = 4096
+
+KEEPER_GONE = "the process that keeps them was killed"
+
+YARD = """
+ip link set lo up
+ip address add {gateway}/32 dev lo
+echo 1 > /proc/sys/net/ipv4/ip_forward
+echo 0 > /proc/sys/net/ipv4/ip_unprivileged_port_start
+nft -f - <<END
+table ip pyswarm {{
+  set same {{ type ipv4_addr . ipv4_addr; flags interval; }}
+  chain leaving {{
+    type nat hook postrouting priority srcnat;
+    oifname tap0 masquerade
+  }}
+  chain passing {{
+    type filter hook forward priority filter;
+    ct state established,related accept
+    oifname tap0 accept
+    ip saddr . ip daddr @same accept
+    reject
+  }}
+  chain arriving {{
+    type filter hook input priority filter;
+    ct state established,related accept
+    iifname lo accept
+    ip saddr . ip daddr @same accept
+    reject
+  }}
+}}
+END
+"""
+"""Sets up the yard. A task reaches the outside, and the tasks on its own networks, if both use
+their addresses there."""
+
+TASK = """
+ip -batch - <<END
+{outer}
+END
+nsenter "--net=$NAMESPACE" sh -e <<END
+echo 0 > /proc/sys/net/ipv4/ip_unprivileged_port_start
+ip -batch - <<DONE
+{inner}
+DONE
+nft -f - <<DONE
+{hide}
+DONE
+END
+"""
+
+FORGET = """
+ip route delete local {subnet} dev lo table local
+nft 'delete element ip pyswarm same {{ {subnet} . {subnet} }}'
+"""
+
+STACK_S, LOOK_S = 5.0, 0.02  # the timeout of a stack's start, and the interval between two checks
+
+
+def _env() -> dict[str, str]:
+    return {**os.environ, "PATH": os.environ.get("PATH", os.defpath) + PLACES}
+
+
+def _found(program: str) -> str:
+    """Return the path of a program, or "" if it is not installed."""
+    return shutil.which(program, path=_env()["PATH"]) or ""
+
+
+@cache
+def missing() -> str:
+    """Return what this host lacks for tasks' networks without root, or "" if nothing."""
+    if sys.platform != "linux":
+        return "networks of tasks need Linux"
+    lacks = [one for one in PROGRAMS if not _found(one)]
+    if lacks:
+        return f"networks of tasks need root, or the program {lacks[0]}"
+    if not any(map(_found, STACKS)):
+        return f"networks of tasks need root, or one of the programs {' and '.join(STACKS)}"
+    if not os.access(TUN, os.R_OK | os.W_OK):
+        return f"networks of tasks need root, or the right to read and write {TUN}"
+    command = [*ENTER, "sh", "-ec", PROBE]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, env=_env())
+    if done.returncode == 0:
+        return ""
+    return f"networks of tasks need root, or user namespaces: {_refusal(done.stderr)}"
+
+
+SETTINGS = (
+    ("user/max_user_namespaces", "0"),
+    ("user/max_net_namespaces", "0"),
+    ("kernel/unprivileged_userns_clone", "0"),
+    ("kernel/apparmor_restrict_unprivileged_userns", "1"),
+)
+"""The kernel settings that forbid user namespaces to ordinary users."""
+
+
+def _refusal(said: str) -> str:
+    """Return why the kernel refuses a user namespace: the setting, or else its error message."""
+    for name, value in SETTINGS:
+        with suppress(OSError), open(f"/proc/sys/{name}", encoding="ascii") as file:
+            if file.read().strip() == value:
+                return f"the kernel's setting {name.replace('/', '.')} is {value}"
+    return said.strip().rpartition("\n")[2] or "the kernel refuses them"
+
+
+class UserNamespace:
+    """The user namespace, its yard and its processes, which start when they are first needed."""
+
+    def __init__(self) -> None:
+        self.owner = -1  # a descriptor of the user namespace
+        self._opening = Lock()
+        self._asking = Lock(), Lock()
+        self._lines: tuple[socket.socket, ...] = ()
+        self._processes: list[subprocess.Popen[bytes]] = []
+        self._kept: dict[int, list[socket.socket]] = {}
+        self._reach = Subnet(REACH)
+        self._is_closed = False
+
+    def open(self) -> None:
+        """Start the processes unless they run; replace a stack that has ended. Raises
+        ``OSError``."""
+        with self._opening:
+            if self._is_closed:
+                raise OSError("the node has stopped")
+            if not self._processes:
+                try:
+                    self._begin()
+                    self._lead_out()
+                except BaseException:
+                    self._end()
+                    raise
+            elif self._processes[0].poll() is not None:
+                raise OSError(KEEPER_GONE)
+            elif len(self._processes) == 1 or self._processes[-1].poll() is not None:
+                del self._processes[1:]
+                self._lead_out()
+
+    # -- tasks
+
+    def plug(self, networks: Iterable[tuple[str, str]], *, leads_out: bool) -> tuple[int, str]:
+        """Make a network namespace for a task; return its descriptor, and the address at which the
+        yard reaches it. ``networks`` are the task's addresses, each with its subnet."""
+        self.open()
+        [namespace] = self._ask(["new"])
+        address, gateway = self._reach.allocate(), self._reach.gateway
+        cable, networks = _cable(address), tuple(networks)
+        outer = [
+            f"link add {cable} mtu {MTU} type veth peer name eth0 mtu {MTU} netns $NAMESPACE",
+            f"link set {cable} up",
+            f"route add {address} dev {cable}",
+            *[f"route replace local {subnet} dev lo table local" for _, subnet in networks],
+            *[f"route replace {own} dev {cable} table local" for own, _ in networks],
+        ]
+        inner = [
+            "link set lo up",
+            f"address add {address}/32 dev eth0",
+            *[f"address add {own}/32 dev eth0" for own, _ in networks],
+            "link set eth0 up",
+            f"route add {gateway} dev eth0",
+            *[f"route add {subnet} via {gateway} src {own}" for own, subnet in networks],
+            *([f"route add default via {gateway}"] if leads_out else []),
+        ]
+        same = ", ".join(f"{subnet} . {subnet}" for _, subnet in networks)
+        script = TASK.format(outer="\n".join(outer), inner="\n".join(inner), hide=HIDE)
+        if same:
+            script += f"nft 'add element ip pyswarm same {{ {same} }}'\n"
+        try:
+            self._ask(["run", script], namespace)
+        except BaseException:
+            self.unplug(namespace, address)
+            raise
+        return namespace, address
+
+    def unplug(self, namespace: int, address: str) -> None:
+        """Remove the cable of an ended task; the kernel removes its routes."""
+        os.close(namespace)
+        with suppress(OSError):
+            self._ask(["run", f"ip link delete {_cable(address)}\n"])
+        self._reach.release(address)
+
+    def forget(self, subnet: str) -> None:
+        """Remove the routes of a network that is gone, since another may get its addresses."""
+        with suppress(OSError):
+            self._ask(["run", FORGET.format(subnet=subnet)])
+
+    # -- sockets
+
+    def open_socket(self, kind: int, namespace: int | None = None) -> socket.socket:
+        """Open an IPv4 socket in the yard, or in a task's namespace. Raises ``OSError``."""
+        self.open()
+        if namespace is not None:
+            return self._sockets(kind, 1, namespace)[0]
+        with self._opening:
+            kept = self._kept.setdefault(kind, [])
+            if not kept:
+                kept += self._sockets(kind, SOCKETS_KEPT)
+            return kept.pop()
+
+    def _sockets(self, kind: int, count: int, *namespace: int) -> list[socket.socket]:
+        found = self._ask(["open", int(kind), count], *namespace, line=1)
+        return [socket.socket(fileno=one) for one in found]
+
+    # -- processes
+
+    def close(self) -> None:
+        """End the processes; the kernel removes the namespaces."""
+        with self._opening:
+            self._is_closed = True
+            self._end()
+
+    def _end(self) -> None:
+        for one in (*self._lines, *[one for kept in self._kept.values() for one in kept]):
+            one.close()
+        self._kept.clear()
+        while self._processes:
+            with self._processes.pop() as process:
+                process.kill()
+        if self.owner >= 0:
+            os.close(self.owner)
+            self.owner = -1
+
+    def _begin(self) -> None:
+        pairs = [socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET) for _ in range(2)]
+        program = source("pyswarm.dataplane.rootless.keeper")
+        keeper = subprocess.Popen(
+            [*ENTER, sys.executable, "-I", "-S", "-c", program],
+            stdin=pairs[0][1].fileno(),
+            stdout=pairs[1][1].fileno(),
+            stderr=subprocess.DEVNULL,
+            env=_env(),
+            start_new_session=True,
+        )
+        self._processes.append(keeper)
+        restore_limit(keeper.pid)
+        self._lines = tuple([ours for ours, _ in pairs])
+        for _, theirs in pairs:
+            theirs.close()
+        self._ask(["run", YARD.format(gateway=self._reach.gateway)])
+        self.owner = os.open(f"/proc/{keeper.pid}/ns/user", os.O_RDONLY | os.O_CLOEXEC)
+
+    def _lead_out(self) -> None:
+        """Start the user-mode network stack, and wait for its default route."""
+        name = next(filter(_found, STACKS))
+        stack = subprocess.Popen(
+            [_found(name), *[word.format(pid=self._processes[0].pid) for word in STACKS[name]]],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            start_new_session=True,
+        )
+        self._processes.append(stack)
+        guarded = os.pidfd_open(stack.pid)
+        try:
+            self._ask(["guard"], guarded)
+        finally:
+            os.close(guarded)
+        deadline = time.monotonic() + STACK_S
+        while not self._leads_out():
+            if stack.poll() is not None or time.monotonic() > deadline:
+                stack.kill()  # the next task starts another
+                stack.wait()
+                raise OSError(f"{name} finds no way out of this host")
+            time.sleep(LOOK_S)
+
+    def _leads_out(self) -> bool:
+        try:
+            self._ask(["run", "ip route show default | grep -q .\n"])
+        except OSError:
+            return False
+        return True
+
+    def _ask(self, request: Sequence[object], *descriptors: int, line: int = 0) -> list[int]:
+        """Send the keeper a request; return the descriptors of its answer."""
+        with self._asking[line]:
+            if self._is_closed and line:
+                raise OSError("the node has stopped")
+            socket.send_fds(self._lines[line], [json.dumps(request).encode()], descriptors)
+            answer, found, _, _ = socket.recv_fds(self._lines[line], PACKET_BYTES_MAX, SOCKETS_KEPT)
+        for descriptor in found:
+            os.set_inheritable(descriptor, False)  # recv_fds ignores MSG_CMSG_CLOEXEC
+        error = json.loads(answer) if answer else KEEPER_GONE
+        if error:
+            raise OSError(f"networks of tasks: {error}")
+        return list(found)
+
+
+def _cable(address: str) -> str:
+    """Return the name of the yard's end of a task's cable."""
+    return "t" + address.removeprefix("169.254.")

@@ -1,0 +1,273 @@
+"""Converts requests to calls of the Engine API.
+
+A call names the version that was read, so the engine refuses it if the object has changed since. A
+service's new spec is merged into the engine's own description of it (:mod:`.patch`).
+"""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import attrs
+
+from pyswarm.docker.api.client.mirror import Mirror
+from pyswarm.docker.api.client.patch import patched
+from pyswarm.docker.api.client.secret_digests import MARK, mark_of
+from pyswarm.docker.api.convert import show_config, show_secret, show_service_spec
+from pyswarm.docker.api.convert.networks import show_network_request
+from pyswarm.docker.api.convert.nodes import show_node_spec
+from pyswarm.docker.api.convert.objects import Json
+from pyswarm.docker.api.convert.payloads import payload_of
+from pyswarm.docker.api.swarm_spec import spec_json
+from pyswarm.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    OutOfSequence,
+    Unimplemented,
+)
+from pyswarm.model import Config, Secret, ServiceSpec, requests
+from pyswarm.model.auth import sealed_auth
+from pyswarm.model.label_settings import own_settings
+from pyswarm.model.labels import NAMESPACE, Labels, no_labels
+
+AUTH_HEADER = "X-Registry-Auth"
+
+
+@attrs.frozen
+class Call:
+    """One call. ``kind`` and ``id`` say what it writes; the answer to a creation has the id."""
+
+    method: str
+    path: str
+    kind: str
+    id: str = ""
+    query: Mapping[str, Any] = attrs.field(factory=dict)
+    body: Json | None = attrs.field(default=None, repr=False)
+    headers: Mapping[str, str] = attrs.field(factory=dict, repr=False)
+
+    @property
+    def is_repeatable(self) -> bool:
+        """Whether the call can be repeated safely if its outcome is unknown: a change names the
+        version it replaces, and a second removal has no effect."""
+        return bool(self.id)
+
+
+def call_for(request: Any, mirror: Mirror) -> Call:
+    """Return the call for a request. Raises ``Unimplemented`` for what a Docker swarm cannot do,
+    and ``OutOfSequence`` if the object is known to have changed."""
+    make = _CALLS.get(type(request))
+    if make is None:
+        what, hint = _MISSING.get(type(request), (f"take {type(request).__name__}", ""))
+        raise Unimplemented(f"a Docker swarm cannot {what}", hint=hint)
+    return make(request, mirror)
+
+
+# -- services
+
+
+def _create_service(request: requests.CreateService, mirror: Mirror) -> Call:
+    if request.after:
+        raise Unimplemented("Docker services do not wait for others to start first")
+    _check_settings(request.spec)
+    body = show_service_spec(request.spec)
+    return Call("POST", "/services/create", "service", body=body, headers=_auth(request.spec))
+
+
+def _update_service(request: requests.UpdateService, mirror: Mirror) -> Call:
+    said = _current(mirror, "service", request.service_id, request.version)
+    path = f"/services/{request.service_id}/update"
+    query: dict[str, Any] = {"version": request.version}
+    if request.resume:
+        raise Unimplemented(
+            "a Docker swarm does not resume a paused update",
+            hint="update the service with force=True, or roll it back",
+        )
+    if request.rollback:
+        return Call(
+            *("POST", path, "service", request.service_id),
+            query={**query, "rollback": "previous"},
+            body=said["Spec"],
+        )
+    service = mirror.store.service(request.service_id)
+    assert service is not None and request.spec is not None
+    update = service.update_status
+    if request.reason and update is not None and not update.state.has_ended:
+        raise FailedPrecondition(
+            f"the update of {service.spec.name} is {update.state}, and scaling would begin another"
+        )
+    _check_settings(request.spec, service.spec.labels)
+    old, new = show_service_spec(service.spec), show_service_spec(request.spec)
+    return Call(
+        *("POST", path, "service", request.service_id),
+        query=query,
+        body=patched(said["Spec"], old, new),
+        headers=_auth(request.spec),
+    )
+
+
+def _check_settings(spec: ServiceSpec, known: Labels = no_labels) -> None:
+    """Refuse pyswarm's own settings, which Docker would take for labels without effect."""
+    for name, text in own_settings(spec.labels).items():
+        if known.get(name) != text:
+            raise Unimplemented(f"a Docker swarm does not have the setting {name}")
+
+
+def _auth(spec: ServiceSpec) -> dict[str, str]:
+    """Return the header with the registry's credentials, which are not sent in the spec."""
+    container = spec.task.container
+    sealed = sealed_auth(container.registry_auth) if container is not None else None
+    return {} if sealed is None else {AUTH_HEADER: payload_of(sealed).decode("utf-8", "replace")}
+
+
+# -- networks, secrets, configs
+
+
+def _create_network(request: requests.CreateNetwork, mirror: Mirror) -> Call:
+    return Call("POST", "/networks/create", "network", body=show_network_request(request.spec))
+
+
+def _create_payload(request: requests.CreateSecret | requests.CreateConfig, mirror: Mirror) -> Call:
+    if request.payload is None and request.spec.driver is None:
+        raise FailedPrecondition(
+            f"nobody can read what {request.spec.name} was: Docker shows no secrets",
+            hint="deploy the files that have it",
+        )
+    data = b"" if request.payload is None else payload_of(request.payload)
+    if isinstance(request, requests.CreateSecret):
+        spec = show_secret(Secret("", request.spec))["Spec"]
+        if request.payload is not None:
+            spec["Data"] = base64.b64encode(data).decode()
+            spec["Labels"] = _marked(mirror, spec["Name"], spec["Labels"], data)
+        return Call("POST", "/secrets/create", "secret", body=spec)
+    if request.spec.driver is not None:
+        raise Unimplemented("Docker has no drivers for configs")
+    spec = show_config(Config("", request.spec), data)["Spec"]
+    return Call("POST", "/configs/create", "config", body=spec)
+
+
+def _marked(mirror: Mirror, name: str, labels: Json, payload: bytes) -> Json:
+    """Return a secret's labels, with a mark (:mod:`.marks`) if it belongs to a stack: only stacks'
+    secrets are compared."""
+    token = mirror.store.swarm.root_ca.manager_token
+    if not token or NAMESPACE not in labels:
+        return labels
+    return {**labels, MARK: mark_of(token, name, payload)}
+
+
+def comparison(secret: Secret, payload: bytes, mirror: Mirror) -> Call:
+    """Return a call that marks a secret. The engine refuses it as ``InvalidArgument`` if the secret
+    has another payload."""
+    said = _current(mirror, "secret", secret.id, secret.version)["Spec"]
+    labels = _marked(mirror, secret.spec.name, said.get("Labels") or {}, payload)
+    return Call(
+        *("POST", f"/secrets/{secret.id}/update", "secret", secret.id),
+        query={"version": secret.version},
+        body={**said, "Labels": labels, "Data": base64.b64encode(payload).decode()},
+    )
+
+
+def _update_labels(request: requests.UpdateSecret | requests.UpdateConfig_, mirror: Mirror) -> Call:
+    kind = "secret" if isinstance(request, requests.UpdateSecret) else "config"
+    said = _current(mirror, kind, request.id, request.version)
+    present = said["Spec"].get("Labels") or {}
+    mark = {MARK: present[MARK]} if MARK in present else {}
+    return Call(
+        *("POST", f"/{kind}s/{request.id}/update", kind, request.id),
+        query={"version": request.version},
+        body={**said["Spec"], "Labels": {**request.labels, **mark}},
+    )
+
+
+# -- nodes and the swarm
+
+
+def _update_node(request: requests.UpdateNode, mirror: Mirror) -> Call:
+    said = _current(mirror, "node", request.node_id, request.version)
+    node = mirror.store.node(request.node_id)
+    assert node is not None
+    if request.spec.membership is not node.spec.membership:
+        raise InvalidArgument("the membership of a node cannot be changed")
+    return Call(
+        *("POST", f"/nodes/{request.node_id}/update", "node", request.node_id),
+        query={"version": request.version},
+        body=patched(said["Spec"], show_node_spec(node.spec), show_node_spec(request.spec)),
+    )
+
+
+def _remove_node(request: requests.RemoveNode, mirror: Mirror) -> Call:
+    query = {"force": True} if request.force else {}
+    return Call("DELETE", f"/nodes/{request.node_id}", "node", request.node_id, query)
+
+
+def _update_swarm(request: requests.UpdateSwarm, mirror: Mirror) -> Call:
+    if request.root_ca is not None:
+        raise Unimplemented(
+            "the root of a Docker swarm is not replaced from here", hint="docker swarm ca --rotate"
+        )
+    swarm = mirror.store.swarm
+    said = _current(mirror, "swarm", swarm.id, request.version)
+    query: dict[str, Any] = {
+        "version": request.version,
+        "rotateWorkerToken": bool(request.rotate_worker_token),
+        "rotateManagerToken": bool(request.rotate_manager_token),
+        # When autolock is switched on, Docker creates a key itself.
+        "rotateManagerUnlockKey": request.rotate_unlock_key is not None and swarm.spec.autolock,
+    }
+    return Call(
+        *("POST", "/swarm/update", "swarm", swarm.id),
+        query=query,
+        body=patched(said["Spec"], spec_json(swarm.spec), spec_json(request.spec)),
+    )
+
+
+def _current(mirror: Mirror, kind: str, id: str, version: int) -> Json:
+    """Return the engine's description of the object at the version that a change replaces."""
+    said, known = mirror.said(kind, id), mirror.store.get(kind, id)
+    if said is None or known is None:
+        raise NotFound(f"{kind} {id} not found")
+    if known.version != version:
+        raise OutOfSequence("update out of sequence")
+    return said
+
+
+def _removal(kind: str, field: str) -> Callable[[Any, Mirror], Call]:
+    def make(request: Any, mirror: Mirror) -> Call:
+        id = getattr(request, field)
+        return Call("DELETE", f"/{kind}s/{id}", kind, id)
+
+    return make
+
+
+def _remove_task(request: requests.RemoveTask, mirror: Mirror) -> Call:
+    raise Unimplemented(
+        "a Docker swarm removes tasks itself",
+        hint="scale the service, or update it with force=True for new tasks",
+    )
+
+
+_MISSING = {
+    requests.MoveTasks: (
+        "move single tasks",
+        "`docker service update --force` places all of a service anew",
+    )
+}
+_CALLS: dict[type, Callable[[Any, Mirror], Call]] = {
+    requests.CreateService: _create_service,
+    requests.UpdateService: _update_service,
+    requests.RemoveService: _removal("service", "service_id"),
+    requests.CreateNetwork: _create_network,
+    requests.RemoveNetwork: _removal("network", "id"),
+    requests.CreateSecret: _create_payload,
+    requests.CreateConfig: _create_payload,
+    requests.UpdateSecret: _update_labels,
+    requests.UpdateConfig_: _update_labels,
+    requests.RemoveSecret: _removal("secret", "id"),
+    requests.RemoveConfig: _removal("config", "id"),
+    requests.UpdateNode: _update_node,
+    requests.RemoveNode: _remove_node,
+    requests.UpdateSwarm: _update_swarm,
+    requests.RemoveTask: _remove_task,
+}

@@ -1,0 +1,249 @@
+"""A store that mirrors a Docker swarm, as its engine describes it.
+
+Each answer replaces the part that was queried: its objects are written, and those that it no longer
+has are removed. The actual changes are one commit, so watches and events work as on a swarm of
+pyswarm's. The JSON is kept beside each object: a change is merged into it, and so keeps the fields
+that are not known here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any
+
+import attrs
+
+from pyswarm.docker.api.client.read_set import ALL_KINDS, Look
+from pyswarm.docker.api.client.secret_digests import without_mark
+from pyswarm.docker.api.convert.objects import (
+    SIMPLE_NETWORKS,
+    Json,
+    attached_network_of,
+    config_of,
+    network_of,
+    node_of,
+    secret_of,
+    service_of,
+    swarm_of,
+)
+from pyswarm.docker.api.convert.task_objects import TaskReader
+from pyswarm.errors import SwarmError
+from pyswarm.machine import Reason
+from pyswarm.model import MountType, Secret
+from pyswarm.store import Change, Commit, Store
+
+SEEN = Reason("seen")  # the reason of every change: an engine gives none
+
+
+def _secret_of(data: Json) -> Secret:
+    secret = secret_of(data)
+    labels = without_mark(secret.spec.labels)
+    return attrs.evolve(secret, spec=attrs.evolve(secret.spec, labels=labels))
+
+
+_READERS = {
+    "swarm": swarm_of,
+    "node": node_of,
+    "network": network_of,
+    "secret": _secret_of,
+    "config": config_of,
+}
+
+UNREADABLE = (SwarmError, LookupError, TypeError, ValueError, AttributeError)
+"""The errors of converting an object that this version does not understand."""
+
+NOTHING: Json = {"Spec": {}}
+
+Draft = dict[str, dict[str, Any]]  # kind → id → the object as it is now, None if it is gone
+
+
+class Mirror:
+    """The swarm as the engine last described it."""
+
+    def __init__(self) -> None:
+        self.store = Store()
+        self.unread: dict[str, str] = {}
+        """Objects that could not be read, by kind and id, with the reason: they are left out."""
+        self._said: dict[str, dict[str, Json]] = {kind: {} for kind in ALL_KINDS}
+        self._asked = 0
+        self._open: dict[int, None] = {}
+        self._told: dict[tuple[str, str], int] = {}
+        """The number of the latest query that returned an object, kept while older queries are
+        open: answers overtake each other."""
+        self._tasks = TaskReader()
+
+    def said(self, kind: str, id: str) -> Json | None:
+        """Return the JSON of an object, as it was last read."""
+        return self._said[kind].get(id)
+
+    def ask(self) -> int:
+        """Begin a query; return its number, for :meth:`take` or :meth:`give_up`."""
+        self._asked += 1
+        self._open[self._asked] = None
+        return self._asked
+
+    def give_up(self, asked: int) -> None:
+        """End a query: no more answers will come."""
+        self._open.pop(asked, None)
+        if not self._open:
+            self._told.clear()
+
+    def take(
+        self, answers: Mapping[Look, Sequence[Json]], now: float, asked: int = 0
+    ) -> Commit | None:
+        """Replace these parts by the answers. Return the changes, or None if there are none."""
+        asked = asked or self.ask()
+        try:
+            return self._take_all(answers, now, asked)
+        finally:
+            self.give_up(asked)
+
+    def _take_all(
+        self, answers: Mapping[Look, Sequence[Json]], now: float, asked: int
+    ) -> Commit | None:
+        draft: Draft = {kind: {} for kind in ALL_KINDS}
+        for kind in ALL_KINDS:  # tasks last: they are read with their services
+            for look, items in answers.items():
+                if look.kind == kind:
+                    self._take(look, items, asked, draft)
+        self._follow_services(draft)
+        changes = {kind: self._changes(kind, found) for kind, found in draft.items()}
+        if not any(changes.values()):
+            return None
+        seen = [one.new.version for found in changes.values() for one in found.values() if one.new]
+        return self.store.mirror(max(self.store.version + 1, *seen, 0), now, changes)
+
+    def _take(self, look: Look, items: Sequence[Json], asked: int, draft: Draft) -> None:
+        kind, said = look.kind, self._said[look.kind]
+        found: dict[str, None] = {}
+        for data in items:
+            id = data["Id"] if kind == "network" else data["ID"]
+            found[id] = None
+            if self._is_news(kind, id, asked) and said.get(id) != data:
+                said[id] = data
+                self._read(kind, id, draft)
+        for id in [id for id in self._known(look) if id not in found]:
+            if not self._is_news(kind, id, asked):
+                continue
+            said.pop(id, None)
+            self.unread.pop(f"{kind} {id}", None)
+            draft[kind][id] = None
+
+    def _is_news(self, kind: str, id: str, asked: int) -> bool:
+        """Whether no later query has returned this object already."""
+        if self._told.get((kind, id), 0) > asked:
+            return False
+        self._told[kind, id] = asked
+        return True
+
+    def _known(self, look: Look) -> Iterable[str]:
+        """Return the ids that an answer to ``look`` would have if nothing had changed."""
+        if look.by == "id":
+            return (look.key,)
+        if look.by:
+            return [task.id for task in self.store.select("task", look.by, look.key)]
+        return self._said[look.kind]
+
+    def _read(self, kind: str, id: str, draft: Draft) -> None:
+        """Convert the JSON of an object. One that this version does not understand must not hide
+        all the others."""
+        data = self._said[kind][id]
+        try:
+            found = self._converted(kind, data, draft)
+        except UNREADABLE as problem:
+            self.unread[f"{kind} {id}"] = str(problem) or repr(problem)
+            found = None
+        else:
+            self.unread.pop(f"{kind} {id}", None)
+        draft[kind][id] = found
+
+    def _converted(self, kind: str, data: Json, draft: Draft) -> Any:
+        if kind not in ("service", "task"):
+            return _READERS[kind](data)
+        try:
+            return self._with_mounts(kind, data, draft)
+        except UNREADABLE:
+            return self._with_mounts(kind, with_known_mounts(data), draft)
+
+    def _with_mounts(self, kind: str, data: Json, draft: Draft) -> Any:
+        if kind == "task":
+            return self._task(data, draft)
+        return service_of(data, self.store.service(data["ID"]))
+
+    def _task(self, data: Json, draft: Draft) -> Any:
+        service_id = data.get("ServiceID", "")
+        services = draft["service"]
+        service = services[service_id] if service_id in services else self.store.service(service_id)
+        for one in data.get("NetworksAttachments") or ():
+            network = one.get("Network") or {}
+            if (network.get("Spec") or {}).get("Name") in SIMPLE_NETWORKS:  # in no list
+                draft["network"].setdefault(network["ID"], attached_network_of(network))
+        swarm = next(iter(draft["swarm"].values()), None)
+        if swarm is None and self.store.has_swarm:
+            swarm = self.store.swarm
+        default = swarm.spec.default_log_driver if swarm is not None else None
+        return self._tasks.read(self._with_networks(data, service_id), service, default)
+
+    def _with_networks(self, data: Json, service_id: str) -> Json:
+        """Return a task with the networks that its service has beside the template, where old
+        clients and docker-py put them: the engine attaches the task to them, but does not repeat
+        them in its spec."""
+        beside = self._said["service"].get(service_id, NOTHING)["Spec"].get("Networks")
+        spec = data.get("Spec") or {}
+        if not beside or spec.get("Networks"):
+            return data
+        return {**data, "Spec": {**spec, "Networks": beside}}
+
+    def _follow_services(self, draft: Draft) -> None:
+        """Convert the tasks of changed services again."""
+        for service_id, service in list(draft["service"].items()):
+            if service is None:
+                continue
+            for task in self.store.tasks_of_service(service_id):
+                if task.id not in draft["task"]:
+                    self._read("task", task.id, draft)
+
+    def _changes(self, kind: str, found: Mapping[str, Any]) -> dict[str, Change]:
+        """Return the actual changes of a kind; new objects in order of their creation."""
+        changes = {}
+        for id, new in sorted(found.items(), key=_age):
+            old = self.store.get(kind, id)
+            if old is not new and old != new:
+                changes[id] = Change(kind, old, new, SEEN)
+        return changes
+
+
+def _age(item: tuple[str, Any]) -> tuple[float, str]:
+    id, thing = item
+    return (0.0 if thing is None else thing.created_at, id)
+
+
+KNOWN = ("", *(str(kind) for kind in MountType if kind is not MountType.IMAGE))
+FIELDS = ("Source", "Target", "ReadOnly")
+SPECS = ("Spec", "PreviousSpec")
+
+
+def with_known_mounts(data: Json) -> Json:
+    """Return a service or task with bind mounts in place of mounts of unknown types. This is for
+    reading only: a change is merged into the engine's own JSON."""
+    return {name: _known(value) if name in SPECS else value for name, value in data.items()}
+
+
+def _known(spec: Any) -> Any:
+    """Convert the spec of a service, which has a template, or of a task, which is like one."""
+    if not isinstance(spec, dict):
+        return spec
+    if "TaskTemplate" in spec:
+        return {**spec, "TaskTemplate": _known(spec["TaskTemplate"])}
+    container = spec.get("ContainerSpec")
+    if not isinstance(container, dict) or not container.get("Mounts"):
+        return spec
+    return {**spec, "ContainerSpec": {**container, "Mounts": [*_mounts(container["Mounts"])]}}
+
+
+def _mounts(mounts: list[Json]) -> Iterator[Json]:
+    for mount in mounts:
+        if mount.get("Type", "").lower() in KNOWN:
+            yield mount
+        else:
+            yield {"Type": "bind", **{name: mount[name] for name in FIELDS if name in mount}}

@@ -1,0 +1,66 @@
+"""Converts an engine's refusals to the errors that a swarm of pyswarm's raises: the inverse of
+:mod:`pyswarm.docker.api.errors`.
+"""
+
+from __future__ import annotations
+
+import re
+
+from pyswarm import errors
+
+_RELAYED = re.compile(r"rpc error: code = (\w+) desc = (.*)", re.DOTALL)
+
+_BY_NAME: dict[str, type[errors.SwarmError]] = {
+    "InvalidArgument": errors.InvalidArgument,
+    "FailedPrecondition": errors.FailedPrecondition,
+    "Unauthenticated": errors.Unauthenticated,
+    "PermissionDenied": errors.PermissionDenied,
+    "NotFound": errors.NotFound,
+    "AlreadyExists": errors.AlreadyExists,
+    "Unimplemented": errors.Unimplemented,
+    "Unavailable": errors.Unavailable,
+    "DeadlineExceeded": errors.DeadlineExceeded,
+    "ResourceExhausted": errors.ResourceExhausted,
+}
+"""Errors by the managers' codes."""
+
+_BY_STATUS: dict[int, type[errors.SwarmError]] = {
+    400: errors.InvalidArgument,
+    401: errors.Unauthenticated,
+    403: errors.PermissionDenied,
+    404: errors.NotFound,
+    406: errors.FailedPrecondition,
+    409: errors.AlreadyExists,
+    501: errors.Unimplemented,
+}
+"""Errors by HTTP status, for what the engine itself refuses."""
+
+LEADERLESS = "leaderless"
+"""A key in an error's details: the engine answers, and its swarm may get a leader soon."""
+
+NO_LEADER = "an election takes up to 20 s, and needs more than half of the managers"
+
+_BY_WORDS: tuple[tuple[str, type[errors.SwarmError], str], ...] = (
+    ("update out of sequence", errors.OutOfSequence, "read it again and decide anew"),
+    ("does not have a leader", errors.Unavailable, NO_LEADER),
+    ("is not a swarm manager", errors.FailedPrecondition, "connect to a manager: docker node ls"),
+    ("needs to be unlocked", errors.Locked, "docker swarm unlock"),
+)
+"""Errors that only the text identifies, since their code is ``Unknown``."""
+
+
+def refusal(status: int, text: str) -> errors.SwarmError:
+    """Return the error for an engine's answer, without the prefix of the managers' transport."""
+    relayed = _RELAYED.fullmatch(text.strip())
+    name, said = relayed.groups() if relayed is not None else ("", text.strip())
+    for words, kind, hint in _BY_WORDS:
+        if words in said:
+            details = {LEADERLESS: True} if kind is errors.Unavailable else {}
+            return kind(said, hint=hint, details=details)
+    kind = _BY_NAME.get(name) or _BY_STATUS.get(status) or errors.FailedPrecondition
+    if kind is errors.DeadlineExceeded:  # the managers' own limit, not the caller's
+        details = {LEADERLESS: True}
+        return errors.Unavailable(
+            f"the managers did not answer in time: {said}", details=details, outcome="unknown"
+        )
+    return kind(said)

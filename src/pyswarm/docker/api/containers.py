@@ -1,0 +1,380 @@
+"""``/containers``: this node's tasks, shown as containers.
+
+Clients can list them, read their logs, run commands in them (:mod:`pyswarm.docker.api.execs`) and
+end them. An ended task fails as if its process had been killed, and the swarm may restart it.
+Creating containers is not supported. A task has no standard input: what an attached client sends is
+discarded.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from typing import Any
+
+from pyswarm.docker.api.container_stats import shown_usage
+from pyswarm.docker.api.container_view import (
+    Names,
+    image_of,
+    inspected,
+    labels_of,
+    listed,
+    state_of,
+)
+from pyswarm.docker.api.errors import TASKS_ONLY, Refused
+from pyswarm.docker.api.filters import Filters, filters_of, has_labels, is_true, strict_bool
+from pyswarm.docker.api.host_info import HostInfo
+from pyswarm.docker.api.local import (
+    AttachedNetworks,
+    Container,
+    Containers,
+    LogOptions,
+    Processes,
+    Sample,
+)
+from pyswarm.docker.api.logs import attached, check_streams, log_options, streamed
+from pyswarm.docker.api.messages import Conversation, HttpRequest, Response, Route, Streamed
+from pyswarm.docker.api.operations import (
+    AwaitEnd,
+    HostOperation,
+    Live,
+    Local,
+    Read,
+    ReadLocalLogs,
+    WatchUsage,
+)
+from pyswarm.docker.api.patterns import matches
+from pyswarm.docker.api.rendering import answer, document
+from pyswarm.docker.api.versions import as_recorded
+from pyswarm.errors import InvalidArgument, SwarmError
+from pyswarm.model import Protocol
+from pyswarm.model.engine import Volume
+from pyswarm.model.host_ports import published_on_host
+from pyswarm.model.objects import NO_READING
+from pyswarm.store import Reader
+
+FILTERS = (
+    *("ancestor", "before", "exited", "expose", "health", "id", "is-task", "isolation", "label"),
+    *("name", "network", "publish", "since", "status", "volume"),
+)
+CONDITIONS = ("", "not-running", "next-exit", "removed")
+"""Conditions that a client can wait for. A task ends once, so all of them mean its end."""
+
+STATUSES = ("created", "restarting", "running", "removing", "paused", "exited", "dead")
+HEALTHS = ("starting", "healthy", "unhealthy", "none")
+
+
+# -- finding
+
+
+def find_container(reference: str) -> Generator[Any, Any, Container]:
+    """Find a container by id, name or id prefix, or by the id of its task."""
+    found: Containers = yield Local("containers")
+    name = reference.removeprefix("/")
+    for one in found.all:
+        if reference in (one.id, one.task.id) or name == one.task.name:
+            return one
+    begun = [one for one in found.all if one.id.startswith(reference)]
+    if len(begun) > 1:
+        raise Refused(400, f"multiple IDs found with provided prefix: {reference}")
+    if not begun:
+        raise Refused(404, f"No such container: {reference}")
+    return begun[0]
+
+
+def check_runs(one: Container, request: HttpRequest) -> None:
+    """Raise ``Refused`` unless the task is running."""
+    if state_of(one) != "running":
+        word = "Container" if as_recorded(request.version) else "container"
+        raise Refused(409, f"{word} {one.id} is not running")
+
+
+def _networks() -> Generator[Any, Any, Names]:
+    """Return the names of networks by id; on a worker, only of its own networks."""
+
+    def question(reader: Reader, live: Live) -> dict[str, str]:
+        return {network.id: network.spec.name for network in reader.networks()}
+
+    try:
+        names: Names = yield Read(question, stale=True)
+    except SwarmError:
+        here: AttachedNetworks = yield Local("networks")
+        return {network.id: network.spec.name for network in here.networks}
+    return names
+
+
+# -- reading
+
+
+def list_containers(request: HttpRequest) -> Conversation:
+    """List the running containers, or with ``all`` also those that have ended."""
+    filters = filters_of(request, FILTERS)
+    _check_filters(request, filters)
+    found: Containers = yield Local("containers")
+    networks = yield from _networks()
+    asked = {"status", "exited", "before", "since"}.intersection(filters)
+    everything = is_true(request.param("all")) or bool(asked)
+    chosen = [
+        one
+        for one in _between(found.all, filters)
+        if (everything or state_of(one) == "running") and _is_wanted(one, filters, networks)
+    ]
+    limit = request.param("limit")
+    if limit.isascii() and limit.isdigit() and int(limit[:9]):
+        chosen = chosen[: int(limit[:9])]
+    return answer([listed(one, networks, found.now) for one in chosen])
+
+
+def _check_filters(request: HttpRequest, filters: Filters) -> None:
+    """Refuse unknown words and malformed numbers in filters, with Go's messages."""
+    recorded = as_recorded(request.version)
+    invalid = "Invalid" if recorded else "invalid"
+    for word in filters.get("status", ()):
+        if word not in STATUSES:
+            raise Refused(400, f"{invalid} filter 'status={word}'")
+    for word in filters.get("health", ()):
+        if word not in HEALTHS:
+            raise Refused(400, f"Unrecognised filter value for health: {word}")
+    for word in filters.get("is-task", ()):
+        if strict_bool(word) is None:
+            raise Refused(400, f"{invalid} filter 'is-task=[{word}]'")
+    for word in (*filters.get("exited", ()), request.param("limit") or "0"):
+        if not _INTEGER.fullmatch(word):
+            why = f'strconv.Atoi: parsing "{word}": invalid syntax'
+            raise Refused(500 if recorded else 400, why)
+    for name in ("publish", "expose"):
+        for word in filters.get(name, ()):
+            if not _PORTS.fullmatch(word):
+                raise Refused(500 if recorded else 400, f"error while looking up for {name} {word}")
+
+
+_INTEGER = re.compile(r"[+-]?[0-9]{1,18}")
+_PORTS = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/([a-z]+))?")
+
+
+def _has_port(ports: Iterable[tuple[int, Protocol]], wanted: str) -> bool:
+    """Whether one of the ports is in ``first[-last][/protocol]``."""
+    found = _PORTS.fullmatch(wanted)
+    assert found is not None  # checked
+    first, last = int(found[1]), int(found[2] or found[1])
+    protocol = found[3] or str(Protocol.TCP)
+    return any(first <= number <= last and str(kind) == protocol for number, kind in ports)
+
+
+def _between(containers: Sequence[Container], filters: Filters) -> Sequence[Container]:
+    """Apply the filters ``before`` and ``since`` to a list with the newest first."""
+    for reference in filters.get("before", ()):
+        containers = containers[_place(containers, reference) + 1 :]
+    for reference in filters.get("since", ()):
+        containers = containers[: _place(containers, reference)]
+    return containers
+
+
+def _place(containers: Sequence[Container], reference: str) -> int:
+    for place, one in enumerate(containers):
+        if one.task.name == reference or one.id.startswith(reference):
+            return place
+    raise Refused(404, f"No such container: {reference}")
+
+
+_TESTS: Mapping[str, Callable[[Container, str], bool]] = {
+    "id": lambda one, value: value in one.id,
+    "name": lambda one, value: matches(value, one.task.name),
+    "status": lambda one, value: value == state_of(one),
+    "exited": lambda one, value: state_of(one) == "exited" and value == str(one.task.exit_code),
+    "health": lambda one, value: value == (one.health or "none"),
+    "ancestor": lambda one, value: value in (_image(one), _image(one).rpartition(":")[0]),
+    "volume": lambda one, value: any(value in (m.source, m.target) for m in _mounts(one)),
+    "is-task": lambda one, value: is_true(value),
+    "publish": lambda one, value: _has_port(
+        [(port.published_port, port.protocol) for port in published_on_host(one.task.port_status)],
+        value,
+    ),
+    "expose": lambda one, value: _has_port(
+        [(port.target_port, port.protocol) for port in published_on_host(one.task.port_status)],
+        value,
+    ),
+}
+
+
+def _is_wanted(one: Container, filters: Filters, networks: Names) -> bool:
+    for name, test in _TESTS.items():
+        if name in filters and not any(test(one, value) for value in filters[name]):
+            return False
+    attached = [network.network_id for network in one.task.networks]
+    attached += [networks[id] for id in attached if id in networks]
+    wanted = filters.get("network", ())
+    if wanted and not any(value in attached for value in wanted):
+        return False
+    return has_labels(labels_of(one), filters.get("label", ()))
+
+
+def _image(one: Container) -> str:
+    container = one.task.spec.container
+    return image_of(container) if container is not None else ""
+
+
+def _mounts(one: Container) -> Sequence[Any]:
+    container = one.task.spec.container
+    return container.mounts if container is not None else ()
+
+
+def inspect(request: HttpRequest, reference: str) -> Conversation:
+    one = yield from find_container(reference)
+    networks = yield from _networks()
+    volumes: tuple[Volume, ...] = yield Local("volumes")
+    return answer(inspected(one, networks, {volume.name: volume.path for volume in volumes}))
+
+
+def read_logs(request: HttpRequest, reference: str) -> Conversation:
+    check_streams(request)
+    one = yield from find_container(reference)
+    _check_log(one)
+    container = one.task.spec.container
+    source = ReadLocalLogs(one.task.id, log_options(request))
+    return streamed(request, source, tty=container is not None and container.tty)
+
+
+def _check_log(one: Container) -> None:
+    if not one.task.keeps_log:
+        raise Refused(501, NO_READING)
+
+
+def attach(request: HttpRequest, reference: str) -> Conversation:
+    """Stream a task's output over the connection itself; with ``logs``, earlier output too."""
+    one = yield from find_container(reference)
+    if is_true(request.param("logs")):
+        _check_log(one)
+    options = LogOptions(
+        stdout=is_true(request.param("stdout")),
+        stderr=is_true(request.param("stderr")),
+        follow=is_true(request.param("stream")),
+        tail=None if is_true(request.param("logs")) else 0,
+    )
+    container = one.task.spec.container
+    tty = container is not None and container.tty
+    return attached(request, ReadLocalLogs(one.task.id, options), tty=tty)
+
+
+def top(request: HttpRequest, reference: str) -> Conversation:
+    """List the processes of a container, like ``ps``."""
+    one = yield from find_container(reference)
+    check_runs(one, request)
+    arguments = request.param("ps_args") or "-ef"
+    if own := OWN_TITLE.search(arguments):
+        raise Refused(500, f'specifying "{own[0]}" is not allowed')
+    found: Processes = yield Local("processes", (one.task.id, arguments))
+    return answer({"Processes": [list(row) for row in found.rows], "Titles": list(found.titles)})
+
+
+OWN_TITLE = re.compile(r"\S*=\s*PID\S*")
+"""Another column with the title PID would show the wrong processes."""
+
+
+def usage(request: HttpRequest, reference: str) -> Conversation:
+    """Stream a container's resource usage. A single answer includes an earlier sample to compare
+    with, unless the client wants none."""
+    one = yield from find_container(reference)
+    is_stream, one_shot = is_true(request.param("stream", "1")), is_true(request.param("one-shot"))
+    if is_stream and one_shot:
+        raise Refused(400, "cannot have stream=true and one-shot=true")
+    facts: HostInfo = yield HostOperation("facts")
+    if state_of(one) != "running":
+        return answer(shown_usage(one, facts, None, None))
+
+    def encode(pair: tuple[Sample | None, Sample | None]) -> bytes:
+        return document(shown_usage(one, facts, *pair))
+
+    once = not is_stream
+    return Streamed(WatchUsage(one.task.id, once, is_primed=once and not one_shot), encode)
+
+
+# -- ending
+
+
+def kill(request: HttpRequest, reference: str) -> Conversation:
+    """Send a signal to a container; by default, end it at once."""
+    recorded, signal = as_recorded(request.version), request.param("signal")
+    cannot = f"{'C' if recorded else 'c'}annot kill container: {reference}: "
+    try:
+        one = yield from find_container(reference)
+        check_runs(one, request)
+        yield Local("signal", (one.task.id, signal))
+    except Refused as refused:
+        raise Refused(refused.status, cannot + refused.message) from None
+    except InvalidArgument as unknown:  # an unknown signal
+        text = f"Invalid signal: {signal}" if recorded else cannot + unknown.message
+        raise Refused(400, text) from None
+    return Response(204)
+
+
+def stop(request: HttpRequest, reference: str) -> Conversation:
+    """Ask a container to stop, and kill it after ``t`` seconds."""
+    one = yield from find_container(reference)
+    if state_of(one) != "running":
+        return Response(304)
+    text = request.param("t")
+    seconds = float(text) if text.isascii() and text.isdigit() and len(text) < 9 else None
+    yield Local("stop", (one.task.id, seconds))
+    return Response(204)
+
+
+def remove(request: HttpRequest, reference: str) -> Conversation:
+    """Remove a container with its log; one that runs needs ``force``, and its task fails."""
+    one = yield from find_container(reference)
+    if state_of(one) == "running" and not is_true(request.param("force")):
+        raise Refused(
+            409,
+            f"You cannot remove a running container {one.id}. Stop the container before attempting "
+            "removal or force remove"
+            if as_recorded(request.version)
+            else f"cannot remove container {reference!r}: container is running: stop the container "
+            "before removing or force remove",
+        )
+    yield Local("remove", (one.task.id,))
+    return Response(204)
+
+
+def await_end(request: HttpRequest, reference: str) -> Conversation:
+    """Wait for a container's end and return the exit code."""
+    condition = request.param("condition")
+    if condition not in CONDITIONS and not as_recorded(request.version):
+        raise Refused(400, f'invalid condition: "{condition}"')
+    one = yield from find_container(reference)
+
+    def encode(code: int) -> bytes:
+        return document({"StatusCode": code})
+
+    return Streamed(AwaitEnd(one.task.id), encode)
+
+
+def refuse(request: HttpRequest, reference: str) -> Conversation:
+    """Refuse an operation that tasks do not support, unless the container does not exist."""
+    yield from find_container(reference)
+    why = HOST_FILES if request.path.endswith("/archive") else TASKS_ONLY
+    raise Refused(501, f"{request.method} {request.path}: {why}")
+
+
+HOST_FILES = "tasks of this node are processes and have the files of its host: copy them there"
+NOT_FOR_TASKS = (
+    *("POST start", "POST restart", "POST pause", "POST unpause", "POST rename", "POST update"),
+    *("POST resize", "GET changes", "GET export", "GET archive", "PUT archive"),
+    *("HEAD archive", "GET attach/ws"),
+)
+
+ROUTES: tuple[Route, ...] = (
+    Route("GET", "/containers/json", list_containers),
+    Route("GET", "/containers/{id...}/json", inspect),
+    Route("GET", "/containers/{id}/logs", read_logs),
+    Route("POST", "/containers/{id}/attach", attach),
+    Route("GET", "/containers/{id}/top", top),
+    Route("GET", "/containers/{id}/stats", usage),
+    Route("POST", "/containers/{id}/kill", kill),
+    Route("POST", "/containers/{id}/stop", stop),
+    Route("POST", "/containers/{id}/wait", await_end),
+    Route("DELETE", "/containers/{id}", remove),
+    *(
+        Route(method, f"/containers/{{id}}/{verb}", refuse)
+        for method, verb in (one.split() for one in NOT_FOR_TASKS)
+    ),
+)

@@ -1,0 +1,175 @@
+"""Conversion of networks: create requests, lists and inspection, and the attachments of tasks."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from pyswarm.docker.api.convert.parts import (
+    Alike,
+    GoStruct,
+    driver,
+    head,
+    labelled,
+    omitempty,
+    text_map,
+)
+from pyswarm.docker.api.messages import ApiVersion
+from pyswarm.docker.api.rendering import time_text
+from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec
+from pyswarm.model.objects import PREDEFINED_LABEL as PREDEFINED_LABEL
+
+SCOPE = "swarm"
+IPAM_DRIVER = "default"
+SWARMS_OWN = NetworkSpec(name="ingress", ingress=True)
+"""The network that every new swarm creates itself, without a request that describes it."""
+
+WITH_IPV4: ApiVersion = (1, 48)  # the first version that shows whether a network has IPv4
+
+
+RANGE = Alike(
+    IPAMConfig, Subnet="subnet", IPRange="range", Gateway="gateway", AuxiliaryAddresses="reserved"
+)
+SWARMS_RANGE = Alike(IPAMConfig, Subnet="subnet", Range="range", Gateway="gateway")
+"""The same range in a task's attachment."""
+
+
+def network_spec_of(data: GoStruct) -> NetworkSpec:
+    """Convert a decoded create request to a network spec."""
+    source = data.pointer("ConfigFrom")
+    return NetworkSpec(
+        name=data.text("Name"),
+        labels=data.map("Labels"),
+        driver=data.text("Driver"),
+        driver_options=data.map("Options"),
+        ipv6=data.flag("EnableIPv6"),
+        internal=data.flag("Internal"),
+        attachable=data.flag("Attachable"),
+        ingress=data.flag("Ingress"),
+        ipam=_ipam_of(data.pointer("IPAM")),
+        config_from="" if source is None else source.text("Network"),
+    )
+
+
+def _ipam_of(data: GoStruct | None) -> IPAMOptions:
+    if data is None:
+        return IPAMOptions()
+    configs = tuple(RANGE.made(one) for one in data.each("Config"))
+    return IPAMOptions(data.text("Driver") or IPAM_DRIVER, configs, data.map("Options"))
+
+
+def show_network_request(spec: NetworkSpec) -> dict[str, Any]:
+    """Convert a network spec to the request that creates it."""
+    return {
+        "Name": spec.name,
+        "Driver": spec.driver,
+        "EnableIPv6": spec.ipv6,
+        "Internal": spec.internal,
+        "Attachable": spec.attachable,
+        "IPAM": {
+            "Driver": spec.ipam.driver,
+            "Config": [RANGE.whole(one) for one in spec.ipam.configs],
+            "Options": dict(spec.ipam.options),
+        },
+        "Options": dict(spec.driver_options),
+        "Labels": dict(spec.labels),
+        **omitempty(Ingress=spec.ingress, ConfigFrom=omitempty(Network=spec.config_from)),
+    }
+
+
+def show_network(network: Network, version: ApiVersion) -> dict[str, Any]:
+    """Convert a network to JSON for a list, without what runs on this node."""
+    spec = network.spec
+    is_placed = bool(network.ipam)
+    return network_resource(
+        version,
+        Name=spec.name,
+        Id=network.id,
+        Created=time_text(network.created_at),
+        Scope=SCOPE,
+        Driver=spec.driver,
+        EnableIPv6=spec.ipv6,
+        IPAM={
+            "Driver": (spec.ipam.driver or IPAM_DRIVER) if is_placed else "",
+            "Options": (dict(spec.ipam.options) or None) if is_placed else None,
+            "Config": [RANGE.show(one) for one in network.ipam],
+        },
+        Internal=spec.internal,
+        Attachable=spec.attachable,
+        Ingress=spec.ingress,
+        ConfigFrom={"Network": spec.config_from},
+        Options=_options(network) or None,
+        Labels=dict(spec.labels) or None,
+    )
+
+
+def network_resource(version: ApiVersion, **said: Any) -> dict[str, Any]:
+    """Return all fields of a network, in Docker's order; missing ones have Go's zero values."""
+    ipv4 = {"EnableIPv4": True} if version >= WITH_IPV4 else {}
+    return {
+        "Name": said["Name"],
+        "Id": said["Id"],
+        "Created": said["Created"],
+        "Scope": said["Scope"],
+        "Driver": said["Driver"],
+        **ipv4,
+        "EnableIPv6": said.get("EnableIPv6", False),
+        "IPAM": said["IPAM"],
+        "Internal": said.get("Internal", False),
+        "Attachable": said.get("Attachable", False),
+        "Ingress": said.get("Ingress", False),
+        "ConfigFrom": said.get("ConfigFrom", {"Network": ""}),
+        "ConfigOnly": False,
+        "Containers": said.get("Containers"),
+        "Options": said["Options"],
+        "Labels": said["Labels"],
+    }
+
+
+def _options(network: Network) -> dict[str, str]:
+    """Return the requested driver options, and those that the driver chose (VXLAN ids)."""
+    return text_map({**network.spec.driver_options, **network.driver_state})
+
+
+# -- in a task
+
+
+def show_attached_network(network: Network) -> dict[str, Any]:
+    """Convert a network to JSON as part of a task's attachment."""
+    spec = network.spec
+    shown = {
+        **head(network),
+        "Spec": {
+            **labelled(spec.name, spec.labels),
+            "DriverConfiguration": {}
+            if spec == SWARMS_OWN
+            else driver(spec.driver, spec.driver_options),
+            **omitempty(
+                IPv6Enabled=spec.ipv6,
+                Internal=spec.internal,
+                Attachable=spec.attachable,
+                Ingress=spec.ingress,
+                IPAMOptions=_show_wanted(spec),
+                ConfigFrom=omitempty(Network=spec.config_from),
+            ),
+            "Scope": SCOPE,
+        },
+        "DriverState": driver(spec.driver, _options(network)) if network.driver_state else {},
+    }
+    if network.ipam:
+        shown["IPAMOptions"] = {
+            "Driver": driver(spec.ipam.driver or IPAM_DRIVER, spec.ipam.options),
+            "Configs": [SWARMS_RANGE.show(one) for one in network.ipam],
+        }
+    return shown
+
+
+def _show_wanted(spec: NetworkSpec) -> dict[str, Any]:
+    """Return the IPAM options that were requested; empty for the swarm's own network."""
+    if spec == SWARMS_OWN:
+        return {"Driver": {}}
+    if not spec.ipam.driver and not spec.ipam.configs:
+        return {}
+    return {
+        "Driver": driver(spec.ipam.driver, spec.ipam.options),
+        **omitempty(Configs=[SWARMS_RANGE.show(one) for one in spec.ipam.configs]),
+    }

@@ -1,0 +1,321 @@
+"""Conversion of services: their spec, their endpoint, and the state of their update."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Sequence
+from typing import Any
+
+import attrs
+
+from pyswarm.docker.api.convert.parts import (
+    GoStruct,
+    duration,
+    head,
+    labelled,
+    member,
+    nonnull,
+    number,
+    omitempty,
+    quoted,
+    seconds,
+    version,
+)
+from pyswarm.docker.api.convert.tasks import PLUGIN, show_port, show_task_spec, task_spec_of
+from pyswarm.docker.api.rendering import time_text
+from pyswarm.errors import InvalidArgument
+from pyswarm.model import (
+    DNSConfig,
+    EndpointMode,
+    EndpointSpec,
+    FailureAction,
+    Global,
+    GlobalJob,
+    JobStatus,
+    PortConfig,
+    Protocol,
+    PublishMode,
+    Replicated,
+    ReplicatedJob,
+    RestartPolicy,
+    Service,
+    ServiceMode,
+    ServiceSpec,
+    Task,
+    TaskSpec,
+    TaskState,
+    UpdateConfig,
+    UpdateOrder,
+    UpdateStatus,
+)
+from pyswarm.model.defaults import RESTART, ROLLBACK, STOP_GRACE_PERIOD, UPDATE
+from pyswarm.model.specs import PLACEMENT, RESOURCES
+
+
+def service_spec_of(data: GoStruct) -> ServiceSpec:
+    """Convert a decoded body (:data:`.shapes.SERVICE_SPEC`) to a service spec.
+
+    Raises ``InvalidArgument`` where Docker's conversion fails, in the same order.
+    """
+    template = data.struct("TaskTemplate")
+    is_plugin = template.text("Runtime") == PLUGIN and template.pointer("PluginSpec") is not None
+    if is_plugin and data.struct("Mode").pointer("Replicated") is not None:
+        raise InvalidArgument("plugins must not use replicated mode")
+    return ServiceSpec(
+        name=data.text("Name"),
+        task=task_spec_of(template, data.each("Networks")),
+        update=_update_of(data.pointer("UpdateConfig")),
+        rollback=_update_of(data.pointer("RollbackConfig")),
+        endpoint=endpoint_spec_of(data.pointer("EndpointSpec")),
+        mode=Global() if is_plugin else _mode_of(data.struct("Mode")),
+        labels=data.map("Labels"),
+    )
+
+
+def show_service_spec(spec: ServiceSpec) -> dict[str, Any]:
+    return {
+        **labelled(spec.name, spec.labels),
+        "TaskTemplate": show_task_spec(spec.task),
+        "Mode": _show_mode(spec.mode),
+        **nonnull(
+            UpdateConfig=_show_update(spec.update),
+            RollbackConfig=_show_update(spec.rollback),
+            EndpointSpec=None if spec.endpoint is None else _show_endpoint_spec(spec.endpoint),
+        ),
+    }
+
+
+def show_service(service: Service) -> dict[str, Any]:
+    """Convert a service to JSON, without the number of its tasks."""
+    previous = service.previous_spec
+    return {
+        **head(service),
+        "Spec": show_service_spec(service.spec),
+        **nonnull(PreviousSpec=None if previous is None else show_service_spec(previous)),
+        "Endpoint": _show_endpoint(service),
+        **nonnull(
+            UpdateStatus=_show_update_status(service.update_status),
+            JobStatus=_show_job_status(service.job_status),
+        ),
+    }
+
+
+def show_service_with_defaults(service: Service) -> dict[str, Any]:
+    """Convert a service to JSON, with defaults for missing settings (``insertDefaults``)."""
+    return show_service(attrs.evolve(service, spec=_with_defaults(service.spec)))
+
+
+def show_service_status(
+    service: Service, tasks: Sequence[Task], *, down: Container[str] = ()
+) -> dict[str, Any]:
+    """Return the number of running, desired and completed tasks (``status=true``).
+
+    ``down`` has the ids of the nodes that are down. Their tasks keep the state that was last
+    reported, and do not count as running, as in the docker CLI's own count for older engines.
+    """
+    iteration = service.job_status.iteration if service.job_status is not None else None
+    counted = [one for one in tasks if iteration is None or one.job_iteration == iteration]
+    running = sum(one.state is TaskState.RUNNING and one.node_id not in down for one in counted)
+    completed = sum(one.state is TaskState.COMPLETE for one in counted)
+    wanted = sum(one.desired_state is TaskState.RUNNING for one in counted)
+    match service.spec.mode:
+        case Replicated(replicas=replicas):
+            desired, completed = replicas, 0
+        case ReplicatedJob(max_concurrent=at_once):
+            desired = at_once  # as in Docker, even when all are complete
+        case GlobalJob():
+            desired = sum(
+                one.desired_state is TaskState.COMPLETE and one.state is not TaskState.COMPLETE
+                for one in counted
+            )
+        case _:
+            desired, completed = wanted, 0
+    return {"RunningTasks": running, "DesiredTasks": desired, "CompletedTasks": completed}
+
+
+def total_completions(job: ReplicatedJob) -> int:
+    """Return the number of completions that a job needs."""
+    return job.max_concurrent if job.total_completions is None else job.total_completions
+
+
+# -- modes
+
+
+def _mode_of(data: GoStruct) -> ServiceMode:
+    given = data.present(_MODES)
+    if len(given) > 1:
+        raise InvalidArgument("must specify only one service mode")
+    said = data.struct(given[0]) if given else GoStruct({})
+    match given[0] if given else "Replicated":
+        case "Global":
+            return Global()
+        case "GlobalJob":
+            return GlobalJob()
+        case "ReplicatedJob":
+            concurrent = said.given("MaxConcurrent")
+            concurrent = 1 if concurrent is None else concurrent
+            total = said.given("TotalCompletions")
+            return ReplicatedJob(concurrent, concurrent if total is None else total)
+    replicas = said.given("Replicas")
+    return Replicated(1 if replicas is None else replicas)
+
+
+_MODES = ("Replicated", "Global", "ReplicatedJob", "GlobalJob")
+
+
+def _show_mode(mode: ServiceMode) -> dict[str, Any]:
+    match mode:
+        case Replicated(replicas=replicas):
+            return {"Replicated": {"Replicas": replicas}}
+        case ReplicatedJob() as job:
+            total = total_completions(job)
+            return {
+                "ReplicatedJob": {"MaxConcurrent": job.max_concurrent, "TotalCompletions": total}
+            }
+    return {type(mode).__name__: {}}
+
+
+# -- updates
+
+
+def _update_of(data: GoStruct | None) -> UpdateConfig | None:
+    if data is None:
+        return None
+    action, order = data.text("FailureAction"), data.text("Order")
+    if action and action not in map(str, FailureAction):
+        raise InvalidArgument(f"unrecognized update failure action {action}")
+    if order and order not in map(str, UpdateOrder):
+        raise InvalidArgument(f"unrecognized update order {order}")
+    monitor = data.number("Monitor")
+    return UpdateConfig(
+        parallelism=data.number("Parallelism"),
+        delay=seconds(data.number("Delay")),
+        failure_action=member(FailureAction, action, FailureAction.PAUSE),
+        monitor=seconds(monitor) if monitor else None,
+        max_failure_ratio=float(data.number("MaxFailureRatio")),
+        order=member(UpdateOrder, order, UpdateOrder.STOP_FIRST),
+    )
+
+
+def _show_update(config: UpdateConfig | None) -> dict[str, Any] | None:
+    if config is None:
+        return None
+    return {
+        "Parallelism": config.parallelism,
+        **omitempty(
+            Delay=duration(config.delay),
+            FailureAction=str(config.failure_action),
+            Monitor=duration(config.monitor or 0.0),
+        ),
+        "MaxFailureRatio": number(config.max_failure_ratio),
+        "Order": str(config.order),
+    }
+
+
+def _show_update_status(status: UpdateStatus | None) -> dict[str, Any] | None:
+    if status is None:
+        return None
+    ended = status.completed_at and status.state.has_ended
+    return {
+        "State": str(status.state),
+        **omitempty(
+            StartedAt=time_text(status.started_at) if status.started_at else "",
+            CompletedAt=time_text(status.completed_at) if ended else "",
+            Message=status.message,
+        ),
+    }
+
+
+def _show_job_status(status: JobStatus | None) -> dict[str, Any] | None:
+    if status is None:
+        return None
+    return {
+        "JobIteration": version(status.iteration),
+        "LastExecution": time_text(status.last_execution),
+    }
+
+
+# -- endpoints
+
+
+def endpoint_spec_of(data: GoStruct | None) -> EndpointSpec | None:
+    """Convert the endpoint that a service requests, or the one that it was given."""
+    if data is None:
+        return None
+    mode = data.text("Mode")
+    if mode not in ("", "vip", "dnsrr"):
+        raise InvalidArgument(f"invalid resolution mode: {quoted(mode)}")
+    return EndpointSpec(
+        member(EndpointMode, mode, EndpointMode.VIP),
+        tuple(port_of(one) for one in data.each("Ports")),
+    )
+
+
+def port_of(data: GoStruct) -> PortConfig:
+    """Convert a port. As in Docker, an unknown protocol means tcp, and an unknown mode ingress."""
+    return PortConfig(
+        target_port=data.number("TargetPort"),
+        published_port=data.number("PublishedPort"),
+        protocol=member(Protocol, data.text("Protocol"), Protocol.TCP),
+        publish_mode=member(PublishMode, data.text("PublishMode"), PublishMode.INGRESS),
+        name=data.text("Name"),
+    )
+
+
+def _show_endpoint_spec(spec: EndpointSpec) -> dict[str, Any]:
+    return {"Mode": str(spec.mode), **omitempty(Ports=[show_port(port) for port in spec.ports])}
+
+
+def _show_endpoint(service: Service) -> dict[str, Any]:
+    """Convert the allocated endpoint. Without any allocation it is an empty spec."""
+    endpoint = service.endpoint
+    if endpoint is None:
+        return {"Spec": {}}
+    is_said = service.spec.endpoint is not None
+    return {
+        "Spec": _show_endpoint_spec(endpoint.spec) if is_said else {},
+        **omitempty(
+            Ports=[show_port(port) for port in endpoint.ports],
+            VirtualIPs=[
+                omitempty(NetworkID=vip.network_id, Addr=vip.address)
+                for vip in endpoint.virtual_ips
+            ],
+        ),
+    }
+
+
+# -- defaults
+
+
+def _with_defaults(spec: ServiceSpec) -> ServiceSpec:
+    return attrs.evolve(
+        spec,
+        task=_task_with_defaults(spec.task),
+        update=_update_with_defaults(spec.update, UPDATE),
+        rollback=_update_with_defaults(spec.rollback, ROLLBACK),
+    )
+
+
+def _task_with_defaults(task: TaskSpec) -> TaskSpec:
+    container = task.container
+    if container is not None:
+        grace = container.stop_grace_period
+        container = attrs.evolve(
+            container,
+            stop_grace_period=STOP_GRACE_PERIOD if grace is None else grace,
+            dns=container.dns or DNSConfig(),
+        )
+    restart: RestartPolicy = task.restart or RESTART
+    if restart.delay is None:
+        restart = attrs.evolve(restart, delay=RESTART.delay)
+    return attrs.evolve(
+        task,
+        container=container,
+        restart=restart,
+        given=tuple(dict.fromkeys((*task.given, RESOURCES, PLACEMENT))),
+    )
+
+
+def _update_with_defaults(config: UpdateConfig | None, default: UpdateConfig) -> UpdateConfig:
+    if config is None:
+        return default
+    return config if config.monitor else attrs.evolve(config, monitor=default.monitor)

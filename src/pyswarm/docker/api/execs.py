@@ -1,0 +1,175 @@
+"""``/containers/{id}/exec`` and ``/exec``: commands that run within a task on this node.
+
+A client creates a command, which gets an id, and starts it once, with its streams on the connection
+or detached. Then it can ask for the exit code. The runtime runs the command and keeps its streams.
+As in Docker, a command that cannot start gives the reason as its output, with the exit code 126, or
+127 if it was not found.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Any
+
+from pyswarm.docker.api.bodies import BOOL, INT, STRING, List, Struct, decode
+from pyswarm.docker.api.containers import check_runs, find_container
+from pyswarm.docker.api.errors import Refused
+from pyswarm.docker.api.local import Containers, Exec, ExecOutput
+from pyswarm.docker.api.logs import MULTIPLEXED, MULTIPLEXED_SINCE, RAW, STDERR, STDOUT
+from pyswarm.docker.api.messages import Conversation, HttpRequest, Response, Route, Streamed
+from pyswarm.docker.api.operations import Local, RunExec
+from pyswarm.docker.api.rendering import answer
+from pyswarm.model.engine import Command
+
+CREATE = Struct(
+    "container.ExecOptions",
+    User=STRING,
+    Privileged=BOOL,
+    Tty=BOOL,
+    ConsoleSize=List(INT),
+    AttachStdin=BOOL,
+    AttachStderr=BOOL,
+    AttachStdout=BOOL,
+    DetachKeys=STRING,
+    Env=List(STRING),
+    WorkingDir=STRING,
+    Cmd=List(STRING),
+)
+START = Struct("container.ExecStartOptions", Detach=BOOL, Tty=BOOL, ConsoleSize=List(INT))
+
+NO_COMMAND = "No exec command specified"
+PRIVILEGED = (
+    "privileged: a command has the capabilities of the task it runs beside, and cannot get more"
+)
+SIDE_MAX = 65535  # the most rows or columns of a terminal, which the kernel stores in 16 bits
+
+
+def create(request: HttpRequest, reference: str) -> Conversation:
+    body = decode(request, CREATE)
+    if not body.get("Cmd"):
+        raise Refused(400, NO_COMMAND)
+    one = yield from find_container(reference)
+    check_runs(one, request)
+    if body.get("Privileged"):
+        raise Refused(501, PRIVILEGED)
+    command = Command(
+        argv=tuple(word or "" for word in body["Cmd"]),
+        env=tuple(one for one in body.get("Env", ()) if one),
+        user=body.get("User", ""),
+        directory=body.get("WorkingDir", ""),
+        tty=body.get("Tty", False),
+        size=_size(body),
+        stdin=body.get("AttachStdin", False),
+        stdout=body.get("AttachStdout", False),
+        stderr=body.get("AttachStderr", False),
+        detach_keys=body.get("DetachKeys", ""),
+    )
+    id = yield Local("create_exec", (one.task.id, one.id, command))
+    return answer({"Id": id}, 201)
+
+
+def start(request: HttpRequest, id: str) -> Conversation:
+    """Start a command and connect its streams, unless it is detached."""
+    body = decode(request, START)
+    one = yield from _usable(request, id)
+    if one.exit_code is not None:
+        raise Refused(409, f"Error: Exec command {id} has already run")
+    if one.has_begun:
+        raise Refused(409, f"Error: Exec command {id} is already running")
+    if body.get("Detach"):
+        yield Local("start_exec", (one.id,))
+        return Response(200)
+    tty = body.get("Tty", False)
+    framed = not tty and request.version >= MULTIPLEXED_SINCE
+    return Streamed(
+        RunExec(one.id, _size(body)),
+        _raw if tty else _framed,
+        content_type=MULTIPLEXED if framed else RAW,
+        takes_over=True,
+    )
+
+
+def inspect(request: HttpRequest, id: str) -> Conversation:
+    """Describe a command, with its exit code once it has ended."""
+    one = yield from _find(id)
+    command = one.command
+    return answer(
+        {
+            "ID": one.id,
+            "Running": one.is_running,
+            "ExitCode": one.exit_code,
+            "ProcessConfig": {
+                "tty": command.tty,
+                "entrypoint": command.argv[0],
+                "arguments": list(command.argv[1:]),
+                "privileged": False,
+                **({"user": command.user} if command.user else {}),
+            },
+            "OpenStdin": command.stdin,
+            "OpenStderr": command.stderr,
+            "OpenStdout": command.stdout,
+            "CanRemove": one.exit_code is not None,
+            "ContainerID": one.container_id,
+            "DetachKeys": command.detach_keys,
+            "Pid": one.pid,
+        }
+    )
+
+
+def resize(request: HttpRequest, id: str) -> Conversation:
+    """Set the size of a command's terminal."""
+    rows, columns = (_side(request, name) for name in ("h", "w"))
+    one = yield from _usable(request, id)
+    if not one.is_running:
+        raise Refused(409, f"exec process {id} is not running")
+    yield Local("resize_exec", (one.id, rows, columns))
+    return Response(200)
+
+
+def _find(id: str) -> Generator[Any, Any, Exec]:
+    one: Exec | None = yield Local("exec", (id,))
+    if one is None:
+        raise Refused(404, f"No such exec instance: {id}")
+    return one
+
+
+def _usable(request: HttpRequest, id: str) -> Generator[Any, Any, Exec]:
+    """Find a command whose task is running. That can change after the handler's next ``yield``."""
+    known = yield from _find(id)
+    here: Containers = yield Local("containers")
+    container = next((one for one in here.all if one.task.id == known.task_id), None)
+    if container is None:
+        raise Refused(404, f"No such container: {id}")
+    check_runs(container, request)
+    return (yield from _find(id))
+
+
+def _size(body: dict[str, Any]) -> tuple[int, int]:
+    size = body.get("ConsoleSize") or (0, 0)
+    if len(size) != 2 or not all(0 <= (side or 0) <= SIDE_MAX for side in size):
+        raise Refused(400, "invalid ConsoleSize: rows and columns are wanted")
+    return size[0] or 0, size[1] or 0
+
+
+def _side(request: HttpRequest, name: str) -> int:
+    text = request.param(name)
+    if not (text.isascii() and text.isdigit() and len(text) < 9 and int(text) <= SIDE_MAX):
+        raise Refused(400, f'strconv.ParseUint: parsing "{text}": invalid syntax')
+    return int(text)
+
+
+def _raw(output: ExecOutput) -> bytes:
+    return output.data
+
+
+def _framed(output: ExecOutput) -> bytes:
+    head = STDERR if output.stream == "stderr" else STDOUT
+    return head + len(output.data).to_bytes(4, "big") + output.data
+
+
+ROUTES: tuple[Route, ...] = (
+    Route("POST", "/containers/{id}/exec", create),
+    Route("POST", "/exec/{id}/start", start),
+    Route("GET", "/exec/{id}/json", inspect),
+    Route("POST", "/exec/{id}/resize", resize),
+)

@@ -1,0 +1,133 @@
+"""The query parameter ``filters`` of a list: a JSON object from a filter's name to its values.
+
+The form is ``{"name": ["a", "b"]}``, or ``{"name": {"a": true}}`` from older clients. An object
+must match every filter, and one value of each; of labels, it must match all values.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, TypeAlias
+
+from pyswarm.docker.api import gojson
+from pyswarm.docker.api.errors import Refused
+from pyswarm.docker.api.messages import HttpRequest
+from pyswarm.docker.api.versions import as_recorded
+
+Filters: TypeAlias = Mapping[str, tuple[str, ...]]
+
+
+def filters_of(
+    request: HttpRequest, accepted: Collection[str] | None, *, malformed: int = 500
+) -> Filters:
+    """Parse the filters of a request. Raises ``Refused`` (400) for one that is not in ``accepted``;
+    None accepts all.
+
+    ``malformed`` is the status that API 1.41 has for a malformed parameter: 500 except for
+    services.
+    """
+    text = request.param("filters")
+    if not text:
+        return {}
+    recorded = as_recorded(request.version)
+    try:
+        found = _values(gojson.parse_whole(text.encode("utf-8", "replace")))
+    except gojson.BadJson as problem:
+        raise (
+            Refused(malformed, str(problem)) if recorded else Refused(400, "invalid filter")
+        ) from None
+    for name in found:
+        if accepted is not None and name not in accepted:
+            raise Refused(400, f"{'Invalid' if recorded else 'invalid'} filter '{name}'")
+    return found
+
+
+def _values(value: Any) -> dict[str, tuple[str, ...]]:
+    """Parse the filters in either form; all of a request must have the same one."""
+    if value is None:
+        return {}
+    if isinstance(value, dict):
+        with suppress(TypeError):
+            return {name: _listed(one) for name, one in value.items()}
+    problem = _why_no_flags(value)
+    if problem:
+        raise gojson.BadJson(f"json: cannot unmarshal {problem}")
+    return {name: tuple(one or ()) for name, one in value.items()}
+
+
+def _listed(value: Any) -> tuple[str, ...]:
+    """Convert ``["a", "b"]`` to a tuple. Raises ``TypeError`` unless it is a list of texts."""
+    if value is None:
+        return ()
+    if not isinstance(value, list) or not all(isinstance(one, str | None) for one in value):
+        raise TypeError
+    return tuple(one or "" for one in value)
+
+
+def _why_no_flags(value: Any) -> str:
+    """Return Go's first error unless ``value`` has the form ``{"name": {"a": true}}``; else ""."""
+    if not isinstance(value, dict):
+        return _not_a("map[string]map[string]bool", value)
+    for one in value.values():
+        if one is not None and not isinstance(one, dict):
+            return _not_a("map[string]bool", one)
+        for flag in (one or {}).values():
+            if not isinstance(flag, bool | None):
+                return _not_a("bool", flag)
+    return ""
+
+
+def _not_a(go: str, value: Any) -> str:
+    return f"{gojson.kind_of(value)} into Go value of type {go}"
+
+
+def has_labels(labels: Mapping[str, str], wanted: Sequence[str]) -> bool:
+    """Whether the labels match every ``key`` or ``key=value``."""
+    for one in wanted:
+        key, equals, value = one.partition("=")
+        if key not in labels or (equals and labels[key] != value):
+            return False
+    return True
+
+
+# -- other query parameters
+
+
+def is_true(text: str) -> bool:
+    """Parse a flag as leniently as Docker."""
+    return text.strip().lower() not in ("", "0", "no", "false", "none")
+
+
+_BOOLS = {
+    **dict.fromkeys(("1", "t", "T", "TRUE", "true", "True"), True),
+    **dict.fromkeys(("0", "f", "F", "FALSE", "false", "False"), False),
+}
+
+
+def strict_bool(text: str) -> bool | None:
+    """Parse a flag as strictly as Go; None if it is malformed."""
+    return _BOOLS.get(text)
+
+
+UINT64_MAX = 2**64 - 1
+
+
+def version_of(request: HttpRequest, kind: str) -> int:
+    """Parse the ``version`` of an update. Raises ``Refused`` (400) unless it is an unsigned
+    integer.
+
+    ``kind`` appears in the message: ``invalid service version 'x': …``.
+    """
+    text = request.param("version")
+    problem = ""
+    if not (text.isascii() and text.isdigit()):
+        problem = "invalid syntax"
+    elif len(text) > 20 or int(text) > UINT64_MAX:
+        problem = "value out of range"
+    if not problem:
+        return int(text)
+    if kind in ("secret", "config"):
+        raise Refused(400, f"invalid {kind} version")
+    why = f'strconv.ParseUint: parsing "{text}": {problem}'
+    raise Refused(400, f"invalid {kind} version '{text}': {why}")

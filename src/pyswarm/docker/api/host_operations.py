@@ -1,0 +1,215 @@
+"""The operations on a host, such as joining a swarm, with their errors.
+
+A *host* is a process that can become a node of a swarm, as dockerd is for swarm mode. These values
+are the arguments of ``Host(verb, arguments)`` in :mod:`pyswarm.docker.api.operations`;
+:class:`pyswarm.daemon.Host` carries them out. The messages are the Docker Engine's, where
+each :class:`HostRefusal` is *service unavailable* (503), whatever its code.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+import attrs
+
+from pyswarm.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    Locked,
+    SwarmError,
+    Unauthenticated,
+    Unavailable,
+)
+from pyswarm.model import SwarmSpec
+
+NO_MANAGER = "This node is not a swarm manager. "
+NEVER_JOINED = (
+    NO_MANAGER + 'Use "docker swarm init" or "docker swarm join" to connect this node to swarm '
+    "and try again."
+)
+WORKER = (
+    NO_MANAGER + "Worker nodes can't be used to view or modify cluster state. Please run this "
+    "command on a manager node or promote the current node to a manager."
+)
+STARTING = NO_MANAGER + "Manager is being prepared or has trouble connecting to the cluster."
+LOCKED = (
+    "Swarm is encrypted and needs to be unlocked before it can be used. "
+    'Please use "docker swarm unlock" to unlock it.'
+)
+EXPIRED = "Swarm certificates have expired. To replace them, leave the swarm and join again."
+ALREADY_IN_SWARM = (
+    'This node is already part of a swarm. Use "docker swarm leave" to leave this swarm and join '
+    "another one."
+)
+NOT_IN_SWARM = "This node is not part of a swarm"
+JOIN_TIMEOUT = (
+    "Timeout was reached before node joined. The attempt to join the swarm will continue in the "
+    'background. Use the "docker info" command to see the current swarm status of your node.'
+)
+LEAVING_LOCKED = (
+    "Swarm is encrypted and locked. Please unlock it first or use `--force` to ignore this message."
+)
+DATA_PATH_PORTS = (1024, 49151)  # the ports that Docker allows for the data path
+
+
+class HostState(StrEnum):
+    """Whether a host is a node of a swarm."""
+
+    INACTIVE = "inactive"
+    """It is not in a swarm."""
+    PENDING = "pending"
+    """It is trying to join, or its swarm no longer knows it."""
+    ACTIVE = "active"
+    """It is a node."""
+    ERROR = "error"
+    """It was a node, but cannot run."""
+    LOCKED = "locked"
+    """It is a manager that needs the unlock key."""
+
+
+# -- errors
+
+
+class HostRefusal(SwarmError):
+    """The host's state does not allow the operation. A mixin: each class below also has a code."""
+
+
+class NoManager(HostRefusal, FailedPrecondition):
+    """This node cannot manage the swarm: it is in none, a worker, or not ready yet."""
+
+
+class SwarmLocked(HostRefusal, Locked):
+    """This manager is locked."""
+
+    def __init__(self) -> None:
+        super().__init__(LOCKED, hint="unlock it with the swarm's unlock key: SWMKEY-1-…")
+
+
+class CertificatesExpired(HostRefusal, FailedPrecondition):
+    """This node's certificate expired while it was away, so no other node accepts it."""
+
+    def __init__(self) -> None:
+        super().__init__(EXPIRED)
+
+
+class AlreadyInSwarm(HostRefusal, FailedPrecondition):
+    """init or join, but this node is already in a swarm."""
+
+    def __init__(self) -> None:
+        super().__init__(ALREADY_IN_SWARM)
+
+
+class NotInSwarm(HostRefusal, FailedPrecondition):
+    """leave or unlock, but this node is in no swarm."""
+
+    def __init__(self) -> None:
+        super().__init__(NOT_IN_SWARM)
+
+
+class JoinContinues(HostRefusal, Unavailable):
+    """Joining takes longer than the caller waits, and continues in the background."""
+
+    def __init__(self) -> None:
+        super().__init__(JOIN_TIMEOUT, outcome="unknown")
+
+
+class LeaveRefused(HostRefusal, FailedPrecondition):
+    """Leaving needs force; the message says what would be lost."""
+
+
+class InvalidDataPathPort(InvalidArgument):
+    """The data path's port is outside :data:`DATA_PATH_PORTS`."""
+
+    def __init__(self, port: int) -> None:
+        low, high = DATA_PATH_PORTS
+        super().__init__(f"Datapath port number is not in valid range ({low}-{high}) : {port}")
+
+
+class WrongKey(Unauthenticated):
+    """The unlock key is not this manager's (401)."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "swarm could not be unlocked: invalid key provided",
+            hint="a manager that was down while the key was rotated still has the one before",
+        )
+
+
+class NotLocked(FailedPrecondition):
+    """unlock, but the manager is not locked (409)."""
+
+    def __init__(self) -> None:
+        super().__init__("swarm is not locked")
+
+
+# -- arguments
+
+
+@attrs.frozen(kw_only=True)
+class InitSwarm:
+    """Create a swarm with this host as its first manager; returns the node's id."""
+
+    listen_addr: str
+    advertise_addr: str = ""
+    data_path_addr: str = ""
+    data_path_port: int = 0
+    """0: the default, 4789."""
+    default_addr_pools: tuple[str, ...] = ("10.0.0.0/8",)
+    subnet_size: int = 24
+    force_new_cluster: bool = False
+    """For a manager that lost its quorum: restart the swarm with this manager alone. Address pools,
+    data path port and spec stay as they are."""
+    availability: str = "active"
+    spec: SwarmSpec = SwarmSpec()
+    """With ``autolock``, the unlock key protects this host's data from the start."""
+
+
+@attrs.frozen(kw_only=True)
+class JoinSwarm:
+    """Join the swarm whose managers listen at ``remote_addrs``."""
+
+    listen_addr: str
+    remote_addrs: tuple[str, ...]
+    token: str = attrs.field(repr=False)
+    advertise_addr: str = ""
+    data_path_addr: str = ""
+    availability: str = "active"
+
+
+@attrs.frozen
+class LeaveSwarm:
+    """Leave the swarm; a manager needs ``force``."""
+
+    force: bool = False
+
+
+@attrs.frozen
+class UnlockSwarm:
+    """Unlock this manager."""
+
+    key: str = attrs.field(repr=False)
+
+
+# -- status
+
+
+@attrs.frozen
+class RemoteManager:
+    """A manager that this host knows."""
+
+    node_id: str
+    addr: str
+
+
+@attrs.frozen(kw_only=True)
+class HostStatus:
+    """The state of a host, as the Engine's ``info`` shows it."""
+
+    state: HostState = HostState.INACTIVE
+    node_id: str = ""
+    node_addr: str = ""
+    """The advertised address without its port."""
+    control_available: bool = False
+    """Whether this node is a manager."""
+    error: str = ""
+    remote_managers: tuple[RemoteManager, ...] | None = None

@@ -1,0 +1,197 @@
+"""Logs of services, tasks and containers: their parameters, and the framing of lines.
+
+Unless the task has a terminal, each line is a frame: one byte for the stream (1 stdout, 2 stderr),
+three zeros, the length in four bytes, and the line. A line begins with its time and its source, if
+these are requested::
+
+    2026-11-22T18:14:21.494908634Z com.docker.swarm.node.id=…,….task.id=… the text
+
+If lines are missing, a frame of stream 3 at the end gives the reason.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from decimal import Decimal, InvalidOperation
+from typing import Any
+from urllib.parse import quote_plus
+
+from pyswarm.docker.api.errors import Refused
+from pyswarm.docker.api.filters import is_true
+from pyswarm.docker.api.local import LogOptions
+from pyswarm.docker.api.lookup import lookup_query
+from pyswarm.docker.api.messages import ApiVersion, Conversation, HttpRequest, Route, Streamed
+from pyswarm.docker.api.operations import LogsMissing, Read, ReadLogs
+from pyswarm.docker.api.rendering import log_time_text
+from pyswarm.docker.api.versions import as_recorded
+from pyswarm.errors import NotFound
+from pyswarm.model import Task, TaskSpec
+from pyswarm.store import Reader
+
+MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
+RAW = "application/vnd.docker.raw-stream"
+MULTIPLEXED_SINCE: ApiVersion = (1, 42)  # older versions call every stream raw
+STDOUT, STDERR, SYSTEM = b"\1\0\0\0", b"\2\0\0\0", b"\3\0\0\0"
+TAIL = 'tail value must be a positive integer or "all"'
+NEGATIVE_TAIL = "negative tail values not supported"
+
+
+# -- parameters
+
+
+def check_streams(request: HttpRequest) -> None:
+    """Refuse a request for neither stdout nor stderr; Docker checks this before anything else."""
+    if is_true(request.param("stdout")) or is_true(request.param("stderr")):
+        return
+    if as_recorded(request.version):
+        raise Refused(500, "Bad parameters: you must choose at least one stream")
+    raise Refused(400, "must specify at least one of 'stdout' or 'stderr'")
+
+
+def log_options(request: HttpRequest, *, may_end: bool = True) -> LogOptions:
+    """Parse which lines to read. Raises ``Refused`` for a malformed value. ``may_end``: whether
+    ``until`` is supported, which holds for containers only."""
+    until = request.param("until") if may_end else ""
+    return LogOptions(
+        stdout=is_true(request.param("stdout")),
+        stderr=is_true(request.param("stderr")),
+        follow=is_true(request.param("follow")),
+        tail=_tail(request.param("tail")),
+        since=_moment(request, "since"),
+        until=_moment(request, "until") if until else None,
+    )
+
+
+def _tail(text: str) -> int | None:
+    if text in ("", "all"):
+        return None
+    digits = text[1:] if text[0] in "+-" else text
+    if not (digits.isascii() and digits.isdigit() and len(digits) < 19):
+        raise Refused(500, TAIL)
+    if text[0] == "-":
+        raise Refused(500, NEGATIVE_TAIL)
+    return int(digits)
+
+
+def _moment(request: HttpRequest, name: str) -> float:
+    """Parse seconds since the epoch, which may have a fraction."""
+    text = request.param(name)
+    if not text:
+        return 0.0
+    try:
+        value = Decimal(text)
+        if value.is_finite() and abs(value) < 10**12 and "e" not in text.lower():
+            return float(value)
+    except InvalidOperation:
+        pass
+    why = f'strconv.ParseInt: parsing "{text}": invalid syntax'
+    if as_recorded(request.version):
+        raise Refused(500, f"could not parse {name} timestamp: {why}")
+    raise Refused(400, f'invalid value for "{name}": {why}')
+
+
+# -- encoding
+
+
+def streamed(request: HttpRequest, source: Any, *, tty: bool) -> Streamed:
+    """Stream the lines of ``source``: in frames, or raw if they come from a terminal."""
+    stamped = is_true(request.param("timestamps"))
+    details = _from if is_true(request.param("details")) else None
+    framed = not tty and request.version >= MULTIPLEXED_SINCE
+    return Streamed(
+        source,
+        encoder(timestamps=stamped, details=details, framed=not tty),
+        content_type=MULTIPLEXED if framed else RAW,
+    )
+
+
+def attached(request: HttpRequest, source: Any, *, tty: bool) -> Streamed:
+    """Stream the lines to an attached client, for which the connection itself is the stream."""
+    framed = not tty and request.version >= MULTIPLEXED_SINCE
+    return Streamed(
+        source,
+        encoder(timestamps=False, details=None, framed=not tty),
+        content_type=MULTIPLEXED if framed else RAW,
+        takes_over=True,
+    )
+
+
+def encoder(
+    *, timestamps: bool, details: Callable[[Any], str] | None, framed: bool
+) -> Callable[[Any], bytes]:
+    """Return a function that encodes a line. ``details`` describes the source of a line."""
+
+    def encode(line: Any) -> bytes:
+        if isinstance(line, LogsMissing):
+            return _framed(SYSTEM, _missing(line)) if framed else _missing(line)
+        text: bytes = line.data + b"\n"
+        if details is not None:
+            text = details(line).encode() + b" " + text
+        if timestamps:
+            text = log_time_text(line.time).encode() + b" " + text
+        if not framed:
+            return text
+        return _framed(STDERR if line.stream == "stderr" else STDOUT, text)
+
+    return encode
+
+
+def _framed(head: bytes, text: bytes) -> bytes:
+    return head + len(text).to_bytes(4, "big") + text
+
+
+def _missing(end: LogsMissing) -> bytes:
+    return f"Error grabbing logs: rpc error: code = Unknown desc = {end.why}\n".encode()
+
+
+def _from(line: Any) -> str:
+    """Describe the source of a line; "" for a container's own log."""
+    if not hasattr(line, "service_id"):
+        return ""
+    words = {"node": line.node_id, "service": line.service_id, "task": line.task_id}
+    return ",".join(
+        f"com.docker.swarm.{name}.id={quote_plus(value)}" for name, value in words.items()
+    )
+
+
+# -- handlers
+
+
+def of_service(request: HttpRequest, reference: str) -> Conversation:
+    """Stream the lines of a service's tasks; with ``follow`` also those of new tasks."""
+
+    def tasks(reader: Reader, id: str) -> Iterable[Task]:
+        if reader.service(id) is None:
+            raise NotFound(f"service {id} not found")
+        return reader.tasks_of_service(id)
+
+    return (yield from _of("service", request, reference, tasks))
+
+
+def of_task(request: HttpRequest, reference: str) -> Conversation:
+    """Stream the lines of one task; with ``follow`` until it has ended."""
+
+    def tasks(reader: Reader, id: str) -> Iterable[Task]:
+        return filter(None, (reader.task(id),))
+
+    return (yield from _of("task", request, reference, tasks))
+
+
+def _of(
+    kind: str, request: HttpRequest, reference: str, tasks: Callable[[Reader, str], Iterable[Task]]
+) -> Conversation:
+    check_streams(request)
+    whose: Any = yield Read(lookup_query(kind, reference))
+    spec: TaskSpec = whose.spec.task if kind == "service" else whose.spec
+    source = ReadLogs(
+        tasks=lambda reader: tasks(reader, whose.id),
+        task_id="" if kind == "service" else whose.id,
+        options=log_options(request, may_end=False),
+    )
+    return streamed(request, source, tty=spec.container is not None and spec.container.tty)
+
+
+ROUTES: tuple[Route, ...] = (
+    Route("GET", "/services/{id}/logs", of_service),
+    Route("GET", "/tasks/{id}/logs", of_task),
+)

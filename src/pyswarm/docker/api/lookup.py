@@ -1,0 +1,91 @@
+"""Finds objects by id or name, and has the filters that all lists share.
+
+A reference is an exact id, else an exact name, else a unique prefix of an id. The engine resolves
+it before it calls the managers, so these errors have no prefix.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any
+
+from pyswarm.docker.api.errors import Refused
+from pyswarm.docker.api.filters import Filters, strict_bool
+from pyswarm.docker.api.messages import HttpRequest
+from pyswarm.docker.api.operations import Live
+from pyswarm.store import Reader
+
+ANY_CASE = ("secret", "config")
+"""Kinds whose names ignore case, as in Docker; other names must match exactly."""
+
+
+def find(reader: Reader, live: Live, kind: str, reference: str) -> Any:
+    """Find the object. Raises ``Refused``: 404 if there is none, 400 if the prefix is ambiguous."""
+    found = reader.get(kind, reference)
+    matches = [found] if found is not None else _by_name(reader, kind, reference)
+    if not matches:
+        ids = reader.ids_with_prefix(kind, reference)
+        matches = [reader.get(kind, one) for one in ids]
+    matches = [one for one in matches if not getattr(one, "internal", False)]
+    if not matches:
+        raise Refused(404, f"{kind} {reference} not found")
+    if len(matches) > 1:
+        raise Refused(400, f"{kind} {reference} is ambiguous ({len(matches)} matches found)")
+    return matches[0]
+
+
+def _by_name(reader: Reader, kind: str, name: str) -> list[Any]:
+    if kind == "node":
+        return [node for node in reader.nodes_by_hostname(name) if node.hostname == name]
+    if kind == "task":
+        task = reader.task(name.rpartition(".")[2])
+        return [task] if task is not None and task.name == name else []
+    found = reader.by_name(kind, name)
+    if found is None or (found.spec.name != name and kind not in ANY_CASE):
+        return []
+    return [found]
+
+
+def lookup_query(kind: str, reference: str) -> Callable[[Reader, Live], Any]:
+    """Create the query for one stored object."""
+    return lambda reader, live: find(reader, live, kind, reference)
+
+
+def in_order(objects: Iterable[Any]) -> list[Any]:
+    """Sort objects by id, as Docker does."""
+    return sorted(objects, key=lambda one: one.id)
+
+
+def begins(values: Sequence[str], text: str) -> bool:
+    """Whether ``text`` begins with one of the filter's values, or the filter has none."""
+    return not values or any(text.startswith(value) for value in values)
+
+
+def labels_match(values: Sequence[str], labels: Mapping[str, str]) -> bool:
+    """Whether all of these hold: ``key``, ``key=`` (any value) or ``key=value``."""
+    for one in values:
+        key, _, value = one.partition("=")
+        if key not in labels or (value and labels[key] != value):
+            return False
+    return True
+
+
+def common(filters: Filters, id: str, name: str, labels: Mapping[str, str]) -> bool:
+    """Apply the filters ``id`` and ``name`` (by prefix) and ``label``."""
+    return (
+        begins(filters.get("id", ()), id)
+        and begins(filters.get("name", ()), name)
+        and labels_match(filters.get("label", ()), labels)
+    )
+
+
+def flag(request: HttpRequest, name: str) -> bool:
+    """Parse a boolean parameter like Go; False if it is missing. Raises ``Refused``."""
+    text = request.param(name)
+    if not text:
+        return False
+    value = strict_bool(text)
+    if value is None:
+        why = f'strconv.ParseBool: parsing "{text}": invalid syntax'
+        raise Refused(400, f"invalid value for {name}: {text}: {why}")
+    return value

@@ -1,0 +1,246 @@
+"""``/secrets`` and ``/configs``: create, list, inspect, update and remove.
+
+The two differ in wording, in the filter ``names``, and in that configs are shown with their
+payload. Payloads are encrypted before they enter a request.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Mapping, Sequence
+from functools import partial
+from typing import Any, Literal, NamedTuple, TypeAlias
+
+import attrs
+
+from pyswarm.docker.api.bodies import Struct, decode
+from pyswarm.docker.api.convert import (
+    GoStruct,
+    config_spec_of,
+    secret_spec_of,
+    show_config,
+    show_secret,
+)
+from pyswarm.docker.api.convert.shapes import CONFIG_SPEC, SECRET_SPEC
+from pyswarm.docker.api.errors import Refused
+from pyswarm.docker.api.filters import Filters, filters_of, version_of
+from pyswarm.docker.api.lookup import find, in_order, labels_match, lookup_query
+from pyswarm.docker.api.messages import (
+    DONE,
+    GONE,
+    Conversation,
+    Handler,
+    HttpRequest,
+    Response,
+    Route,
+)
+from pyswarm.docker.api.operations import CheckDriver, Do, Live, OpenSealed, Read, Seal
+from pyswarm.docker.api.rendering import array, created, fragment
+from pyswarm.errors import NotFound
+from pyswarm.model import Config, ConfigSpec, Driver, Sealed, Secret, SecretSpec
+from pyswarm.model.labels import NAMESPACE
+from pyswarm.model.requests import (
+    CreateConfig,
+    CreateSecret,
+    RemoveConfig,
+    RemoveSecret,
+    UpdateConfig_,
+    UpdateSecret,
+)
+from pyswarm.store import Reader
+
+Kind: TypeAlias = Literal["secret", "config"]
+
+SECRET_FILTERS = ("names", "name", "id", "label")
+CONFIG_FILTERS = ("name", "id", "label")
+
+
+class Form(NamedTuple):
+    """The body in which clients send a secret or config, and the requests for it."""
+
+    body: Struct
+    spec_of: Callable[[GoStruct], Any]
+    create: Callable[..., Any]
+    update: Callable[..., Any]
+    remove: Callable[[str], Any]
+
+
+FORMS: Mapping[Kind, Form] = {
+    "secret": Form(SECRET_SPEC, secret_spec_of, CreateSecret, UpdateSecret, RemoveSecret),
+    "config": Form(CONFIG_SPEC, config_spec_of, CreateConfig, UpdateConfig_, RemoveConfig),
+}
+
+
+# -- secrets
+
+
+def _check_driver(driver: Driver) -> Generator[Any, Any, None]:
+    try:
+        yield CheckDriver(driver.name)
+    except NotFound as error:  # SwarmKit reports an unknown plugin without a code
+        text = f"rpc error: code = Unknown desc = {error.message}"
+        raise Refused(500, text) from None
+
+
+def list_secrets(request: HttpRequest) -> Conversation:
+    filters = filters_of(request, SECRET_FILTERS)
+
+    def question(reader: Reader, live: Live) -> bytes:
+        chosen = _chosen(reader, "secret", filters)
+        return array(live.rendered.of(secret, show_secret) for secret in chosen)
+
+    return Response(200, (yield Read(question)))
+
+
+def inspect_secret(request: HttpRequest, reference: str) -> Conversation:
+    """Describe one secret."""
+    body: bytes = yield Read(
+        lambda reader, live: live.rendered.of(find(reader, live, "secret", reference), show_secret)
+    )
+    return Response(200, body + b"\n")
+
+
+# -- configs
+
+
+def list_configs(request: HttpRequest) -> Conversation:
+    filters = filters_of(request, CONFIG_FILTERS)
+    configs: list[Config] = yield Read(lambda reader, _: _chosen(reader, "config", filters))
+    items = []
+    for config in configs:
+        items.append((yield from _opened(config)))
+    return Response(200, array(items))
+
+
+def inspect_config(request: HttpRequest, reference: str) -> Conversation:
+    config: Config = yield Read(lookup_query("config", reference))
+    return Response(200, (yield from _opened(config)) + b"\n")
+
+
+def _opened(config: Config) -> Generator[Any, Any, bytes]:
+    data = b"" if config.payload is None else (yield OpenSealed(config.payload))
+    return fragment(show_config(config, data))
+
+
+# -- both
+
+
+def _sealed(data: bytes) -> Generator[Any, Any, Sealed | None]:
+    """Decode the payload; the managers refuse a missing one."""
+    return (yield Seal(data)) if data else None
+
+
+def _chosen(reader: Reader, kind: Kind, filters: Filters) -> Sequence[Any]:
+    return [
+        one
+        for one in in_order(reader.all(kind))
+        if not getattr(one, "internal", False)
+        and _is_named(one, filters)
+        and labels_match(filters.get("label", ()), one.spec.labels)
+    ]
+
+
+def _is_named(one: Secret | Config, filters: Filters) -> bool:
+    """Whether an id, a name or a name prefix matches, ignoring case. In Docker, only secrets and
+    configs are looked up like this."""
+    ids, names, starts = (filters.get(key, ()) for key in ("id", "names", "name"))
+    if not ids and not names and not starts:
+        return True
+    name = one.spec.name.lower()
+    return (
+        one.id.startswith(ids)
+        or name in map(str.lower, names)
+        or name.startswith(tuple(map(str.lower, starts)))
+    )
+
+
+def _version(
+    spec: SecretSpec | ConfigSpec, payload: Sealed | None
+) -> Generator[Any, Any, Secret | Config | None]:
+    """Find the version of a stack's secret or config that equals ``spec`` except for its name.
+
+    ``cluster.stacks`` creates a version for each new content. The docker CLI knows only one name,
+    so the version with the content that it sends gets this name, and the CLI continues with it.
+    """
+    stack = spec.labels.get(NAMESPACE, "")
+    if not stack or payload is None:
+        return None
+    kind: Kind = "secret" if isinstance(spec, SecretSpec) else "config"
+
+    def is_it(one: Any) -> bool:
+        return (
+            one.version_of == spec.name
+            and one.spec.labels.get(NAMESPACE) == stack
+            and _is_same(payload, one.payload)
+            and attrs.evolve(one.spec, name=spec.name, labels=spec.labels) == spec
+        )
+
+    found: Secret | Config | None = yield Read(
+        lambda reader, _: next(filter(is_it, reader.all(kind)), None), stale=True
+    )
+    return found
+
+
+def create(kind: Kind, request: HttpRequest) -> Conversation:
+    """Create a secret or config; returns its id."""
+    form = FORMS[kind]
+    body = GoStruct(decode(request, form.body))
+    spec = form.spec_of(body)
+    payload = yield from _sealed(body.data("Data"))
+    if spec.driver is not None:
+        yield from _check_driver(spec.driver)
+    known = yield from _version(spec, payload)
+    if known is not None:
+        yield Do(form.update(known.id, known.version, spec.labels, spec.name))
+        return created(known.id)
+    made = yield Do(form.create(spec, payload))
+    return created(made.id)
+
+
+def update(kind: Kind, request: HttpRequest, reference: str) -> Conversation:
+    """Change the labels, or switch to another version of a stack's object; refuse all else."""
+    form = FORMS[kind]
+    body = GoStruct(decode(request, form.body))
+    version = version_of(request, kind)
+    current = yield Read(lookup_query(kind, reference))
+    payload = yield from _sealed(body.data("Data"))
+    if body.text("Name") == current.spec.name and _is_same(payload, current.payload):
+        yield Do(form.update(current.id, version, body.map("Labels")))
+        return DONE
+    spec = form.spec_of(body)
+    is_current = spec.name == current.spec.name and version == current.version
+    other = (yield from _version(spec, payload)) if is_current else None
+    if other is None:
+        raise Refused(
+            400, "rpc error: code = InvalidArgument desc = only updates to Labels are allowed"
+        )
+    yield Do(form.update(other.id, other.version, spec.labels, spec.name))
+    return DONE
+
+
+def _is_same(payload: Sealed | None, current: Sealed | None) -> bool:
+    """Whether the body has no payload, or the current one."""
+    return payload is None or (current is not None and payload.digest == current.digest)
+
+
+def remove(kind: Kind, request: HttpRequest, reference: str) -> Conversation:
+    """Remove an unused secret or config."""
+    current = yield Read(lookup_query(kind, reference))
+    yield Do(FORMS[kind].remove(current.id))
+    return GONE
+
+
+def _routes(kind: Kind, listing: Handler, inspecting: Handler) -> tuple[Route, ...]:
+    path = f"/{kind}s"
+    return (
+        Route("GET", path, listing),
+        Route("POST", f"{path}/create", partial(create, kind)),
+        Route("GET", f"{path}/{{id}}", inspecting),
+        Route("POST", f"{path}/{{id}}/update", partial(update, kind)),
+        Route("DELETE", f"{path}/{{id}}", partial(remove, kind)),
+    )
+
+
+ROUTES: tuple[Route, ...] = (
+    *_routes("secret", list_secrets, inspect_secret),
+    *_routes("config", list_configs, inspect_config),
+)

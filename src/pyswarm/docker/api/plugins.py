@@ -1,0 +1,24 @@
+"""``/plugins``: an empty list, because clients expect the route."""
+
+from __future__ import annotations
+
+from pyswarm.docker.api.errors import Refused
+from pyswarm.docker.api.messages import Conversation, HttpRequest, Route
+from pyswarm.docker.api.rendering import answer
+
+
+def list_plugins(request: HttpRequest) -> Conversation:
+    yield from ()
+    return answer([])
+
+
+def inspect(request: HttpRequest, name: str) -> Conversation:
+    """Refuse any name; ``docker inspect`` searches here too."""
+    yield from ()
+    raise Refused(404, f'plugin "{name}" not found')
+
+
+ROUTES: tuple[Route, ...] = (
+    Route("GET", "/plugins", list_plugins),
+    Route("GET", "/plugins/{name...}/json", inspect),
+)

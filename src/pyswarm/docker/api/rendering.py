@@ -1,0 +1,97 @@
+"""JSON and times in the form of Go's encoder, and a cache of rendered objects.
+
+Objects are immutable, so their JSON never changes. :class:`Rendered` caches the bytes for each
+object, so that a list of thousands is a single join.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterable
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+from pyswarm.docker.api.messages import Response
+
+RENDERED_MAX = 20_000
+"""Cached objects. The JSON of a service has about 2 kB, so this is 40 MB at most."""
+
+ZERO_TIME = "0001-01-01T00:00:00Z"  # Go's zero time
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_dumps = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), check_circular=False).encode
+
+
+def fragment(value: Any) -> bytes:
+    """Encode a JSON value without blanks, with keys in the given order."""
+    text = _dumps(value)
+    if "\u2028" in text or "\u2029" in text:
+        text = text.replace("\u2028", "\\u2028").replace("\u2029", "\\u2029")
+    return text.encode("utf-8", "replace")
+
+
+def document(value: Any) -> bytes:
+    """Encode a JSON value as a body, which ends with a newline as in Go."""
+    return fragment(value) + b"\n"
+
+
+def array(items: Iterable[bytes]) -> bytes:
+    """Join rendered values to the body of a list."""
+    return b"[" + b",".join(items) + b"]\n"
+
+
+def answer(value: Any, status: int = 200) -> Response:
+    """Return a response with a JSON body."""
+    return Response(status, document(value))
+
+
+def created(id: str) -> Response:
+    """Return the response to the creation of an object. An id needs no escapes."""
+    return Response(201, b'{"ID":"%b"}\n' % id.encode())
+
+
+def time_text(seconds: float) -> str:
+    """Format cluster time like Go (RFC 3339, UTC, no trailing zeros); 0 is Go's zero time."""
+    if not seconds:
+        return ZERO_TIME
+    at = _EPOCH + timedelta(microseconds=round(seconds * 1e6))
+    text = at.strftime("%Y-%m-%dT%H:%M:%S")
+    fraction = f"{at.microsecond:06}".rstrip("0")
+    return f"{text}.{fraction}Z" if fraction else f"{text}Z"
+
+
+def log_time_text(seconds: float) -> str:
+    """Format the time of a log line, with all nine digits."""
+    at = _EPOCH + timedelta(microseconds=round(seconds * 1e6))
+    return at.strftime("%Y-%m-%dT%H:%M:%S") + f".{at.microsecond:06}000Z"
+
+
+def nanoseconds(seconds: float) -> int:
+    """Convert seconds to Go's nanoseconds, exact to the microsecond."""
+    return round(seconds * 1e6) * 1000
+
+
+class Rendered:
+    """A cache of the JSON of objects, by identity."""
+
+    __slots__ = ("_kept", "_max")
+
+    def __init__(self, kept_max: int = RENDERED_MAX) -> None:
+        self._kept: dict[tuple[Any, ...], tuple[Any, bytes]] = {}
+        self._max = kept_max
+
+    def of(self, thing: Any, render: Callable[..., Any], *arguments: Any) -> bytes:
+        """Return the cached ``fragment(render(thing, *arguments))``; arguments are hashable."""
+        key = (id(thing), render, *arguments)
+        found = self._kept.get(key)
+        if found is not None and found[0] is thing:
+            return found[1]
+        data = fragment(render(thing, *arguments))
+        if len(self._kept) >= self._max:
+            self._drop()
+        self._kept[key] = (thing, data)
+        return data
+
+    def _drop(self) -> None:
+        """Delete the older half of the cache; what is still in use is rendered again."""
+        for key in list(self._kept)[: len(self._kept) // 2]:
+            del self._kept[key]

@@ -1,0 +1,266 @@
+"""``/services``: create, list, inspect, update and remove.
+
+Networks are resolved here before the managers are called, because the engine does so and its errors
+differ. Registry credentials are never returned, so an update without any keeps those of the current
+or the previous spec.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from functools import partial
+from typing import Any, TypeAlias
+
+import attrs
+
+from pyswarm.docker.api.bodies import decode
+from pyswarm.docker.api.convert import (
+    GoStruct,
+    service_spec_of,
+    show_service,
+    show_service_status,
+    show_service_with_defaults,
+)
+from pyswarm.docker.api.convert.shapes import SERVICE_SPEC
+from pyswarm.docker.api.errors import Refused
+from pyswarm.docker.api.filters import Filters, filters_of, version_of
+from pyswarm.docker.api.lookup import common, find, flag, in_order, lookup_query
+from pyswarm.docker.api.messages import DONE, Conversation, HttpRequest, Response, Route
+from pyswarm.docker.api.names import free_name
+from pyswarm.docker.api.networks import LOCAL_ONLY
+from pyswarm.docker.api.operations import Do, Live, Prepare, Read
+from pyswarm.docker.api.rendering import answer, array, created, fragment
+from pyswarm.docker.api.tasks import runtime_of
+from pyswarm.docker.api.versions import as_recorded
+from pyswarm.errors import AlreadyExists
+from pyswarm.model import NodeState, Service, ServiceSpec, TaskSpec
+from pyswarm.model.references import with_container
+from pyswarm.model.requests import CreateService, RemoveService, UpdateService
+from pyswarm.model.specs import MODE_WORDS
+from pyswarm.store import Reader
+
+FILTERS = ("name", "id", "label", "mode", "runtime")
+NAME_ATTEMPTS = 5
+"""How often to choose a new name for an unnamed service, if another request takes it first."""
+
+Prepared: TypeAlias = tuple[ServiceSpec, tuple[str, ...]]
+"""A spec that is ready for a request, and warnings."""
+
+AUTH_HEADER = "x-registry-auth"
+
+
+# -- create
+
+
+def create(request: HttpRequest) -> Conversation:
+    """Create a service; returns its id, and warnings about its image."""
+    body = GoStruct(decode(request, SERVICE_SPEC))
+    targets = _targets(body)
+    # Only resolving network names needs a linearizable read.
+    spec: ServiceSpec = yield Read(partial(_converted, body, targets), stale=not targets)
+    if spec.task.generic is not None:
+        kind = spec.task.generic.kind
+        raise Refused(500, f'runtime type "{kind}" only supported in experimental')
+    spec, warnings = yield from _prepared(request, spec)
+    service: Service = yield from _created(spec)
+    if warnings or not as_recorded(request.version):
+        return answer({"ID": service.id, "Warnings": list(warnings) or None}, 201)
+    return created(service.id)
+
+
+def _created(spec: ServiceSpec) -> Generator[Any, Any, Service]:
+    """Write the service, with a generated name if it has none."""
+    for attempt in range(NAME_ATTEMPTS):
+        named = spec if spec.name else (yield from _named(spec, attempt))
+        try:
+            service: Service = yield Do(CreateService(named))
+        except AlreadyExists:
+            if spec.name or attempt + 1 == NAME_ATTEMPTS:
+                raise
+        else:
+            return service
+    raise AssertionError("the last attempt returns or raises")
+
+
+def _named(spec: ServiceSpec, attempt: int) -> Generator[Any, Any, ServiceSpec]:
+    name = yield Read(lambda reader, live: free_name(reader, live.node_id, attempt))
+    return attrs.evolve(spec, name=name)
+
+
+def _converted(body: GoStruct, targets: list[str], reader: Reader, live: Live) -> ServiceSpec:
+    """Resolve the spec's networks to ids, with errors in the engine's order.
+
+    This runs within a query, so that a worker reports that it is one before it checks the spec.
+    """
+    ids = [_network_id(reader, live, target) for target in targets]
+    spec = service_spec_of(body)
+    if not ids:
+        return spec
+    networks = tuple(
+        attrs.evolve(one, target=id) for one, id in zip(spec.task.networks, ids, strict=True)
+    )
+    task: TaskSpec = attrs.evolve(spec.task, networks=networks)
+    return attrs.evolve(spec, task=task)
+
+
+def _targets(body: GoStruct) -> list[str]:
+    networks = body.struct("TaskTemplate").each("Networks") or body.each("Networks")
+    return [one.text("Target") for one in networks]
+
+
+def _network_id(reader: Reader, live: Live, target: str) -> str:
+    """Return the id of a network that services can use."""
+    if target in LOCAL_ONLY:
+        raise Refused(
+            403,
+            f"The network {target} cannot be used with services. Only networks scoped to the "
+            "swarm can be used, such as those created with the overlay driver.",
+        )
+    try:
+        found_id: str = find(reader, live, "network", target).id
+    except Refused as refused:
+        if target == "none":
+            where = "could not find the corresponding predefined swarm network: "
+            raise Refused(404, where + refused.message) from None
+        raise Refused(500, refused.message) from None  # the engine's look-up gives it no kind
+    return found_id
+
+
+def _prepared(
+    request: HttpRequest, spec: ServiceSpec, current: Service | None = None
+) -> Generator[Any, Any, Prepared]:
+    """Encrypt the registry credentials of a spec.
+
+    Images are not pinned: since API 1.30, clients do that.
+    """
+    if auth := request.headers.get(AUTH_HEADER, ""):
+        known = current.spec if current is not None else None
+        ready: Prepared = yield Prepare(spec, current=known, auth=auth)
+        return ready
+    return spec, ()
+
+
+# -- list and inspect
+
+
+def list_services(request: HttpRequest) -> Conversation:
+    """List the services; with ``status=true`` also the number of their tasks."""
+    filters = filters_of(request, FILTERS, malformed=400)
+    with_status = flag(request, "status")
+
+    def question(reader: Reader, live: Live) -> bytes:
+        chosen = [one for one in in_order(reader.services()) if _is_wanted(one, filters)]
+        if not with_status:
+            return array(live.rendered.of(one, show_service) for one in chosen)
+        return array(_with_status(one, reader, live) for one in chosen)
+
+    return Response(200, (yield Read(question)))
+
+
+def _is_wanted(service: Service, filters: Filters) -> bool:
+    spec = service.spec
+    modes, runtimes = filters.get("mode", ()), filters.get("runtime") or ("container",)
+    return (
+        common(filters, service.id, spec.name, spec.labels)
+        and (not modes or MODE_WORDS[type(spec.mode)] in modes)
+        and runtime_of(spec.task) in runtimes
+    )
+
+
+def _with_status(service: Service, reader: Reader, live: Live) -> bytes:
+    tasks = reader.tasks_of_service(service.id)
+    nodes = (reader.node(task.node_id) for task in tasks)
+    down = {node.id for node in nodes if node is not None and node.state is NodeState.DOWN}
+    status = show_service_status(service, tasks, down=down)
+    shown = live.rendered.of(service, show_service)
+    return shown[:-1] + b',"ServiceStatus":' + fragment(status) + b"}"
+
+
+def inspect(request: HttpRequest, reference: str) -> Conversation:
+    """Describe one service; with ``insertDefaults=true`` also the defaults of its spec."""
+    show = show_service_with_defaults if flag(request, "insertDefaults") else show_service
+
+    def question(reader: Reader, live: Live) -> bytes:
+        return live.rendered.of(find(reader, live, "service", reference), show)
+
+    return Response(200, (yield Read(question)) + b"\n")
+
+
+# -- update and remove
+
+
+def update(request: HttpRequest, reference: str) -> Conversation:
+    """Replace the spec of a service, or with ``rollback=previous`` restore the previous one."""
+    body = GoStruct(decode(request, SERVICE_SPEC))
+    version = version_of(request, "service")
+
+    def question(reader: Reader, live: Live) -> tuple[ServiceSpec, Service]:
+        spec = _converted(body, _targets(body), reader, live)
+        return spec, find(reader, live, "service", reference)
+
+    spec, current = yield Read(question)
+    spec, warnings = yield from _with_credentials(request, spec, current)
+    if _is_rollback(request):
+        yield Do(UpdateService(current.id, version, rollback=True))
+        return answer({"Warnings": None})
+    _check_networks(body, spec, current)
+    if not spec.name:  # the engine would generate one, which the managers refuse
+        spec = yield from _named(spec, 0)
+    yield Do(UpdateService(current.id, version, spec))
+    return answer({"Warnings": list(warnings) or None})
+
+
+def _is_rollback(request: HttpRequest) -> bool:
+    word = request.param("rollback")
+    if word not in ("", "none", "previous"):
+        raise Refused(500, f"unrecognized rollback option {word}")
+    return word == "previous"
+
+
+def _with_credentials(
+    request: HttpRequest, spec: ServiceSpec, current: Service
+) -> Generator[Any, Any, Prepared]:
+    """Add the credentials of the request, or those of the spec that they belong to."""
+    if request.headers.get(AUTH_HEADER, "") or spec.task.container is None:
+        return (yield from _prepared(request, spec, current))
+    word = request.param("registryAuthFrom")
+    source = current.spec
+    if word == "previous-spec":
+        if current.previous_spec is None:
+            raise Refused(500, "service does not have a previous spec")
+        source = current.previous_spec
+    elif word not in ("", "spec"):
+        if as_recorded(request.version):
+            raise Refused(500, "unsupported registryAuthFrom value")
+        raise Refused(400, f"invalid registryAuthFrom '{word}'")
+    if source.task.container is None:
+        raise Refused(500, "service does not use container tasks")
+    return with_container(spec, registry_auth=source.task.container.registry_auth), ()
+
+
+def _check_networks(body: GoStruct, spec: ServiceSpec, current: Service) -> None:
+    """Refuse changes of networks in their old place, outside the task's spec."""
+    if not body.each("Networks") or body.struct("TaskTemplate").each("Networks"):
+        return
+    if spec.task.networks != current.spec.task.networks:
+        raise Refused(
+            501,
+            "rpc error: code = Unimplemented desc = "
+            "networks must be migrated to TaskSpec before being changed",
+        )
+
+
+def remove(request: HttpRequest, reference: str) -> Conversation:
+    """Remove a service, which shuts its tasks down."""
+    service: Service = yield Read(lookup_query("service", reference))
+    yield Do(RemoveService(service.id))
+    return DONE
+
+
+ROUTES: tuple[Route, ...] = (
+    Route("GET", "/services", list_services),
+    Route("POST", "/services/create", create),
+    Route("GET", "/services/{id}", inspect),
+    Route("POST", "/services/{id}/update", update),
+    Route("DELETE", "/services/{id}", remove),
+)

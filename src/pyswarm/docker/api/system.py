@@ -1,0 +1,231 @@
+"""``/_ping``, ``/version`` and ``/info``, which answer in every state of the node."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from pyswarm.docker.api.errors import status_and_text
+from pyswarm.docker.api.events import events
+from pyswarm.docker.api.host_info import HostInfo
+from pyswarm.docker.api.host_operations import HostState, HostStatus
+from pyswarm.docker.api.messages import Conversation, HttpRequest, Response, Route
+from pyswarm.docker.api.operations import HostOperation, Live, Read
+from pyswarm.docker.api.rendering import answer, time_text
+from pyswarm.docker.api.swarm import swarm_json
+from pyswarm.docker.api.versions import MAX_VERSION, MIN_VERSION, as_recorded, version_text
+from pyswarm.errors import SwarmError
+from pyswarm.model.platforms import parse_architecture
+from pyswarm.model.resources import GenericResource
+from pyswarm.store import Reader
+
+NOT_CACHED: tuple[tuple[str, str], ...] = (
+    ("Cache-Control", "no-cache, no-store, must-revalidate"),
+    ("Pragma", "no-cache"),
+)
+
+TWO_MANAGERS = (
+    "WARNING: Running Swarm in a two-manager configuration. This configuration provides no fault "
+    "tolerance, and poses a high risk to lose control over the cluster. Refer to "
+    "https://docs.docker.com/engine/swarm/admin_guide/ to configure the Swarm for fault-tolerance."
+)
+
+ENGINE = "pyswarm"  # stands for the storage driver and the runtime
+PLUGIN_KINDS = ("Volume", "Network", "Authorization", "Log")  # in Docker's order
+
+
+# -- ping
+
+
+def ping(request: HttpRequest) -> Conversation:
+    """Answer ``OK``, with the node's state in a header for newer clients."""
+    headers = NOT_CACHED
+    if not as_recorded(request.version):
+        status = yield HostOperation("status")
+        headers += (("Swarm", _swarm_header(status)), ("Builder-Version", ""))
+    body = b"OK" if request.method == "GET" else b""
+    return Response(200, body, "text/plain; charset=utf-8", headers)
+
+
+def _swarm_header(status: HostStatus) -> str:
+    if status.state is not HostState.ACTIVE:
+        return str(status.state)
+    return "active/manager" if status.control_available else "active/worker"
+
+
+# -- version
+
+
+def version(request: HttpRequest) -> Conversation:
+    """Describe this engine and the API versions that it supports."""
+    facts: HostInfo = yield HostOperation("facts")
+    newest = version_text(MAX_VERSION)
+    architecture, _ = parse_architecture(facts.architecture)
+    details = {
+        "ApiVersion": newest,
+        "Arch": architecture,
+        "BuildTime": "",
+        "Experimental": "false",
+        "GitCommit": "",
+        "GoVersion": "",
+        "KernelVersion": facts.kernel,
+        "MinAPIVersion": version_text(MIN_VERSION),
+        "Os": "linux",
+    }
+    engine = {"Name": "Engine", "Version": facts.version, "Details": details}
+    return answer(
+        {
+            "Platform": {"Name": ENGINE},
+            "Components": [engine],
+            "Version": facts.version,
+            "ApiVersion": newest,
+            "MinAPIVersion": version_text(MIN_VERSION),
+            "GitCommit": "",
+            "GoVersion": "",
+            "Os": "linux",
+            "Arch": architecture,
+            "KernelVersion": facts.kernel,
+            "BuildTime": "",
+        }
+    )
+
+
+# -- info
+
+
+def info(request: HttpRequest) -> Conversation:
+    """Describe the host and its state in a swarm."""
+    facts: HostInfo = yield HostOperation("facts")
+    status: HostStatus = yield HostOperation("status")
+    swarm = _local(status)
+    if status.state is HostState.ACTIVE and status.control_available:
+        try:
+            swarm.update((yield Read(_cluster_info, stale=True)))
+        except SwarmError as error:
+            swarm["Error"] = status_and_text(error, relayed=True)[1]
+    return answer({**_before_swarm(facts), "Swarm": swarm, **_AFTER_SWARM})
+
+
+def _local(status: HostStatus) -> dict[str, Any]:
+    managers = status.remote_managers
+    known = None if managers is None else [{"NodeID": m.node_id, "Addr": m.addr} for m in managers]
+    return {
+        "NodeID": status.node_id,
+        "NodeAddr": status.node_addr,
+        "LocalNodeState": str(status.state),
+        "ControlAvailable": status.control_available,
+        "Error": status.error,
+        "RemoteManagers": known,
+    }
+
+
+def _cluster_info(store: Reader, live: Live) -> Mapping[str, Any]:
+    """Return the number of nodes and the settings, if there is a leader."""
+    if not live.leader_id or not store.has_swarm:
+        return {"Error": live.no_leader} if store.has_swarm else {}
+    managers = sum(1 for node in store.nodes() if node.manager is not None or node.left_seat)
+    found: dict[str, Any] = {"Nodes": store.count("node"), "Managers": managers}
+    found["Cluster"] = swarm_json(store.swarm)
+    if managers == 2:
+        found["Warnings"] = [TWO_MANAGERS]
+    return found
+
+
+def _before_swarm(facts: HostInfo) -> dict[str, Any]:
+    """Return the part of ``info`` before that of the swarm, in Docker's order."""
+    return {
+        "ID": facts.engine_id,
+        "Containers": facts.running + facts.stopped,
+        "ContainersRunning": facts.running,
+        "ContainersPaused": 0,
+        "ContainersStopped": facts.stopped,
+        "Images": facts.images,
+        "Driver": ENGINE,
+        "DriverStatus": [],
+        "Plugins": {kind: _drivers(facts, kind) for kind in PLUGIN_KINDS},
+        **dict.fromkeys(_ABILITIES, True),
+        "Debug": False,
+        "NFd": facts.open_files,
+        "OomKillDisable": True,
+        "NGoroutines": facts.tasks,
+        "SystemTime": time_text(facts.now),
+        "LoggingDriver": "json-file",
+        "CgroupDriver": "cgroupfs",
+        "CgroupVersion": "2",
+        "NEventsListener": 0,
+        "KernelVersion": facts.kernel,
+        "OperatingSystem": facts.operating_system,
+        "OSVersion": facts.os_version,
+        "OSType": "linux",
+        "Architecture": facts.architecture,
+        "IndexServerAddress": "https://index.docker.io/v1/",
+        "RegistryConfig": _REGISTRIES,
+        "NCPU": facts.cpus,
+        "MemTotal": facts.memory,
+        "GenericResources": generic_resources(facts.generic_resources),
+        "DockerRootDir": facts.root_dir,
+        "HttpProxy": "",
+        "HttpsProxy": "",
+        "NoProxy": "",
+        "Name": facts.name,
+        "Labels": list(facts.labels),
+        "ExperimentalBuild": False,
+        "ServerVersion": facts.version,
+        "Runtimes": {ENGINE: {"path": ENGINE}},
+        "DefaultRuntime": ENGINE,
+    }
+
+
+def _drivers(facts: HostInfo, kind: str) -> list[str] | None:
+    """Return the node's plugins of a kind, from its description; None for no list at all."""
+    return sorted(one.name for one in facts.plugins if one.type == kind) or None
+
+
+_ABILITIES = (
+    *("MemoryLimit", "SwapLimit", "KernelMemory", "KernelMemoryTCP", "CpuCfsPeriod"),
+    *("CpuCfsQuota", "CPUShares", "CPUSet", "PidsLimit", "IPv4Forwarding"),
+    *("BridgeNfIptables", "BridgeNfIp6tables"),
+)
+"""Clients warn about each value that is false, and the warnings would not apply here."""
+
+_REGISTRIES = {
+    "AllowNondistributableArtifactsCIDRs": [],
+    "AllowNondistributableArtifactsHostnames": [],
+    "InsecureRegistryCIDRs": ["127.0.0.0/8"],
+    "IndexConfigs": {
+        "docker.io": {"Name": "docker.io", "Mirrors": [], "Secure": True, "Official": True}
+    },
+    "Mirrors": [],
+}
+
+_COMMIT = {"ID": "", "Expected": ""}
+_AFTER_SWARM = {
+    "LiveRestoreEnabled": False,
+    "Isolation": "",
+    "InitBinary": "",
+    "ContainerdCommit": _COMMIT,
+    "RuncCommit": _COMMIT,
+    "InitCommit": _COMMIT,
+    "SecurityOptions": [],
+    "Warnings": None,
+}
+
+
+def generic_resources(found: tuple[GenericResource, ...]) -> list[dict[str, Any]] | None:
+    """Convert generic resources to Docker's two forms: one entry for each name, or a count."""
+    entries: list[dict[str, Any]] = []
+    for one in found:
+        for name in one.names:
+            entries.append({"NamedResourceSpec": {"Kind": one.kind, "Value": name}})
+        if not one.names:
+            entries.append({"DiscreteResourceSpec": {"Kind": one.kind, "Value": one.count}})
+    return entries or None
+
+
+ROUTES: tuple[Route, ...] = (
+    Route("GET", "/_ping", ping),
+    Route("HEAD", "/_ping", ping),
+    Route("GET", "/version", version),
+    Route("GET", "/info", info),
+    Route("GET", "/events", events),
+)

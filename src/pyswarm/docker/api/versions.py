@@ -1,0 +1,40 @@
+"""The supported API versions: from 1.41 (Docker 20.10) to the newest one tested with the CLI."""
+
+from __future__ import annotations
+
+from pyswarm.docker.api.errors import Refused
+from pyswarm.docker.api.messages import ApiVersion
+
+MIN_VERSION: ApiVersion = (1, 41)
+MAX_VERSION: ApiVersion = (1, 50)
+
+RECORDED: ApiVersion = (1, 41)
+"""Clients of this version and older ones get the texts and formats of Docker 20.10."""
+
+
+def version_text(version: ApiVersion) -> str:
+    """Format a version: ``1.41``."""
+    return f"{version[0]}.{version[1]}"
+
+
+def supported(major: str, minor: str) -> ApiVersion:
+    """Parse the version in a path. Raises ``Refused`` if it is not supported."""
+    version = (int(major), int(minor))
+    if version < MIN_VERSION:
+        raise Refused(
+            400,
+            f"client version {version_text(version)} is too old. Minimum supported API version is "
+            f"{version_text(MIN_VERSION)}, please upgrade your client to a newer version",
+        )
+    if version > MAX_VERSION:
+        raise Refused(
+            400,
+            f"client version {version_text(version)} is too new. Maximum supported API version is "
+            f"{version_text(MAX_VERSION)}",
+        )
+    return version
+
+
+def as_recorded(version: ApiVersion) -> bool:
+    """Whether a client of this version gets the texts and formats of Docker 20.10."""
+    return version <= RECORDED

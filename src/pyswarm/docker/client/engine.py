@@ -1,0 +1,312 @@
+"""A client of the Docker Engine API, for engines and for the managers of Docker's swarms.
+
+Each request has its own connection (``runtime.httpclient``), which costs less than a tenth of a
+millisecond on a Unix socket. Over ssh it takes up to a second, so there a client may keep some.
+
+Engines differ in how they report an empty value: ``null``, an empty list, or no field at all.
+:func:`items` and :func:`fields` read all three alike.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import AsyncIterable, AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from typing import Any
+from urllib.parse import urlencode
+
+import trio
+
+from pyswarm.docker.client.addresses import EngineAddress
+from pyswarm.errors import NotFound, SwarmError, Unavailable
+from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.httpclient import Reply, exchange
+
+VERSION = (1, 47)
+"""The newest API version that this client uses. An older engine gets requests in its own
+version."""
+
+OLDEST = (1, 40)  # Docker's and Podman's of 2019. Older engines cannot mount what tasks need.
+
+ANSWER_BYTES_MAX = 64 * 1024 * 1024
+"""The size limit of an answer that is read as a whole: a list of some ten thousand containers."""
+
+ANSWER_TIMEOUT_S = 60.0
+"""The timeout of an answer that is not a stream. Engines lock a container while they stop or remove
+it."""
+
+QUIET_S = 5.0  # without any answer, before the engine is pinged
+PING_TIMEOUT_S = 10.0  # for the answer to a ping, which costs an engine nothing
+
+
+class EngineRefusal(SwarmError):
+    """The engine refused a request, for the reason in the message. ``status`` is the HTTP
+    status."""
+
+    code = "failed_precondition"
+
+    def __init__(self, message: str, status: int) -> None:
+        super().__init__(message)
+        self.status = status
+
+
+class NoSuchObject(EngineRefusal, NotFound):
+    """There is no such container, image or volume."""
+
+    code = "not_found"
+
+
+TLS_HINT = (
+    "set DOCKER_TLS_VERIFY=1, and DOCKER_CERT_PATH to a directory with ca.pem, cert.pem and key.pem"
+)
+
+KEPT_S = 10.0
+"""How long an unused connection is kept: one that has broken meanwhile would fail a request."""
+
+Version = tuple[int, ...]
+
+
+class EngineClient:
+    """A client of the engine at ``address``. It uses the engine's newest API version up to
+    ``newest`` (None: without a limit), and refuses an engine that is older than ``oldest``.
+
+    With ``keeps``, connections that are slow to open serve several requests; the caller must then
+    end them with :meth:`aclose`.
+    """
+
+    def __init__(
+        self,
+        address: EngineAddress,
+        *,
+        oldest: Version = OLDEST,
+        newest: Version | None = VERSION,
+        keeps: bool = False,
+    ) -> None:
+        self.address = address
+        self._keeps = keeps and address.is_slow
+        self._kept: list[tuple[float, trio.abc.HalfCloseableStream]] = []
+        self._oldest, self._newest = oldest, newest
+        self._version = ""
+        self._heard_at = 0.0
+        self.is_podman = False
+        self.lacks: tuple[str, ...] = ()
+        """The limits that the engine cannot set; known with its description."""
+        self.api: tuple[int, ...] = ()
+        """The API version as numbers; like ``is_podman``, it is known after the first answer."""
+
+    async def version(self) -> str:
+        """Return the API version that both sides know, as ``/v1.41``; it is requested once.
+
+        Raises ``Unavailable`` if the engine is too old, or if the peer is no engine.
+        """
+        if not self._version:
+            async with self._open("GET", "/_ping", b"", {}) as reply:
+                await reply.read(ANSWER_BYTES_MAX)
+                said = reply.headers.get("api-version", "")
+            theirs = _numbers(said)
+            if reply.status == 400 and self.address.certificates is None:
+                raise Unavailable(f"the engine at {self.address} wants TLS", hint=TLS_HINT)
+            if reply.status != 200 or theirs < self._oldest:
+                what = f"speaks version {said} of it" if theirs else "does not"
+                wanted = ".".join(map(str, self._oldest))
+                raise Unavailable(
+                    f"what listens at {self.address} should speak the Docker Engine API, "
+                    f"{wanted} or newer, and {what}"
+                )
+            self.is_podman = "libpod-api-version" in reply.headers
+            self.api = theirs if self._newest is None else min(theirs, self._newest)
+            self._version = "/v" + ".".join(map(str, self.api))
+        return self._version
+
+    async def ping(self) -> None:
+        """Raise ``Unavailable`` if the engine does not answer, though it may accept connections."""
+        with trio.move_on_after(PING_TIMEOUT_S):
+            async with self._open("GET", "/_ping", b"", {}):
+                return
+        raise Unavailable(
+            f"the engine at {self.address} does not answer",
+            hint="its containers go on; restart it if that lasts",
+        )
+
+    async def watch(self) -> None:
+        """Run until the engine answers no request any more; then raise as :meth:`ping` does."""
+        while True:
+            await trio.sleep(QUIET_S)
+            if time.monotonic() - self._heard_at > QUIET_S:
+                await self.ping()
+
+    def forget_version(self) -> None:
+        """Ask for the version again: another engine may have replaced this one."""
+        self._version = ""
+
+    async def ask(
+        self,
+        method: str,
+        path: str,
+        query: Mapping[str, Any] | None = None,
+        body: Any = None,
+        *,
+        headers: Mapping[str, str] | None = None,
+        timeout_s: float = ANSWER_TIMEOUT_S,
+    ) -> Any:
+        """Send a request and return the answer as a value, ``None`` for an empty one.
+
+        Raises :class:`EngineRefusal` (:class:`NoSuchObject` for 404), and ``Unavailable`` if no
+        answer comes in time.
+        """
+        with trio.move_on_after(timeout_s):
+            async with (
+                beside(self.watch),
+                self.open(method, path, query, body, headers=headers) as reply,
+            ):
+                text = await reply.read(ANSWER_BYTES_MAX)
+            try:
+                return json.loads(text) if text.strip() else None
+            except ValueError:
+                return text.decode("utf-8", "replace")
+        raise Unavailable(f"the engine did not answer within {timeout_s:g} s: {method} {path}")
+
+    @asynccontextmanager
+    async def open(
+        self,
+        method: str,
+        path: str,
+        query: Mapping[str, Any] | None = None,
+        body: Any = None,
+        *,
+        headers: Mapping[str, str] | None = None,
+    ) -> AsyncIterator[Reply]:
+        """Send a request and yield the answer, whose body is read as it arrives. ``body`` is a JSON
+        value, or an archive as bytes, whole or in parts. Raises as :meth:`ask` does."""
+        target, data, sent = await self._request(path, query, body, headers)
+        async with self._open(method, target, data, sent) as reply:
+            await _check(reply)
+            yield reply
+
+    async def take_over(
+        self, path: str, query: Mapping[str, Any] | None = None, body: Any = None
+    ) -> tuple[trio.abc.HalfCloseableStream, bytes]:
+        """Send a POST that turns the connection into a plain stream of bytes. Return the stream,
+        which the caller must close, and the bytes of it that have already arrived."""
+        upgrade = {"Connection": "Upgrade", "Upgrade": "tcp"}
+        target, data, sent = await self._request(path, query, body, upgrade)
+        stream = await self.address.dial()
+        try:
+            reply = await self._exchange(stream, "POST", target, data, sent)
+            if reply.status != 101:
+                await _check(reply)
+                # An engine may ignore the upgrade and answer as usual.
+                raise Unavailable(f"the engine does not hand over the connection: {reply.status}")
+            return stream, reply.ahead
+        except BaseException:
+            await trio.aclose_forcefully(stream)
+            raise
+
+    async def _request(
+        self,
+        path: str,
+        query: Mapping[str, Any] | None,
+        body: Any,
+        headers: Mapping[str, str] | None,
+    ) -> tuple[str, bytes | AsyncIterable[bytes], dict[str, str]]:
+        """Return the target, the body and the headers."""
+        target = await self.version() + path
+        given = {name: _word(value) for name, value in (query or {}).items() if value is not None}
+        if given:
+            target += "?" + urlencode(given)
+        sent = dict(headers or {})
+        if isinstance(body, (bytes, AsyncIterable)):
+            sent.setdefault("Content-Type", "application/x-tar")
+            return target, body, sent
+        if body is None:
+            return target, b"", sent
+        sent.setdefault("Content-Type", "application/json")
+        return target, json.dumps(body).encode(), sent
+
+    @asynccontextmanager
+    async def _open(
+        self,
+        method: str,
+        target: str,
+        body: bytes | AsyncIterable[bytes],
+        headers: Mapping[str, str],
+    ) -> AsyncIterator[Reply]:
+        stream = await self._take_kept() or await self.address.dial()
+        reply = None
+        try:
+            reply = await self._exchange(stream, method, target, body, headers)
+            yield reply
+        finally:
+            if self._keeps and reply is not None and reply.is_over:
+                self._kept.append((trio.current_time(), stream))
+            else:
+                await trio.aclose_forcefully(stream)
+
+    async def _take_kept(self) -> trio.abc.HalfCloseableStream | None:
+        while self._kept and self._kept[0][0] < trio.current_time() - KEPT_S:
+            await trio.aclose_forcefully(self._kept.pop(0)[1])
+        return self._kept.pop()[1] if self._kept else None
+
+    async def connect(self) -> None:
+        """Open a connection for the next request if that is slow, so that a timeout for the answer
+        does not include it. Raises ``Unavailable``."""
+        if self._keeps:
+            stream = await self._take_kept() or await self.address.dial()
+            self._kept.append((trio.current_time(), stream))
+
+    async def aclose(self) -> None:
+        """End the connections that are kept."""
+        while self._kept:
+            await trio.aclose_forcefully(self._kept.pop()[1])
+
+    async def _exchange(
+        self,
+        stream: trio.abc.Stream,
+        method: str,
+        target: str,
+        body: bytes | AsyncIterable[bytes],
+        headers: Mapping[str, str],
+    ) -> Reply:
+        kept = {"Connection": "keep-alive"} if self._keeps else {}
+        sent = {"Host": "docker", **kept, **headers}
+        peer = f"the engine at {self.address}"
+        reply = await exchange(stream, method, target, sent, body, peer=peer)
+        self._heard_at = time.monotonic()
+        return reply
+
+
+async def _check(reply: Reply) -> None:
+    if reply.status < 400:
+        return
+    text = await reply.read(ANSWER_BYTES_MAX)
+    try:
+        said = str(json.loads(text)["message"])
+    except (ValueError, LookupError, TypeError):
+        said = text.decode("utf-8", "replace").strip()[:500] or f"status {reply.status}"
+    kind = NoSuchObject if reply.status == 404 else EngineRefusal
+    raise kind(said, reply.status)
+
+
+def _word(value: Any) -> str:
+    """Return a value as engines, which are written in Go, expect it in a query."""
+    if isinstance(value, bool):
+        return "true" if value else "false"
+    return json.dumps(value) if isinstance(value, (dict, list)) else str(value)
+
+
+def _numbers(version: str) -> tuple[int, ...]:
+    parts = version.split(".")
+    return tuple(map(int, parts)) if all(part.isdecimal() for part in parts) else ()
+
+
+def items(value: Any) -> Sequence[Any]:
+    """Return a list from an engine's answer, which has ``null`` or nothing for an empty one."""
+    return value if isinstance(value, list) else ()
+
+
+def fields(value: Any, *path: str) -> Mapping[str, Any]:
+    """Return an object within an engine's answer; empty if there is none."""
+    for name in path:
+        value = value.get(name) if isinstance(value, dict) else None
+    return value if isinstance(value, dict) else {}

@@ -1,0 +1,177 @@
+"""Reads the log of a container, or of a task of a Docker swarm, without gaps or repeated lines,
+even if the engine ends in the middle.
+
+A stream that broke is opened again from the time of the last frame. Podman's log times have whole
+seconds, so as many frames are skipped as have already come with that time. An engine that is
+stopped in order ends its streams as if the containers had ended, so it is asked whether they have.
+
+Podman's followed stream is reliable only while its container runs (4.3, ``container_log.go``). It
+drops the lines that were not read 250 ms after the end, and it stays open for ever if the container
+ends while it is being opened. So what arrives counts only if the container still runs afterwards,
+and the rest is read without ``follow``.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
+from functools import partial
+
+import trio
+
+from pyswarm.agent import LogLine
+from pyswarm.docker.client.engine import EngineClient, NoSuchObject, fields
+from pyswarm.docker.client.output import Lines, seconds, unix_time
+from pyswarm.errors import Unavailable
+from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.httpclient import Reply
+
+RETRY_S = 0.5
+SILENCE_FIRST_S, SILENCE_MAX_S = 1.0, 30.0  # before Podman is asked whether the container runs
+BATCH_S, BATCH_BYTES = 0.05, 1 << 20  # of Podman's output, for which it is asked once
+
+GoesOn = Callable[[], Awaitable[bool]]
+Batches = AsyncGenerator[Iterable[LogLine], None]
+
+
+async def read_lines(
+    client: EngineClient,
+    path: str,
+    *,
+    is_terminal: bool,
+    since: float,
+    follow: bool,
+    tail: int | None,
+    goes_on: GoesOn | None = None,
+) -> AsyncGenerator[LogLine, None]:
+    """Yield the lines of the log at ``path``, as :meth:`pyswarm.agent.Executor.logs` does. Raises
+    ``EngineRefusal``, and without ``follow`` also ``Unavailable``. ``goes_on`` tells whether more
+    may come though the stream has ended."""
+    log = _Log(client, path, is_terminal, since, tail)
+    while True:
+        if follow and goes_on is not None:
+            batches = log.follow_podman(goes_on) if client.is_podman else log.follow(goes_on)
+        else:
+            batches = log.read(follow=follow)
+        try:
+            async with aclosing(batches):
+                async for batch in batches:
+                    for line in batch:
+                        yield line
+            break
+        except Unavailable:
+            if not follow:
+                raise
+        await trio.sleep(RETRY_S)
+    for line in log.lines.close():
+        yield line
+
+
+class _Log:
+    """A position in one log. Each way to read it continues from there."""
+
+    def __init__(
+        self, client: EngineClient, path: str, is_terminal: bool, since: float, tail: int | None
+    ) -> None:
+        self._client, self._since, self._tail = client, since, tail
+        self._another = partial(_Log, client, path, is_terminal)
+        # Podman's own route has frames for terminals too. The other puts times inside their lines.
+        self._path = f"/libpod{path}" if client.is_podman else path
+        self.lines = Lines(is_terminal=is_terminal, is_raw=is_terminal and not client.is_podman)
+
+    @asynccontextmanager
+    async def _open(self, *, follow: bool) -> AsyncIterator[Reply]:
+        last, since = self.lines.last, f"{self._since:.9f}" if self._since else None
+        query = {"stdout": True, "stderr": True, "timestamps": True, "follow": follow} | {
+            "since": unix_time(last) if seconds(last) > self._since else since,
+            "tail": None if last else self._tail,
+        }
+        async with self._client.open("GET", self._path, query) as reply:
+            self.lines.resume()
+            yield reply
+
+    async def read(self, *, follow: bool = False) -> Batches:
+        """Yield the lines of one stream."""
+        async with self._open(follow=follow) as reply:
+            while part := await reply.receive():
+                yield self.lines.feed(part)
+
+    async def follow(self, goes_on: GoesOn) -> Batches:
+        """Yield lines until the container's end. Raises ``Unavailable`` if they end before it."""
+        async with aclosing(self.read(follow=True)) as batches:
+            async for batch in batches:
+                yield batch
+        if await goes_on():
+            raise Unavailable("the engine has ended the log of a container that runs")
+
+    async def follow_podman(self, goes_on: GoesOn) -> Batches:
+        """Do the same with Podman."""
+        if self._tail is not None:
+            yield await self._read_tail(self._tail)
+        reply: Reply | None = None
+        data = b""
+        async with AsyncExitStack() as stack:
+            while await goes_on():
+                if reply is not None and not data:
+                    raise Unavailable("the engine has ended the log of a container that runs")
+                yield self.lines.feed(data)
+                data = b""
+                with trio.CancelScope() as scope:
+                    async with beside(partial(_cancel_at_end, scope, goes_on)):
+                        # Even the head of the answer waits for the first line.
+                        reply = reply or await stack.enter_async_context(self._open(follow=True))
+                        data = await _receive_batch(reply)
+        try:
+            async with aclosing(self.read()) as batches:
+                async for batch in batches:
+                    yield batch
+        except NoSuchObject:
+            if reply is None:
+                raise
+            yield self.lines.feed(data)  # the log was removed, so nothing better is left
+
+    async def _read_tail(self, count: int) -> Iterable[LogLine]:
+        """Return the last lines. They are read from the start of their first second, since a
+        position is counted from there."""
+        last = await self._another(self._since, count + 1)._read_last(count + 1)
+        if len(last) > count:
+            self._since = max(self._since, last[0].time)
+        whole = self._another(self._since, None)
+        last = await whole._read_last(count)
+        self.lines, self._tail = whole.lines, None
+        return last
+
+    async def _read_last(self, count: int) -> deque[LogLine]:
+        last: deque[LogLine] = deque(maxlen=count)
+        async for batch in self.read():
+            last.extend(batch)
+        return last
+
+
+async def _receive_batch(reply: Reply) -> bytes:
+    """Return the next data with what follows it at once; b"" at the end."""
+    data = bytearray(await reply.receive())
+    with trio.move_on_after(BATCH_S):
+        while data and len(data) < BATCH_BYTES and (part := await reply.receive()):
+            data += part
+    return bytes(data)
+
+
+async def _cancel_at_end(scope: trio.CancelScope, goes_on: GoesOn) -> None:
+    pause = SILENCE_FIRST_S
+    while True:
+        await trio.sleep(pause)
+        pause = min(2 * pause, SILENCE_MAX_S)
+        with suppress(Unavailable):
+            if not await goes_on():
+                scope.cancel()
+
+
+async def is_running(client: EngineClient, container_id: str) -> bool:
+    """Return whether a container may still write."""
+    try:
+        found = await client.ask("GET", f"/containers/{container_id}/json")
+    except NoSuchObject:
+        return False
+    return bool(fields(found, "State").get("Running"))

@@ -1,0 +1,365 @@
+"""Asks a registry for the present digest of a tag, by Registry v2 with its token authentication.
+
+The client fetches the manifest, computes its digest and compares it with the registry's. A registry
+that requires authentication answers 401 and names a token server, or asks for a name and password
+itself; the credentials go only to these two. A login is an empty request with the credentials.
+
+Docker Hub counts each manifest that is fetched as a pull, of which it allows few an hour, but not a
+HEAD (docs.docker.com/docker-hub/usage/pulls). So a manifest that is cached is fetched again only if
+its digest has changed.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import ssl
+from base64 import b64encode, urlsafe_b64decode
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
+from http import HTTPStatus
+from ipaddress import ip_address, ip_network
+from re import compile as pattern
+from typing import TypeVar
+from urllib.parse import urlencode, urlsplit
+
+import attrs
+import trio
+
+from pyswarm.docker.registry.http import Answer, fetch
+from pyswarm.docker.registry.resolver import Resolved
+from pyswarm.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    PermissionDenied,
+    SwarmError,
+    Unauthenticated,
+    Unavailable,
+)
+from pyswarm.model.images import HUB, ImageReference
+from pyswarm.model.resources import Platform
+
+T = TypeVar("T")
+
+HUB_ADDRESS = "registry-1.docker.io"
+HUB_NAMES = ("", HUB, "index.docker.io")  # the names of Docker Hub in logins
+LOGIN_CLIENT = "docker"  # a client id to which token servers give refresh tokens
+TIMEOUT_S = 10.0  # for all requests about one image: half of a command's timeout
+LOOPBACK = ("127.0.0.0/8", "::1/128", "localhost")
+"""The hosts that may be asked over plain HTTP, as in Docker's engine."""
+
+LISTS = (
+    "application/vnd.oci.image.index.v1+json",
+    "application/vnd.docker.distribution.manifest.list.v2+json",
+)
+MANIFESTS = (
+    *LISTS,
+    "application/vnd.oci.image.manifest.v1+json",
+    "application/vnd.docker.distribution.manifest.v2+json",
+)
+DIGEST = "docker-content-digest"
+
+KNOWN_MAX, KNOWN_BYTES_MAX = 256, 64 * 1024
+"""How many manifests are cached, and up to which size; most have a few thousand bytes."""
+
+_PARAMETER = pattern(r'(\w+)="((?:[^"\\]|\\.)*)"')
+
+
+@attrs.frozen
+class Credentials:
+    """Credentials with at most one of the two tokens. An empty value is anonymous."""
+
+    username: str = ""
+    password: str = attrs.field(default="", repr=False)
+    identity_token: str = attrs.field(default="", repr=False)
+    registry_token: str = attrs.field(default="", repr=False)
+
+    @classmethod
+    def parse(cls, header: str) -> Credentials:
+        """Parse the text of Docker's ``X-Registry-Auth`` (base64 of JSON; empty: anonymous).
+
+        Raises ``InvalidArgument``, which does not show the text.
+        """
+        if not header:
+            return cls()
+        try:
+            data = json.loads(urlsafe_b64decode(header + "=" * (-len(header) % 4)))
+            names = ("username", "password", "identitytoken", "registrytoken")
+            return cls(*(str(data.get(name) or "") for name in names))
+        except (ValueError, AttributeError):
+            raise InvalidArgument("invalid X-Registry-Auth header") from None
+
+    @property
+    def basic(self) -> str:
+        """The ``Authorization`` header, or ""."""
+        if not self.username:
+            return ""
+        return "Basic " + b64encode(f"{self.username}:{self.password}".encode()).decode()
+
+
+class RegistryClient:
+    """An :class:`~pyswarm.docker.registry.resolver.ImageResolver` that asks the registries.
+
+    ``insecure`` are the hosts (names, addresses or networks) that may be asked over plain HTTP, or
+    over TLS that is not verified; ``tls`` replaces the system's trusted certificates.
+    """
+
+    def __init__(
+        self,
+        *,
+        insecure: Sequence[str] = LOOPBACK,
+        tls: ssl.SSLContext | None = None,
+        timeout_s: float = TIMEOUT_S,
+    ) -> None:
+        try:
+            import h11  # noqa: F401
+        except ImportError:
+            raise FailedPrecondition(
+                "asking registries needs h11", hint="pip install 'pyswarm-orchestrator[registry]'"
+            ) from None
+        self._insecure = tuple(insecure)
+        self._tls = tls
+        self._timeout_s = timeout_s
+        self._known: dict[str, Answer] = {}  # by the tag's URL
+
+    async def resolve(self, image: ImageReference, auth: str = "", /) -> Resolved:
+        """Return the present digest of ``image``, and its platforms, if the registry names them.
+
+        Raises ``NotFound`` (no such tag), ``Unauthenticated``, ``PermissionDenied``,
+        ``Unavailable`` (no answer in time) and ``InvalidArgument`` (``auth``).
+        """
+        credentials = Credentials.parse(auth)
+        with trio.move_on_after(self._timeout_s):
+            return await self._resolve(image, credentials)
+        raise Unavailable(f"{image.domain} did not answer within {self._timeout_s:g} s")
+
+    async def _resolve(self, image: ImageReference, credentials: Credentials) -> Resolved:
+        host = HUB_ADDRESS if image.domain == HUB else image.domain
+        plain = self._is_insecure(host)
+        path = f"/v2/{image.path}/manifests/{image.digest or image.tagged.tag}"
+
+        async def ask(url: str) -> Answer:
+            return await self._manifest(url, image, credentials, plain)
+
+        answer = await _over_tls_first(ask, host + path, plain)
+        if answer.status != 200:
+            raise _refusal(answer)
+        digest = f"sha256:{hashlib.sha256(answer.body).hexdigest()}"
+        said = answer.headers.get(DIGEST, digest)
+        if said.startswith("sha256:") and said != digest:
+            raise Unavailable(f"the manifest does not match its digest {said}")
+        media_type = answer.headers.get("content-type", "").partition(";")[0].strip()
+        return Resolved(said, _platforms(answer), media_type, len(answer.body))
+
+    async def _manifest(
+        self, url: str, image: ImageReference, credentials: Credentials, plain: bool
+    ) -> Answer:
+        scope = f"repository:{image.path}:pull"
+        asking = _Asking(credentials, self._context(plain), plain, scope=scope)
+        headers, known = {"Accept": ", ".join(MANIFESTS)}, self._known.pop(url, None)
+        with _about("Head", url):
+            if known is not None:
+                now = await asking.ask(url, headers, method="HEAD")
+                if now.status == 200 and now.headers.get(DIGEST) == known.headers[DIGEST]:
+                    self._known[url] = known
+                    return known
+            answer = await asking.ask(url, headers)
+        if answer.status == 200 and DIGEST in answer.headers:
+            if len(answer.body) <= KNOWN_BYTES_MAX:
+                self._known[url] = answer
+            if len(self._known) > KNOWN_MAX:
+                del self._known[next(iter(self._known))]
+        return answer
+
+    def _is_insecure(self, host: str) -> bool:
+        name = urlsplit(f"//{host}").hostname or host
+        if name in self._insecure or host in self._insecure:
+            return True
+        try:
+            address = ip_address(name)
+        except ValueError:
+            return False
+        networks = [one for one in self._insecure if "/" in one]
+        return any(address in ip_network(one, strict=False) for one in networks)
+
+    def _context(self, plain: bool) -> ssl.SSLContext | None:
+        if self._tls is not None or not plain:
+            return self._tls
+        context = ssl.create_default_context()
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+        return context
+
+    async def login(self, server: str, auth: str, /) -> str:
+        """Check the credentials ``auth`` at a registry (a host, perhaps with a port; "" is Docker
+        Hub).
+
+        Returns the identity token to use instead of them, or "". Raises ``Unauthenticated``, and
+        ``Unavailable`` without a proper answer.
+        """
+        credentials = Credentials.parse(auth)
+        host = HUB_ADDRESS if server in HUB_NAMES else server
+        plain = self._is_insecure(host)
+
+        async def ask(url: str) -> str:
+            return await self._login(url, credentials, plain)
+
+        with trio.move_on_after(self._timeout_s):
+            return await _over_tls_first(ask, f"{host}/v2/", plain)
+        raise Unavailable(f'Get "https://{host}/v2/": context deadline exceeded')
+
+    async def _login(self, url: str, credentials: Credentials, plain: bool) -> str:
+        asking = _Asking(credentials, self._context(plain), plain, offline=True)
+        with _about("Get", url):
+            answer = await asking.ask(url, {})
+        if answer.status != 200:
+            kind = Unauthenticated if answer.status == 401 else Unavailable
+            what = f"{answer.status} {_reason(answer.status)}".rstrip()
+            raise kind(f"login attempt to {url} failed with status: {what}")
+        return asking.identity_token
+
+
+async def _over_tls_first(ask: Callable[[str], Awaitable[T]], place: str, plain: bool) -> T:
+    """Call ``ask`` over TLS, then in clear if that is allowed and TLS fails, in dockerd's order."""
+    try:
+        return await ask(f"https://{place}")
+    except Unavailable:
+        if not plain:
+            raise
+        return await ask(f"http://{place}")
+
+
+@contextmanager
+def _about(method: str, url: str) -> Iterator[None]:
+    """Add the address to errors that lack it, in the words that clients of dockerd know."""
+    try:
+        yield
+    except SwarmError as error:
+        if error.message.startswith(f'Get "{url}"'):
+            raise
+        raise type(error)(f'{method} "{url}": {error.message}') from error
+
+
+class _Asking:
+    """One request to a registry, repeated with an authorization if it requires one."""
+
+    def __init__(
+        self,
+        credentials: Credentials,
+        tls: ssl.SSLContext | None,
+        plain: bool,
+        *,
+        scope: str = "",
+        offline: bool = False,
+    ) -> None:
+        self.identity_token = credentials.identity_token
+        """The token that replaces the credentials from now on; ``offline`` requests one."""
+        self._credentials = credentials
+        self._tls = tls
+        self._plain = plain
+        self._scope = scope
+        self._offline = offline
+
+    async def ask(self, url: str, headers: dict[str, str], *, method: str = "GET") -> Answer:
+        """Return the registry's final answer."""
+        credentials = self._credentials
+        if credentials.registry_token:
+            headers["Authorization"] = f"Bearer {credentials.registry_token}"
+        tls, plain = self._tls, self._plain
+        answer = await fetch(url, method=method, headers=headers, tls=tls, may_be_plain=plain)
+        if answer.status != 401 or "Authorization" in headers:
+            return answer
+        scheme, _, rest = answer.headers.get("www-authenticate", "").partition(" ")
+        if scheme.lower() == "basic":
+            if not credentials.basic:
+                raise Unauthenticated("no basic auth credentials")
+            headers["Authorization"] = credentials.basic
+        elif scheme.lower() == "bearer":
+            token = await self._token(dict(_PARAMETER.findall(rest)))
+            headers["Authorization"] = f"Bearer {token}"
+        else:
+            return answer
+        return await fetch(url, method=method, headers=headers, tls=tls, may_be_plain=plain)
+
+    async def _token(self, wanted: dict[str, str]) -> str:
+        answer = await self._ask_for_token(wanted)
+        if answer.status != 200:
+            raise _refusal(answer)
+        try:
+            found = json.loads(answer.body)
+            token = found.get("token") or found.get("access_token")
+            self.identity_token = str(found.get("refresh_token") or self.identity_token)
+        except (ValueError, AttributeError):
+            token = None
+        if not isinstance(token, str) or not token.isascii() or not token.isprintable():
+            raise Unavailable("authorization server did not include a token in the response")
+        return token
+
+    async def _ask_for_token(self, wanted: dict[str, str]) -> Answer:
+        credentials, realm = self._credentials, wanted.get("realm", "")
+        query = {"service": wanted.get("service", "")}
+        if scope := wanted.get("scope") or self._scope:
+            query["scope"] = scope
+        if credentials.identity_token:
+            form = {**query, "grant_type": "refresh_token", "client_id": "pyswarm"}
+            form["refresh_token"] = credentials.identity_token
+            return await fetch(
+                realm,
+                method="POST",
+                headers={"Content-Type": "application/x-www-form-urlencoded"},
+                body=urlencode(form).encode(),
+                tls=self._tls,
+                may_be_plain=self._plain,
+            )
+        if self._offline:
+            query |= {"offline_token": "true", "client_id": LOGIN_CLIENT}
+            query["account"] = credentials.username
+        url = f"{realm}{'&' if '?' in realm else '?'}{urlencode(query)}"
+        basic = {"Authorization": credentials.basic} if credentials.basic else {}
+        return await fetch(url, headers=basic, tls=self._tls, may_be_plain=self._plain)
+
+
+def _reason(status: int) -> str:
+    try:
+        return HTTPStatus(status).phrase
+    except ValueError:
+        return ""
+
+
+def _refusal(answer: Answer) -> SwarmError:
+    """Return the error for a registry's refusal, with the registry's text if there is one."""
+    text = _said(answer) or f"status {answer.status} from the registry"
+    match answer.status:
+        case 401:
+            return Unauthenticated(f"unauthorized: {text}")
+        case 403:
+            return PermissionDenied(f"denied: {text}")
+        case 404:
+            return NotFound(text)
+    return Unavailable(text)
+
+
+def _said(answer: Answer) -> str:
+    """Return the text of a refusal; some token servers use another form."""
+    try:
+        body = json.loads(answer.body)
+        if isinstance(body.get("details"), str):
+            return str(body["details"])[:300]
+        said = body["errors"][0]
+        return str(said.get("message") or said.get("code"))[:300]
+    except (ValueError, LookupError, TypeError, AttributeError):
+        return "authentication required" if answer.status == 401 else ""
+
+
+def _platforms(answer: Answer) -> tuple[Platform, ...]:
+    """Return the platforms in a list of manifests."""
+    if answer.headers.get("content-type", "").partition(";")[0] not in LISTS:
+        return ()
+    try:
+        entries = [entry.get("platform") or {} for entry in json.loads(answer.body)["manifests"]]
+        found = [Platform(str(e.get("os", "")), str(e.get("architecture", ""))) for e in entries]
+    except (ValueError, LookupError, TypeError, AttributeError):
+        return ()
+    known = [one for one in found if one.os not in ("", "unknown")]
+    return tuple(dict.fromkeys(known))

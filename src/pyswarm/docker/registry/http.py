@@ -1,0 +1,127 @@
+"""Fetches a URL from a registry, with redirects, all within limits.
+
+:mod:`pyswarm.ioutil.httpclient` is the client. Its h11 comes with the ``registry`` extra, so it is
+loaded with the first request.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import ssl
+from collections.abc import Mapping
+from urllib.parse import SplitResult, urljoin, urlsplit
+
+import attrs
+import trio
+
+from pyswarm.errors import FailedPrecondition, Unavailable
+from pyswarm.ioutil.errorgroups import cause_of
+
+BODY_BYTES_MAX = 4 * 1024 * 1024  # what registries limit manifests to
+REDIRECTS_MAX = 5
+
+
+@attrs.frozen
+class Answer:
+    status: int
+    headers: Mapping[str, str]
+    """By lower-case name."""
+    body: bytes = attrs.field(repr=False)
+
+
+async def fetch(
+    url: str,
+    *,
+    method: str = "GET",
+    headers: Mapping[str, str] | None = None,
+    body: bytes = b"",
+    tls: ssl.SSLContext | None = None,
+    may_be_plain: bool = False,
+) -> Answer:
+    """Return the answer after redirects. No other host gets the ``Authorization`` or the body.
+
+    Raises ``Unavailable`` without an answer in HTTP, ``ResourceExhausted`` for too large a body,
+    and ``FailedPrecondition`` for plain HTTP where it is not allowed.
+    """
+    sent = dict(headers or {})
+    for _ in range(REDIRECTS_MAX):
+        answer = await _once(url, method, sent, body, tls, may_be_plain)
+        location = answer.headers.get("location")
+        if answer.status not in (301, 302, 303, 307, 308) or not location:
+            return answer
+        target = urljoin(url, location)
+        if urlsplit(target).netloc != urlsplit(url).netloc:
+            if body:  # it may hold credentials
+                raise _unavailable(method, url, "it leads to another host")
+            sent.pop("Authorization", None)
+        url = target
+    raise _unavailable(method, url, "too many redirects")
+
+
+async def _once(
+    url: str,
+    method: str,
+    headers: Mapping[str, str],
+    body: bytes,
+    tls: ssl.SSLContext | None,
+    may_be_plain: bool,
+) -> Answer:
+    parts = urlsplit(url)
+    if parts.scheme not in ("http", "https") or not parts.hostname:
+        raise FailedPrecondition(f"unsupported address: {url.partition('?')[0]}")
+    if parts.scheme == "http" and not may_be_plain:
+        raise FailedPrecondition(f"{parts.netloc} would be asked without TLS")
+    from pyswarm.ioutil.httpclient import exchange
+
+    async with await _connect(method, url, parts, tls) as stream:
+        target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+        sent = {"Host": parts.netloc, **headers}
+        try:
+            reply = await exchange(stream, method, target, sent, body, peer=parts.netloc)
+            return Answer(reply.status, reply.headers, await reply.read(BODY_BYTES_MAX))
+        except Unavailable as error:
+            raise _unavailable(method, url, error.message) from error
+
+
+async def _connect(
+    method: str, url: str, parts: SplitResult, tls: ssl.SSLContext | None
+) -> trio.abc.Stream:
+    assert parts.hostname is not None
+    try:
+        port = parts.port or (443 if parts.scheme == "https" else 80)
+        plain = await trio.open_tcp_stream(parts.hostname, port)
+    except (OSError, ValueError) as error:
+        raise _unavailable(method, url, _why_not_reached(error, parts)) from error
+    if parts.scheme == "http":
+        return plain
+    context = tls or ssl.create_default_context()
+    stream = trio.SSLStream(plain, context, server_hostname=parts.hostname, https_compatible=True)
+    try:
+        await stream.do_handshake()
+    except BaseException as error:
+        await trio.aclose_forcefully(stream)
+        if isinstance(error, trio.BrokenResourceError):
+            raise _unavailable(method, url, _reason(error)) from error
+        raise
+    return stream
+
+
+def _unavailable(method: str, url: str, why: str) -> Unavailable:
+    """Return the error in Go's words, without the query, which may identify the user."""
+    return Unavailable(f'{method.capitalize()} "{url.partition("?")[0]}": {why}')
+
+
+def _why_not_reached(error: BaseException, parts: SplitResult) -> str:
+    cause = cause_of(error)
+    if isinstance(cause, socket.gaierror):
+        return f"dial tcp: lookup {parts.hostname}: no such host"
+    if isinstance(cause, OSError) and cause.errno:
+        port = parts.port or (443 if parts.scheme == "https" else 80)
+        return f"dial tcp {parts.hostname}:{port}: connect: {os.strerror(cause.errno).lower()}"
+    return _reason(error)
+
+
+def _reason(error: BaseException) -> str:
+    cause = cause_of(error)
+    return str(cause) or type(cause).__name__

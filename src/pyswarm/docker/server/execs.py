@@ -1,0 +1,178 @@
+"""Stores the commands that clients run beside tasks of this node (``docker exec``), by id.
+
+A command is created, started once, and forgotten some minutes after its end, or after its creation
+if it never started; sooner if there are too many.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Self
+
+import attrs
+import trio
+
+from pyswarm.agent import Executor, TaskFailed
+from pyswarm.agent.abilities import Execution, RunsCommands
+from pyswarm.docker.api.errors import Refused
+from pyswarm.docker.api.local import Exec, ExecOutput
+from pyswarm.docker.api.operations import RunExec
+from pyswarm.env import Clock, Entropy
+from pyswarm.errors import ResourceExhausted, SwarmError, Unimplemented
+from pyswarm.executors.process.execution import CANNOT_RUN
+from pyswarm.model.engine import Command
+
+ID_BYTES = 32
+EXECS_MAX = 256  # known at a time; a command that runs is never forgotten, so as many can run
+FORGET_S = 600.0  # clients ask for the exit code at once; Docker forgets within some minutes, too
+
+
+@attrs.define(eq=False)
+class _Known:
+    id: str
+    task_id: str
+    container_id: str
+    command: Command
+    idle_since: float  # when it was created, or was seen to be over
+    has_begun: bool = False
+    failed: int | None = None  # the exit code of what could not begin
+    execution: Execution | None = None
+
+    @property
+    def exit_code(self) -> int | None:
+        return self.execution.exit_code if self.execution is not None else self.failed
+
+    @property
+    def runs(self) -> bool:
+        return self.has_begun and self.exit_code is None
+
+
+class Execs:
+    """All commands. ``executor`` runs them, if it can; ``entropy`` creates ids."""
+
+    def __init__(self, executor: Callable[[], Executor], clock: Clock, entropy: Entropy) -> None:
+        self._executor = executor
+        self._clock = clock
+        self._entropy = entropy
+        self._known: dict[str, _Known] = {}
+
+    def create(self, task_id: str, container_id: str, command: Command) -> str:
+        """Create a command; return its id. Raises ``Unimplemented`` if tasks are not processes."""
+        self._runner()
+        self._forget()
+        if len(self._known) >= EXECS_MAX:
+            self._make_room()
+        id = self._entropy(ID_BYTES).hex()
+        self._known[id] = _Known(id, task_id, container_id, command, self._clock.monotonic())
+        return id
+
+    def show(self, id: str) -> Exec | None:
+        """Return a command's state; None if it is unknown or forgotten."""
+        self._forget()
+        one = self._known.get(id)
+        if one is None:
+            return None
+        return Exec(
+            id=id,
+            task_id=one.task_id,
+            container_id=one.container_id,
+            command=one.command,
+            has_begun=one.has_begun,
+            exit_code=one.exit_code,
+            pid=one.execution.pid if one.execution is not None else 0,
+        )
+
+    async def start(self, id: str) -> None:
+        """Start a command without attached streams. Raises ``Refused``."""
+        one = self._known[id]
+        one.has_begun = True
+        quiet = attrs.evolve(one.command, tty=False, stdin=False, stdout=False, stderr=False)
+        try:
+            await self._launch(one, quiet)
+        except TaskFailed as problem:
+            if not problem.exit_code:
+                raise
+            raise Refused(400, problem.message) from None
+
+    def run(self, ask: RunExec) -> Running:
+        """Start a command with attached streams, and return them."""
+        one = self._known[ask.exec_id]
+        one.has_begun = True
+        size = ask.size if all(ask.size) else one.command.size
+        return Running(one, lambda: self._launch(one, attrs.evolve(one.command, size=size)))
+
+    def resize(self, id: str, rows: int, columns: int) -> None:
+        """Resize the terminal."""
+        execution = self._known[id].execution
+        if execution is not None:
+            execution.resize(rows, columns)
+
+    # -- inside
+
+    def _runner(self) -> RunsCommands:
+        executor = self._executor()
+        if not isinstance(executor, RunsCommands):
+            raise Unimplemented("exec: tasks of this node are not processes")
+        return executor
+
+    async def _launch(self, one: _Known, command: Command) -> Execution:
+        try:
+            one.execution = await self._runner().execute(one.task_id, command)
+        except BaseException as problem:
+            code = problem.exit_code if isinstance(problem, TaskFailed) else 0
+            one.failed = code or CANNOT_RUN
+            raise
+        return one.execution
+
+    def _forget(self) -> None:
+        now = self._clock.monotonic()
+        for one in list(self._known.values()):
+            if one.runs:
+                one.idle_since = now
+            elif one.idle_since + FORGET_S <= now:
+                del self._known[one.id]
+
+    def _make_room(self) -> None:
+        oldest = next((one for one in self._known.values() if not one.runs), None)
+        if oldest is None:
+            raise ResourceExhausted(f"exec: {EXECS_MAX} commands are running on this node")
+        del self._known[oldest.id]
+
+
+class Running:
+    """The streams of a command: an asynchronous iterator over its output, which accepts input."""
+
+    def __init__(self, one: _Known, launch: Callable[[], Awaitable[Execution]]) -> None:
+        self._one = one
+        self._launch = launch
+        self._execution: Execution | None = None
+        self._launched = trio.Event()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> ExecOutput:
+        if not self._launched.is_set():
+            try:
+                self._execution = await self._launch()
+            except SwarmError as problem:
+                return ExecOutput("stdout", f"{problem.message}\r\n".encode())
+            finally:
+                self._launched.set()
+        found = None if self._execution is None else await self._execution.read()
+        if found is None:
+            raise StopAsyncIteration
+        return ExecOutput(*found)
+
+    async def feed(self, data: bytes) -> None:
+        """Write input as fast as the command reads it; b"" closes the input."""
+        await self._launched.wait()
+        if self._execution is not None:
+            await self._execution.feed(data)
+
+    async def aclose(self) -> None:
+        """Close the streams. The command may continue, unless it never started."""
+        if self._execution is not None:
+            self._execution.close()
+        elif self._one.failed is None:
+            self._one.failed = CANNOT_RUN

@@ -1,0 +1,329 @@
+"""The Engine API's answers about this node alone: its tasks, images, volumes and logs.
+
+They work on any node, and outside a swarm if there is an executor. An answer leaves out what the
+executor does not support: a custom one may have no images or volumes.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import secrets
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from contextlib import aclosing, suppress
+from typing import Any
+
+import attrs
+import trio
+
+from pyswarm import sdk
+from pyswarm.agent import Executor, LogLine, TaskFailed, TaskGone, TaskRejected
+from pyswarm.agent.abilities import HasImages, HasVolumes, ListsProcesses, TakesSignals
+from pyswarm.docker.api import local, operations
+from pyswarm.docker.api.errors import Refused
+from pyswarm.docker.api.host_info import HostInfo
+from pyswarm.docker.api.local import Processes
+from pyswarm.docker.server.execs import Execs
+from pyswarm.env import Clock, Entropy, system_entropy
+from pyswarm.errors import InvalidArgument, SwarmError, Unavailable, Unimplemented
+from pyswarm.executors.images import command_line, find_image
+from pyswarm.ioutil.process_table import host_cpu_seconds
+from pyswarm.model import Task, TaskState, replace
+from pyswarm.model.engine import Image, Volume
+from pyswarm.runtime.node import RunningNode
+from pyswarm.templating import expand_task
+
+NAME_BYTES = 32  # of the random name of an unnamed volume, as in Docker
+SAMPLE_S = 1.0  # between two samples of a task's usage, as in Docker
+HIDDEN = (TaskState.REJECTED, TaskState.ORPHANED)
+"""States of tasks that never became anything on their node."""
+
+
+class LocalNode:
+    """Answers ``Local``, and the streams of one task here."""
+
+    def __init__(
+        self,
+        node: Callable[[], sdk.Member | None],
+        executor: Callable[[], Executor],
+        clock: Clock,
+        entropy: Entropy = system_entropy,
+    ) -> None:
+        self._node = node
+        self._executor = executor
+        self._clock = clock
+        self.execs = Execs(executor, clock, entropy)
+
+    async def answer(self, ask: operations.Local) -> Any:
+        """Return the answer to ``ask``. Raises the executor's errors."""
+        if ask.verb == "networks":
+            return self.networks()
+        executor = self._executor()
+        match ask.verb, ask.arguments:
+            case "containers", ():
+                return local.Containers(self._clock.realtime(), self.containers())
+            case "signal", (task_id, name):
+                await self._signal(executor, task_id, name)
+            case "stop", (task_id, seconds):
+                await self._stop(executor, task_id, seconds)
+            case "remove", (task_id,):
+                await self._remove(executor, task_id)
+            case "images", ():
+                return images_of(executor)
+            case "volumes", ():
+                return await volumes_of(executor)
+            case "create_volume", (name, labels, options):
+                return await self._create_volume(executor, name, labels, options)
+            case "processes", (task_id, arguments):
+                return await self._processes(executor, task_id, arguments)
+            case "create_exec", (task_id, known_as, wish):
+                return self.execs.create(task_id, known_as, wish)
+            case "exec", (exec_id,):
+                return self.execs.show(exec_id)
+            case "start_exec", (exec_id,):
+                await self.execs.start(exec_id)
+            case "resize_exec", (exec_id, rows, columns):
+                self.execs.resize(exec_id, rows, columns)
+            case "remove_volume", (name,):
+                await _volumes_needed(executor).remove_volume(name)
+        return None
+
+    def networks(self) -> local.AttachedNetworks:
+        """Return the networks of this node, as the leader described them."""
+        member = self._node()
+        if member is None:
+            return local.AttachedNetworks()
+        agent = member.node.machine.agent
+        attached = [one for one in agent.networks if one.spec.driver != "host"]
+        return local.AttachedNetworks(agent.node, tuple(attached))
+
+    # -- containers
+
+    def counted(self, facts: HostInfo) -> HostInfo:
+        """Return the facts with the numbers of containers and images."""
+        found = self.containers()
+        running = sum(1 for one in found if one.task.state is TaskState.RUNNING)
+        try:
+            images = len(images_of(self._executor()))
+        except Unavailable:
+            images = 0
+        return attrs.evolve(facts, running=running, stopped=len(found) - running, images=images)
+
+    def containers(self) -> tuple[local.Container, ...]:
+        """Return this node's prepared tasks, newest first."""
+        member = self._node()
+        if member is None:
+            return ()
+        node = member.node
+        agent = node.machine.agent
+        found = []
+        for task_id, status in agent.tasks():
+            task = agent.task(task_id)
+            life = node.bridge.lives.of(task_id)
+            if task is None or task.spec.container is None or life.is_removed:
+                continue
+            if status.state >= TaskState.READY and status.state not in HIDDEN:
+                found.append(_container(node, _filled(node, task, status)))
+        found.sort(key=lambda one: (one.created_at, one.task.created_at, one.task.id), reverse=True)
+        return tuple(found)
+
+    async def _signal(self, executor: Executor, task_id: str, name: str) -> None:
+        if not name or name.upper().removeprefix("SIG") in ("KILL", "9"):
+            await executor.terminate(task_id)
+            return
+        if not isinstance(executor, TakesSignals):
+            raise Unimplemented("tasks of this node take no signals")
+        try:
+            executor.signal(task_id, name)
+        except TaskRejected as unknown:
+            raise InvalidArgument(unknown.message) from None
+
+    async def _stop(self, executor: Executor, task_id: str, seconds: float | None) -> None:
+        with trio.move_on_after(math.inf if seconds is None else seconds) as waiting:
+            await executor.shutdown(task_id)
+        if waiting.cancelled_caught:
+            await executor.terminate(task_id)
+
+    async def _remove(self, executor: Executor, task_id: str) -> None:
+        with suppress(TaskGone):
+            await executor.terminate(task_id)
+        member = self._node()
+        if member is not None:
+            member.node.bridge.lives.removed(task_id)
+
+    async def _processes(self, executor: Executor, task_id: str, arguments: str) -> local.Processes:
+        if not isinstance(executor, ListsProcesses):
+            raise Unimplemented("tasks of this node are not processes")
+        return await listed(await executor.processes(task_id), arguments)
+
+    # -- volumes
+
+    async def _create_volume(
+        self, executor: Executor, name: str, labels: Mapping[str, str], options: Mapping[str, str]
+    ) -> Volume:
+        name = name or secrets.token_hex(NAME_BYTES)
+        try:
+            await _volumes_needed(executor).create_volume(name, labels, options)
+        except SwarmError as problem:
+            raise InvalidArgument(problem.message) from None
+        return next(one for one in await volumes_of(executor) if one.name == name)
+
+    # -- streams
+
+    async def lines(self, ask: operations.ReadLocalLogs) -> AsyncGenerator[LogLine, None]:
+        """Yield the output of a task on this node."""
+        wish = ask.options
+        lines = self._executor().logs(
+            ask.task_id, since=wish.since, follow=wish.follow, tail=wish.tail
+        )
+        with suppress(TaskGone):
+            async with aclosing(lines) as open_lines:
+                async for line in open_lines:
+                    if wish.until is not None and line.time > wish.until:
+                        break
+                    if wish.stderr if line.stream == "stderr" else wish.stdout:
+                        yield line
+
+    async def usage(
+        self, ask: operations.WatchUsage
+    ) -> AsyncGenerator[tuple[local.Sample | None, local.Sample | None], None]:
+        """Yield the resource usage of a task on this node, every second."""
+        before = now = None
+        while (sample := await self._sample(ask.task_id)) is not None:
+            before, now = now, sample
+            if before is not None or not ask.is_primed:
+                yield before, now
+                if ask.once:
+                    return
+            await trio.sleep(SAMPLE_S)
+        if ask.once:
+            yield None, now  # it has ended meanwhile
+
+    async def _sample(self, task_id: str) -> local.Sample | None:
+        """Return a sample of a task's usage; None if the task does not run."""
+        try:
+            usage = await self._executor().stats(task_id)
+        except (TaskGone, TaskFailed):
+            return None
+        if not usage.processes:
+            return None
+        return local.Sample(
+            at=self._clock.realtime(),
+            cpu_seconds=usage.cpu_seconds,
+            memory_bytes=usage.memory_bytes,
+            processes=usage.processes,
+            host_cpu_seconds=host_cpu_seconds(),
+        )
+
+    async def end(self, ask: operations.AwaitEnd) -> AsyncGenerator[int, None]:
+        """Wait for the end of a task on this node; yield its exit code."""
+        member = self._node()
+        status = member.node.machine.agent.status(ask.task_id) if member is not None else None
+        try:
+            yield (await self._executor().wait(ask.task_id)).code
+        except TaskGone:
+            yield status.exit_code if status is not None else 0
+
+
+def _filled(node: RunningNode, task: Task, status: Any) -> Task:
+    """Return the task with its placeholders expanded, and its status on this node."""
+    with suppress(SwarmError):
+        task = expand_task(task, node.machine.agent.description)
+    return replace(
+        task,
+        state=status.state,
+        message=status.message,
+        err=status.err,
+        container_id=status.container_id,
+        pid=status.pid,
+        exit_code=status.exit_code,
+        port_status=status.ports,
+    )
+
+
+def _container(node: RunningNode, task: Task) -> local.Container:
+    life, health = node.bridge.lives.of(task.id), node.bridge.health.of(task.id)
+    return local.Container(
+        task=task,
+        node_id=node.machine.node_id,
+        created_at=life.created_at or task.created_at,
+        started_at=life.started_at,
+        ended_at=life.ended_at,
+        health=str(health.state) if health is not None else "",
+        failures=health.failures if health is not None else 0,
+        argv=_argv(node.bridge.executor, task),
+    )
+
+
+def _argv(executor: Executor, task: Task) -> tuple[str, ...]:
+    """Return a task's command line, as far as its executor reports images."""
+    container = task.spec.container
+    if not isinstance(executor, HasImages) or container is None:
+        return ()
+    with suppress(SwarmError):
+        return command_line(find_image(executor.images(), container.image), container)
+    return ()
+
+
+def images_of(executor: Executor) -> Mapping[str, Image]:
+    """Return the executor's images."""
+    return executor.images() if isinstance(executor, HasImages) else {}
+
+
+async def volumes_of(executor: Executor) -> tuple[Volume, ...]:
+    """Return the executor's volumes, if it supports them."""
+    if not isinstance(executor, HasVolumes):
+        return ()
+    in_use = executor.volumes_in_use
+    return tuple(attrs.evolve(one, in_use=one.name in in_use) for one in await executor.volumes())
+
+
+def _volumes_needed(executor: Executor) -> HasVolumes:
+    if not isinstance(executor, HasVolumes):
+        raise Unimplemented("tasks of this node have no volumes")
+    return executor
+
+
+PS_TIMEOUT_S = 10.0
+
+
+async def listed(pids: Sequence[int], arguments: str) -> Processes:
+    """Return a task's processes as ``ps`` of this host prints them.
+
+    Raises ``Refused`` for unsuitable arguments of ``ps``.
+    """
+    if "\0" in arguments:  # no argument can contain NUL
+        raise Refused(500, "ps: invalid argument")
+    try:
+        with trio.fail_after(PS_TIMEOUT_S):
+            done = await trio.run_process(
+                ["ps", *arguments.split()],
+                capture_stdout=True,
+                capture_stderr=True,
+                check=False,
+                env={**os.environ, "LC_ALL": "C"},
+            )
+    except FileNotFoundError:
+        raise Unavailable("there is no ps on this node") from None
+    except trio.TooSlowError:
+        raise Unavailable("ps takes too long") from None
+    if done.returncode != 0:
+        raise Refused(500, f"ps: {_first_line(done.stderr)}")
+    return chosen(done.stdout.decode("utf-8", "replace"), pids)
+
+
+def _first_line(said: bytes) -> str:
+    return said.decode("utf-8", "replace").strip().partition("\n")[0]
+
+
+def chosen(table: str, pids: Sequence[int]) -> Processes:
+    """Return the rows of ``table`` about ``pids``."""
+    head, *lines = table.splitlines() or [""]
+    titles = tuple(head.split())
+    if "PID" not in titles:
+        raise Refused(500, "Couldn't find PID field in ps output")
+    place, wanted = titles.index("PID"), frozenset(map(str, pids))
+    rows = (tuple(line.split(maxsplit=len(titles) - 1)) for line in lines)
+    return Processes(
+        titles, tuple(row for row in rows if len(row) > place and row[place] in wanted)
+    )

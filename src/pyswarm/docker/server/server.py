@@ -1,0 +1,399 @@
+"""Serves the Engine API: runs the handlers, and performs the operations that they ask for.
+
+A handler of :mod:`pyswarm.api` is a generator. :class:`Engine` drives it: each ask becomes an
+operation of the host or of its node, whose result is sent into the generator, or whose error is
+raised there; the handler's return value is the answer. This module decides nothing about the API.
+The host's node runs in the same loop.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Protocol
+
+import trio
+
+from pyswarm import sdk
+from pyswarm.agent import Executor
+from pyswarm.daemon.listener import accept_all, listening, names_loopback, parse_address
+from pyswarm.docker.api import operations
+from pyswarm.docker.api.errors import answer_to, failure
+from pyswarm.docker.api.host_info import Described
+from pyswarm.docker.api.host_operations import HostRefusal, HostStatus, InitSwarm, JoinSwarm
+from pyswarm.docker.api.messages import Conversation, Response, Streamed
+from pyswarm.docker.api.rendering import Rendered
+from pyswarm.docker.api.routes import request_of, route
+from pyswarm.docker.api.versions import MAX_VERSION, version_text
+from pyswarm.docker.registry.resolver import ImageResolver, Registries
+from pyswarm.docker.server.feed import CommitFeed
+from pyswarm.docker.server.hostinfo import read_facts
+from pyswarm.docker.server.local import LocalNode
+from pyswarm.env import Clock
+from pyswarm.errors import SwarmError, Unavailable
+from pyswarm.ioutil.clock import SystemClock
+from pyswarm.ioutil.httpserver import CONNECTIONS_MAX, Headers, HttpServer, Respond, Streaming
+from pyswarm.model import NodeDescription, ServiceSpec
+from pyswarm.model.images import ImageReference
+from pyswarm.model.references import with_container
+from pyswarm.node.manager import NO_LEADER
+from pyswarm.node.nodes import TOKEN_ERROR
+from pyswarm.orchestrator.task import Outdated
+from pyswarm.sdk.autolock import unlock_key
+from pyswarm.sdk.logs import LogOptions, TaskLine, read_logs
+from pyswarm.sdk.pinning import pin_image
+from pyswarm.sdk.status import managers_of
+from pyswarm.sdk.streams import Stream
+from pyswarm.sdk.swarm import replace_settings
+from pyswarm.version import version
+
+logger = logging.getLogger("pyswarm.api")
+
+
+class HostConfig(Protocol):
+    """The host's configuration, as the Engine reads it."""
+
+    @property
+    def state_dir(self) -> Path: ...
+
+
+class NodeHost(Protocol):
+    """A process that may be a node: :class:`pyswarm.daemon.Host`."""
+
+    @property
+    def config(self) -> HostConfig: ...
+
+    def state(self) -> HostStatus:
+        """Return the host's present state, without waiting."""
+        ...
+
+    def member(self) -> sdk.Member:
+        """Return the managing node. Raises the reason if the swarm cannot be asked here."""
+        ...
+
+    def node(self) -> sdk.Member | None:
+        """Return the running node, whatever its role."""
+        ...
+
+    def executor(self) -> Executor:
+        """Return the executor that runs tasks here, or would run them."""
+        ...
+
+    def describe(self) -> NodeDescription:
+        """Describe this host, in a swarm or not."""
+        ...
+
+    async def init(self, wish: InitSwarm, /) -> str: ...
+
+    async def join(self, wish: JoinSwarm, /) -> None: ...
+
+    async def unlock(self, key: str, /) -> None: ...
+
+    async def leave(self, *, force: bool = False) -> None: ...
+
+
+class Engine:
+    """Answers requests by driving their handlers."""
+
+    def __init__(
+        self, host: NodeHost, *, images: ImageResolver | None = None, clock: Clock | None = None
+    ) -> None:
+        self.host = host
+        self.images = images
+        self.clock = clock or SystemClock()
+        self._rendered = Rendered()
+        self._local = LocalNode(host.node, host.executor, self.clock)
+        self._answers: dict[type, Callable[[Any], Awaitable[Any]]] = {
+            operations.Do: self._do,
+            operations.Seal: self._seal,
+            operations.OpenSealed: self._open_sealed,
+            operations.CheckDriver: self._check_driver,
+            operations.Prepare: self._prepare,
+            operations.ChangeSwarm: self._change_swarm,
+            operations.ShowUnlockKey: self._show_unlock_key,
+            operations.ResolveImage: self._resolve_image,
+            operations.LogIn: self._log_in,
+            operations.HostOperation: self._ask_host,
+            operations.Local: self._local.answer,
+        }
+        self._sources: dict[type, Callable[[Any], AsyncIterator[Any]]] = {
+            operations.Follow: self._follow,
+            operations.ReadLogs: self._read_logs,
+            operations.ReadLocalLogs: self._local.lines,
+            operations.WatchUsage: self._local.usage,
+            operations.AwaitEnd: self._local.end,
+            operations.RunExec: self._local.execs.run,
+        }
+
+    async def respond(
+        self, method: str, target: str, headers: Mapping[str, str], body: bytes
+    ) -> Response | Streaming:
+        """Return the answer to one request."""
+        try:
+            request = request_of(method, target, headers, body)
+            handler, params = route(request)
+        except SwarmError as error:
+            return answer_to(error)
+        answer = await self.converse(handler(request, *params))
+        if isinstance(answer, Response):
+            return answer
+        items = self._sources[type(answer.source)](answer.source)
+        return Streaming(answer, items, getattr(items, "feed", None))
+
+    async def converse(self, conversation: Conversation) -> Response | Streamed:
+        """Perform what a handler asks for until it returns. An error that it does not catch becomes
+        the answer, marked as the managers' if it came from them."""
+        relayed: SwarmError | None = None
+        try:
+            ask = next(conversation)
+            while True:
+                try:
+                    if type(ask) is operations.Read:
+                        value = await self._read(ask)
+                    else:
+                        value = await self._answers[type(ask)](ask)
+                except _Own as own:
+                    ask = conversation.throw(own.error)
+                except SwarmError as error:
+                    if _is_relayed(ask, error):
+                        relayed = error
+                    ask = conversation.throw(error)
+                else:
+                    ask = conversation.send(value)
+        except StopIteration as end:
+            answer: Response | Streamed = end.value
+            return answer
+        except SwarmError as error:
+            return answer_to(error, relayed=error is relayed)
+
+    # -- of the swarm
+
+    async def _read(self, ask: operations.Read) -> Any:
+        member = self.host.member()
+        node = member.node
+        store = node.store if ask.stale else await node.barrier()
+        live = self._live(member)
+        try:
+            return ask.question(store, live)
+        except SwarmError as error:
+            raise _Own(error) from None
+
+    def _live(self, member: sdk.Member) -> operations.Live:
+        manager = member.node.machine.manager
+        leader = manager.leader if manager is not None else None
+        leader_id = leader.node_id if leader is not None else ""
+        return operations.Live(
+            node_id=member.node_id,
+            leader_id=leader_id,
+            no_leader="" if leader_id else f"rpc error: code = Unknown desc = {NO_LEADER}",
+            reachability=_Reachability(member),
+            outdated=Outdated,
+            rendered=self._rendered,
+        )
+
+    async def _do(self, ask: operations.Do) -> Any:
+        return await self.host.member().node.request(ask.body)  # a daemon has no other loop
+
+    async def _seal(self, ask: operations.Seal) -> Any:
+        return self.host.member().node.seal(ask.data)  # a manager that knows its swarm has the key
+
+    async def _open_sealed(self, ask: operations.OpenSealed) -> bytes:
+        return await self.host.member().open_sealed(ask.sealed)
+
+    async def _check_driver(self, ask: operations.CheckDriver) -> None:
+        self.host.member().node.drivers.check(ask.name)
+
+    async def _prepare(self, ask: operations.Prepare) -> tuple[ServiceSpec, tuple[str, ...]]:
+        member = self.host.member()
+        spec = ask.spec
+        if ask.auth and spec.task.container is not None:
+            spec = with_container(spec, registry_auth=ask.auth)
+        return await pin_image(member, spec, current=ask.current, anew=ask.image_changed)
+
+    async def _change_swarm(self, ask: operations.ChangeSwarm) -> Any:
+        return await replace_settings(
+            self.host.member(),
+            ask.version,
+            ask.spec,
+            rotate_worker_token=ask.rotate_worker_token,
+            rotate_manager_token=ask.rotate_manager_token,
+            rotate_unlock_key=ask.rotate_unlock_key,
+        )
+
+    async def _show_unlock_key(self, ask: operations.ShowUnlockKey) -> str:
+        return await unlock_key(self.host.member())
+
+    def _follow(self, ask: operations.Follow) -> AsyncIterator[Any]:
+        return CommitFeed(self.host.member, ask, self.clock)
+
+    def _read_logs(self, ask: operations.ReadLogs) -> AsyncIterator[Any]:
+        wish = ask.options
+        options: LogOptions = {
+            "follow": wish.follow,
+            "tail": wish.tail,
+            "since": wish.since,
+            "stdout": wish.stdout,
+            "stderr": wish.stderr,
+        }
+        lines = read_logs(self.host.member(), ask.tasks, options, task_id=ask.task_id)
+        return _with_what_is_missing(lines)
+
+    # -- of the host
+
+    async def _resolve_image(self, ask: operations.ResolveImage) -> Described:
+        image = ImageReference.parse(ask.image)
+        if self.images is None:
+            raise Unavailable("this node has no image resolver")
+        found = await self.images.resolve(image, ask.auth)
+        return Described(found.media_type, found.digest, found.size, found.platforms)
+
+    async def _log_in(self, ask: operations.LogIn) -> str:
+        if not isinstance(self.images, Registries):
+            raise Unavailable("this node has no image resolver")
+        return await self.images.login(ask.server, ask.auth)
+
+    async def _ask_host(self, ask: operations.HostOperation) -> Any:
+        host, wish = self.host, ask.arguments
+        match ask.verb:
+            case "status":
+                return host.state()
+            case "facts":
+                root = host.config.state_dir
+                facts = read_facts(host.describe(), root, version(), self.clock)
+                return self._local.counted(facts)
+            case "init":
+                return await host.init(wish)
+            case "join":
+                return await host.join(wish)
+            case "leave":
+                return await host.leave(force=wish.force)
+            case "unlock":
+                return await host.unlock(wish.key)
+
+
+async def _with_what_is_missing(lines: Stream[TaskLine]) -> AsyncGenerator[Any, None]:
+    async with lines:
+        try:
+            async for line in lines:
+                yield line
+        except SwarmError as error:
+            yield operations.LogsMissing(error.message)
+
+
+class _Own(Exception):
+    """An error of a query: this node's own, not one of the managers."""
+
+    def __init__(self, error: SwarmError) -> None:
+        super().__init__(error)
+        self.error = error
+
+
+def _is_relayed(ask: Any, error: SwarmError) -> bool:
+    """Return whether the managers raised an error. Other errors are the host's own, except a
+    refused token."""
+    if isinstance(ask, operations.HostOperation):
+        return ask.verb == "join" and error.message == TOKEN_ERROR
+    own = isinstance(
+        ask, operations.ResolveImage | operations.LogIn | operations.Local
+    ) or isinstance(error, HostRefusal)
+    return not own
+
+
+class _Reachability(Mapping[str, str]):
+    """The managers' reachability, looked up on first use."""
+
+    def __init__(self, member: sdk.Member) -> None:
+        self._member = member
+        self._found: dict[str, str] | None = None
+
+    def _all(self) -> dict[str, str]:
+        if self._found is None:
+            managers = managers_of(self._member.node)
+            self._found = {one.node_id: one.reachability for one in managers}
+        return self._found
+
+    def __getitem__(self, node_id: str) -> str:
+        return self._all()[node_id]
+
+    def __iter__(self) -> Any:
+        return iter(self._all())
+
+    def __len__(self) -> int:
+        return len(self._all())
+
+
+# -- served
+
+
+def standing_headers() -> Headers:
+    """Return the headers of every answer."""
+    return (
+        ("Api-Version", version_text(MAX_VERSION)),
+        ("Docker-Experimental", "false"),
+        ("Ostype", "linux"),
+        ("Server", f"Docker/{version()} (linux)"),
+    )
+
+
+NO_BROWSERS = "requests that a web page may have made are not answered over TCP"
+
+
+def may_be_a_page(headers: Mapping[str, str]) -> bool:
+    """Return whether a web page may have sent this request."""
+    return "origin" in headers or not names_loopback(headers.get("host", ""))
+
+
+def without_browsers(respond: Respond) -> Respond:
+    """Refuse requests of web pages.
+
+    A page in a browser on this host can reach a loopback address, under a name of its own
+    (``NodeHost`` shows it) or across origins (``Origin`` shows it).
+    """
+
+    async def guarded(
+        method: str, target: str, headers: Mapping[str, str], body: bytes
+    ) -> Response | Streaming:
+        if may_be_a_page(headers):
+            return failure(403, NO_BROWSERS)
+        return await respond(method, target, headers, body)
+
+    return guarded
+
+
+async def serve(
+    host: NodeHost,
+    addresses: Sequence[str],
+    *,
+    images: ImageResolver | None = None,
+    beside: str = "",
+    task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+) -> None:
+    """Serve the Engine API at ``addresses`` (``unix:///path.sock``, ``tcp://127.0.0.1:2375``) until
+    cancelled; started once it listens everywhere. ``images`` resolves images' tags. The engine at
+    the address ``beside`` answers requests that are not about swarm mode.
+
+    Raises ``InvalidArgument``, ``AlreadyExists`` and ``Unavailable`` for bad addresses.
+    """
+    places = [parse_address(one) for one in addresses]
+    engine = Engine(host, images=images)
+    standing, clock = standing_headers(), engine.clock.realtime
+    respond: Respond = engine.respond
+    relay = remote_relay = None
+    if beside:
+        from pyswarm.docker.client import EngineClient, find_engine
+        from pyswarm.docker.server.relay import Relay
+
+        client = EngineClient(find_engine(beside))
+        relay = Relay(client, respond)
+        remote_relay = Relay(client, respond, refuses=may_be_a_page)
+        respond = relay.respond
+        standing = (("Api-Version", await relay.api_version()), *standing[1:])
+    local = HttpServer(respond, standing, clock=clock, relay=relay)
+    remote = HttpServer(without_browsers(respond), standing, clock=clock, relay=remote_relay)
+    limit = trio.CapacityLimiter(CONNECTIONS_MAX)
+    async with listening(places) as sockets, trio.open_nursery() as nursery:
+        for sock, place in zip(sockets, places, strict=True):
+            server = local if place.path else remote
+            nursery.start_soon(accept_all, sock, server.serve, limit)
+        task_status.started()

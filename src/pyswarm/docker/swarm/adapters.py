@@ -1,0 +1,96 @@
+"""Replaces a node's own parts for a swarm that Docker runs: a manager's engine has the logs of all
+tasks and queries registries, and its plugins are the drivers of secrets."""
+
+from __future__ import annotations
+
+from contextlib import aclosing
+from typing import Any
+
+from pyswarm.docker.api.client import refusal
+from pyswarm.docker.client.engine import EngineClient, EngineRefusal
+from pyswarm.docker.client.logs import read_lines
+from pyswarm.docker.registry.resolver import WARNING, Resolved
+from pyswarm.errors import SwarmError, Unavailable, Unimplemented
+from pyswarm.model.images import ImageReference
+from pyswarm.model.resources import Platform
+from pyswarm.runtime.log_broker import LogQuery, Put
+
+
+class TaskLogs:
+    """Replaces a node's :class:`~pyswarm.runtime.log_broker.LogBroker`."""
+
+    def __init__(self, client: EngineClient) -> None:
+        self._client = client
+
+    async def fetch(self, node_id: str, addr: str, query: LogQuery, put: Put) -> None:
+        """Call ``await put(lines)`` for lines as they arrive. Raises the reason if some cannot be
+        read."""
+        lines = read_lines(
+            self._client,
+            f"/tasks/{query.task_id}/logs",
+            is_terminal=False,
+            since=query.since,
+            follow=query.follow,
+            tail=query.tail,
+        )
+        try:
+            async with aclosing(lines):
+                async for line in lines:
+                    if query.takes(line):
+                        await put((line,))
+        except EngineRefusal as problem:
+            raise refusal(problem.status, problem.message) from None
+
+
+class Plugins:
+    """Replaces a node's :class:`~pyswarm.runtime.secret_drivers.Drivers`."""
+
+    def register(self, name: str, function: Any) -> None:
+        """Raise ``Unimplemented``: Docker's managers cannot call a function of this process."""
+        raise Unimplemented(
+            "a Docker swarm takes no functions as drivers of secrets",
+            hint="install a plugin on its managers: docker plugin install",
+        )
+
+    def check(self, name: str) -> None:
+        """Do nothing: the managers report a driver that they lack."""
+
+
+PLUGINS = Plugins()
+
+SINCE = (1, 30)  # the first API version with this request. Older engines pin images themselves.
+AUTH_HEADER = "X-Registry-Auth"
+
+UNPINNED = (
+    "image {0} could not be accessed on a registry to record its digest. Each node will access {0} "
+    "independently, possibly leading to different nodes running different versions of the image"
+)
+"""The docker CLI's warning."""
+
+
+class EngineImages:
+    """An :class:`~pyswarm.docker.registry.resolver.ImageResolver`."""
+
+    def __init__(self, client: EngineClient) -> None:
+        self._client = client
+
+    async def resolve(self, image: ImageReference, auth: str = "") -> Resolved:
+        """Return the image's digest and platforms. Raises ``Unavailable`` with the registry's
+        message."""
+        headers = {AUTH_HEADER: auth} if auth else {}
+        try:
+            said = await self._client.ask("GET", f"/distribution/{image}/json", headers=headers)
+        except SwarmError as problem:
+            warning = f"{UNPINNED.format(image)} ({problem})"
+            raise Unavailable(str(problem), details={WARNING: warning}) from None
+        found = said["Descriptor"]
+        platforms = [_platform(one) for one in said.get("Platforms") or ()]
+        media_type, size = found.get("mediaType", ""), found.get("size", 0)
+        return Resolved(found["digest"], tuple(platforms), media_type, size)
+
+
+def _platform(said: dict[str, str]) -> Platform:
+    """Return the platform without the architecture "arm", for which nodes report other names
+    (docker/swarmkit#2294)."""
+    architecture = said.get("architecture", "")
+    return Platform(said.get("os", ""), "" if architecture.lower() == "arm" else architecture)

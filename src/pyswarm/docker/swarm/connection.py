@@ -1,0 +1,95 @@
+"""Finds out whether an address leads to pyswarm or to a Docker engine, and connects to the engine.
+
+A path may be that of pyswarm's control socket or of an engine's socket. Both get an HTTP request:
+an engine answers, a control socket closes the connection. The client for engines is imported only
+when there is one, since it needs an extra.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import trio
+
+from pyswarm.errors import FailedPrecondition
+from pyswarm.ioutil.errorgroups import plain_errors
+from pyswarm.model.strings import trimmed
+
+if TYPE_CHECKING:
+    from pyswarm.docker.client.addresses import EngineAddress
+
+T = TypeVar("T")
+
+PROBE = b"GET /_ping HTTP/1.0\r\n\r\n"
+PROBE_S = 5.0
+
+UNIX = "unix://"
+
+
+async def engine_at(
+    url: str | os.PathLike[str], certificates: str | os.PathLike[str] | None = None
+) -> EngineAddress | None:
+    """Return the engine that ``url`` names; ``None`` if that is a control socket of pyswarm, or if
+    nothing listens at that path. Raises ``InvalidArgument`` and ``Unavailable``, as for the docker
+    CLI."""
+    text = os.fspath(trimmed(url))
+    path = text.removeprefix(UNIX)
+    is_path = not isinstance(url, str) or text.startswith(UNIX) or "/" in text
+    if "://" not in path and (is_path or await trio.Path(path).is_socket()):
+        if not await _speaks_http(path):
+            return None
+        text = f"{UNIX}{path}"
+    try:
+        from pyswarm.docker.client.addresses import EngineAddress, find_engine
+    except ModuleNotFoundError:
+        raise FailedPrecondition(
+            "connecting to a Docker engine needs h11",
+            hint="pip install 'pyswarm-orchestrator[containers]'",
+        ) from None
+    return find_engine(text) if certificates is None else EngineAddress(text, Path(certificates))
+
+
+async def _speaks_http(path: str) -> bool:
+    with trio.move_on_after(PROBE_S):
+        try:
+            async with await trio.open_unix_socket(path) as stream:
+                await stream.send_all(PROBE)
+                return bytes(await stream.receive_some(5)) == b"HTTP/"
+        except (OSError, ValueError, trio.BrokenResourceError):
+            pass
+    return False
+
+
+@asynccontextmanager
+async def docker_swarm(cls: type[T], address: EngineAddress, *, write: bool) -> AsyncIterator[T]:
+    """Yield a ``Cluster`` for the swarm whose manager's engine is at ``address``.
+
+    Raises ``Unavailable`` if nothing answers, ``FailedPrecondition`` if the engine is not a
+    manager, and ``Locked``.
+    """
+    from pyswarm.docker.api.client import EVERYTHING
+    from pyswarm.docker.swarm.engine import SwarmEngine
+    from pyswarm.docker.swarm.member import DockerMember, checked_state
+    from pyswarm.docker.swarm.methods import DockerVerbs
+
+    engine = SwarmEngine(address)
+    try:
+        info = await engine.info()
+        checked_state(info, address)
+        with plain_errors():
+            async with trio.open_nursery() as nursery:
+                member = DockerMember(engine, info, nursery, write=write)
+                await member.fetch(EVERYTHING)
+                nursery.start_soon(member.news.run)
+                made: Any = type(cls.__name__, (DockerVerbs, cls), {"__doc__": cls.__doc__})
+                try:
+                    yield made(member)
+                finally:
+                    nursery.cancel_scope.cancel()
+    finally:
+        with trio.CancelScope(shield=True):
+            await engine.client.aclose()

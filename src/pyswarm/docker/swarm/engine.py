@@ -1,0 +1,174 @@
+"""Reads a swarm from a manager's engine, part by part, and sends changes to it.
+
+An engine whose swarm has no leader delays each answer by some 20 seconds. So a request that takes
+too long is given up and the engine is pinged: the error says whether the engine or the leader is
+missing.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import trio
+
+from pyswarm.docker.api.client import Call, Look, has_kind, refusal
+from pyswarm.docker.api.client.refusals import LEADERLESS as LEADERLESS_MARK, NO_LEADER
+from pyswarm.docker.client.addresses import EngineAddress
+from pyswarm.docker.client.engine import EngineClient, EngineRefusal
+from pyswarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
+from pyswarm.ioutil.collector import not_collecting
+from pyswarm.model.strings import trimmed
+
+OLDEST = (1, 24)  # the first version of the API whose services are those of today (Docker 1.12)
+API_VERSION = "DOCKER_API_VERSION"
+
+ANSWER_BYTES_MAX = 1024 * 1024 * 1024  # a list of a few hundred thousand tasks
+READ_S = 4.0
+"""How long a swarm may take to begin an answer: ten thousand tasks take one second. A request that
+waits for a leader that has died gets no answer; a new request does."""
+
+WRITE_S = 10.0  # … and to make a change, which cannot simply be sent again
+BODY_S = 60.0  # how long an answer may take that has begun
+SLOW_MAX = 3
+"""How many slow connections (by ssh) may be open at once: an OpenSSH server refuses some of ten."""
+
+PING_S = 3.0  # how long an engine may take to answer a ping
+LEADERLESS = "the engine at {} answers, but its swarm does not: it may have no leader"
+
+
+def asked_version(env: Mapping[str, str]) -> tuple[int, ...] | None:
+    """Return the API version that the user has set, as for the docker CLI; ``None`` if there is
+    none."""
+    said = trimmed(env.get(API_VERSION, ""))
+    if not said:
+        return None
+    parts = said.split(".")
+    if len(parts) != 2 or not all(part.isdecimal() for part in parts):
+        raise InvalidArgument(f"{API_VERSION} is not a version such as 1.41: {said!r}")
+    return int(parts[0]), int(parts[1])
+
+
+class SwarmEngine:
+    """The engine of a manager."""
+
+    def __init__(self, address: EngineAddress) -> None:
+        # Whole specs are written back, so the version must be one that has all their fields.
+        newest = asked_version(os.environ)
+        self.client = EngineClient(address, oldest=OLDEST, newest=newest, keeps=True)
+        self._places = trio.CapacityLimiter(SLOW_MAX if address.is_slow else math.inf)
+
+    @property
+    def address(self) -> EngineAddress:
+        """The engine's address."""
+        return self.client.address
+
+    async def info(self) -> Mapping[str, Any]:
+        """Return the engine's facts about its node and the swarm."""
+        said = await self.ask("GET", "/info")
+        found: Mapping[str, Any] = said.get("Swarm") or {}
+        return found
+
+    async def look(self, looks: Sequence[Look]) -> dict[Look, list[Any]]:
+        """Return the answers to ``looks``. Tasks are read first, so that the objects they refer to
+        are known."""
+        answers: dict[Look, list[Any]] = {}
+        problems: list[SwarmError] = []
+
+        async def answer(look: Look) -> None:
+            try:
+                answers[look] = await self._answer(look)
+            except SwarmError as problem:
+                problems.append(problem)
+                nursery.cancel_scope.cancel()
+
+        for group in (
+            [look for look in looks if look.kind == "task"],
+            [look for look in looks if look.kind != "task"],
+        ):
+            async with trio.open_nursery() as nursery:
+                for look in group:
+                    nursery.start_soon(answer, look)
+            if problems:
+                raise problems[0]
+        return answers
+
+    async def _answer(self, look: Look) -> list[Any]:
+        if not has_kind(self.client.api, look.kind):
+            return []
+        if look.by == "id" and look.kind != "network":
+            try:
+                return [await self.ask("GET", f"/{look.kind}s/{look.key}")]
+            except NotFound:
+                return []
+        if look.kind == "swarm":
+            return [await self.ask("GET", "/swarm")]
+        if look.by in ("service", "node"):
+            try:
+                filters = {look.by: [look.key]}
+                return await self.ask("GET", "/tasks", {"filters": filters}) or []
+            except NotFound:  # it was removed, and some of its tasks may still be there
+                field = "ServiceID" if look.by == "service" else "NodeID"
+                return [
+                    one for one in await self.ask("GET", "/tasks") if one.get(field) == look.key
+                ]
+        found = await self.ask("GET", f"/{look.kind}s")
+        if look.kind == "network":
+            wanted = [one for one in found or () if one.get("Scope") == "swarm"]
+            return [one for one in wanted if look.by != "id" or one["Id"] == look.key]
+        return found or []
+
+    async def send(self, call: Call) -> Any:
+        """Send a change."""
+        query = dict(call.query) or None
+        return await self.ask(call.method, call.path, query, call.body, headers=call.headers)
+
+    async def ask(
+        self,
+        method: str,
+        path: str,
+        query: Mapping[str, Any] | None = None,
+        body: Any = None,
+        *,
+        headers: Mapping[str, str] | None = None,
+    ) -> Any:
+        """Send a request and return its answer as a value. Raises the errors that a pyswarm swarm
+        would."""
+        async with self._places:
+            await self.client.connect()
+            with trio.move_on_after(READ_S if method == "GET" else WRITE_S) as scope:
+                try:
+                    async with self.client.open(
+                        method, path, query, body, headers=headers
+                    ) as reply:
+                        scope.deadline = trio.current_time() + BODY_S
+                        text = await reply.read(ANSWER_BYTES_MAX)
+                except EngineRefusal as problem:
+                    raise refusal(problem.status, problem.message) from None
+                with not_collecting():
+                    return json.loads(text) if text.strip() else None
+            raise await self._silent(method)
+
+    async def _silent(self, method: str) -> SwarmError:
+        """Return the error that says why there is no answer."""
+        outcome: Any = "not_applied" if method == "GET" else "unknown"
+        try:
+            await self.client.connect()
+        except SwarmError as problem:
+            return problem
+        with trio.move_on_after(PING_S):
+            try:
+                async with self.client.open("GET", "/_ping"):
+                    pass
+            except SwarmError as problem:
+                return problem
+            return Unavailable(
+                LEADERLESS.format(self.address),
+                hint=NO_LEADER,
+                details={LEADERLESS_MARK: True},
+                outcome=outcome,
+            )
+        return Unavailable(f"the engine at {self.address} does not answer", outcome=outcome)

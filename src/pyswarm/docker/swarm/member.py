@@ -1,0 +1,421 @@
+"""Gives the handles of a pyswarm node access to a swarm that Docker runs.
+
+Handles use a ``Member``: they read with functions of a store (questions) and write with requests.
+Here the store is a mirror of the manager's engine. Each question first fetches the parts of the
+swarm that it reads (:mod:`pyswarm.docker.api.client.read_set`), and a request becomes a call of the
+Engine API.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, NoReturn, TypeVar, cast
+
+import attrs
+import trio
+
+from pyswarm.docker.api.client import (
+    EVERYTHING,
+    MARK,
+    Call,
+    Look,
+    Mirror,
+    NeedsAll,
+    Watched,
+    call_for,
+    comparison,
+    in_version,
+    is_marked,
+    uncovered,
+)
+from pyswarm.docker.api.client.refusals import LEADERLESS
+from pyswarm.docker.api.convert.payloads import payload_of, unsealed
+from pyswarm.docker.swarm.adapters import PLUGINS, SINCE, EngineImages, TaskLogs
+from pyswarm.docker.swarm.engine import SwarmEngine
+from pyswarm.docker.swarm.watch import ChangeWatcher
+from pyswarm.env import Rng, system_entropy
+from pyswarm.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    OutOfSequence,
+    PermissionDenied,
+    SwarmError,
+    Unavailable,
+    Unimplemented,
+)
+from pyswarm.ioutil.clock import SystemClock
+from pyswarm.ioutil.collector import not_collecting
+from pyswarm.ioutil.observe import log_event
+from pyswarm.model import Config, Node, Sealed, Secret, ServiceSpec
+from pyswarm.model.requests import CreateService, Step, Together
+from pyswarm.node.batch import about, with_ids
+from pyswarm.node.stack_record import remember
+from pyswarm.runtime.loops import SameLoop
+from pyswarm.scheduler import Constraint, Scheduler
+from pyswarm.scheduler.policy import MakeScheduler
+from pyswarm.sdk.convergence import Blocked
+from pyswarm.sdk.handles import CHANGE_TRIES
+from pyswarm.sdk.member import MAY_WRITE, READ_ONLY, Member, with_timeout
+from pyswarm.sdk.swarm import plan
+from pyswarm.store import Store
+
+T = TypeVar("T")
+
+POLL_S = 0.25
+"""How often to poll while a caller waits for tasks, for which engines send no events. A large swarm
+is polled less often, so that it spends at most a fifth of its time on this."""
+
+POLL_SHARE = 5
+
+PATIENCE_S = 30.0
+"""How long a waiting caller tolerates a swarm without a leader, or an engine that restarts."""
+
+LEADER_S = 10.0
+"""How long a read, or a change that did not arrive, is retried while there is no leader."""
+
+RETRY_S = 0.25
+
+SUBNET_S = 2.0  # how long a new network may take to get its subnet
+
+
+class DockerMember(Member):
+    """One manager of a Docker swarm."""
+
+    def __init__(
+        self, engine: SwarmEngine, info: Mapping[str, Any], nursery: trio.Nursery, *, write: bool
+    ) -> None:
+        self.engine = engine
+        self.info = info  # what the engine said of its node when the connection was made
+        self.loop = SameLoop()
+        self.nursery = nursery
+        # The first answer told the engine's version.
+        self.images = EngineImages(engine.client) if engine.client.api >= SINCE else None
+        self.log_broker = TaskLogs(engine.client)
+        self.mirror = Mirror()
+        self.may_write = write
+        self.clock = SystemClock()
+        self.news = ChangeWatcher(engine.client, self.clock, self.mirror, self.fetch)
+
+    def __getattr__(self, name: str) -> NoReturn:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        raise Unimplemented(
+            f"a Docker swarm has no {name} that could be used from here",
+            hint="this takes a node of pyswarm's: Cluster.init, Cluster.join",
+        )
+
+    # -- who
+
+    @property
+    def node_id(self) -> str:
+        return str(self.info.get("NodeID", ""))
+
+    @property
+    def addr(self) -> str:
+        return str(self.info.get("NodeAddr", ""))
+
+    @property
+    def is_manager(self) -> bool:
+        return True
+
+    @property
+    def is_leader(self) -> bool:
+        said = self.mirror.said("node", self.node_id) or {}
+        return bool((said.get("ManagerStatus") or {}).get("Leader"))
+
+    @property
+    def own_node(self) -> Node:
+        return self.mirror.store.node(self.node_id) or Node(self.node_id, addr=self.addr)
+
+    @property
+    def make_scheduler(self) -> MakeScheduler:
+        return Scheduler
+
+    @property
+    def tells_all(self) -> bool:
+        return False
+
+    @property
+    def drivers(self) -> Any:
+        return PLUGINS
+
+    # -- the store
+
+    @property
+    def store(self) -> Store:
+        return self.mirror.store
+
+    @property
+    def epoch(self) -> int:
+        return self.news.epoch
+
+    @property
+    def has_stopped(self) -> bool:
+        return False
+
+    def check_alive(self) -> None:
+        """Do nothing: an engine that does not answer may come back."""
+
+    def now(self) -> float:
+        return self.clock.realtime()
+
+    async def barrier(self) -> Store:
+        return await self.read(_whole)
+
+    async def wait_changed(self) -> None:
+        await self.news.wait_changed()
+
+    async def fetch(self, looks: Iterable[Look]) -> None:
+        """Read parts of the swarm anew. Raises ``Unavailable`` if no answer comes in time."""
+        asked = self.mirror.ask()
+        try:
+            answers = await self.engine.look(tuple(looks))
+        except BaseException:
+            self.mirror.give_up(asked)
+            raise
+        known = {**self.mirror.unread}
+        with not_collecting():
+            self.mirror.take(answers, self.now(), asked)
+        for what, reason in self.mirror.unread.items() - known.items():
+            log_event("docker", "object.unread", "warning", {"object": what, "reason": reason})
+
+    # -- looking
+
+    async def read(self, question: Callable[[Store], T], *, stale: bool = False) -> T:
+        return question(self.store) if stale else await self._read(question, LEADER_S)
+
+    async def read_first(self, question: Callable[[Store], T]) -> T:
+        return await self._read(question, PATIENCE_S)
+
+    async def _read(self, question: Callable[[Store], T], patience_s: float) -> T:
+        until = self.clock.monotonic() + patience_s
+        while True:
+            try:
+                return await self._answer(question)
+            except Unavailable as problem:
+                if self.clock.monotonic() > until or LEADERLESS not in problem.details:
+                    raise
+            await trio.sleep(RETRY_S)
+
+    async def _answer(self, question: Callable[[Store], T]) -> T:
+        """Return the answer as of now: every part that ``question`` reads is fetched after this
+        call."""
+        known: dict[Look, None] = {}
+        while len(known) < len(EVERYTHING):
+            watched = Watched(self.store)
+            error: SwarmError | None = None
+            try:
+                found = question(cast("Store", watched))
+            except NeedsAll:
+                break
+            except SwarmError as problem:
+                error = problem
+            missing = uncovered(watched.looks, known)
+            if not missing:
+                if error is not None:
+                    raise error
+                return found
+            await self.fetch(missing)
+            known.update(dict.fromkeys(missing))
+        await self.fetch(look for look in EVERYTHING if look not in known)
+        return question(self.store)
+
+    async def wait_until(
+        self,
+        look: Callable[[Store], T | None],
+        *,
+        timeout: float | None = None,
+        late: Callable[[], SwarmError] | None = None,
+    ) -> T:
+        async def wait() -> T:
+            heard_at = self.clock.monotonic()
+            while True:
+                began = self.clock.monotonic()
+                with self.news.listening() as changed:
+                    try:
+                        found = await self._answer(look)
+                        heard_at = self.clock.monotonic()
+                    except Unavailable:
+                        if self.clock.monotonic() - heard_at > PATIENCE_S:
+                            raise
+                        found = None
+                    if found is not None and not _is_premature(found):
+                        return found
+                    took = self.clock.monotonic() - began
+                    with trio.move_on_after(max(POLL_S, took * POLL_SHARE)):
+                        await changed.wait()
+
+        return await with_timeout(wait, timeout, late)
+
+    # -- asking for changes
+
+    async def request(self, body: Any, *, timeout: float | None = None) -> Any:
+        self._check_may_write()
+        if isinstance(body, Together):
+            return await self._together(body)
+        return await with_timeout(lambda: self._change(body), timeout)
+
+    def _check_may_write(self) -> None:
+        if not self.may_write:
+            raise PermissionDenied(READ_ONLY, hint=MAY_WRITE)
+
+    async def _together(self, body: Together) -> list[Any]:
+        """Make several steps one by one, since Docker has no request for them. A trial first finds
+        what its managers would refuse, so that no stack is half made. The record for a rollback is
+        kept in the mirror."""
+        for step in body.steps:
+            self._call(self._alone(step))
+        await plan(self, body)
+        try:
+            return [await self._step(step) for step in body.steps]
+        finally:  # after a partial write too: a rollback skips what is already as it should be
+            if body.stack:
+                tx = self.store.begin(self.store.version + 1, self.now())
+                remember(tx, body.stack, body.back, Rng(int.from_bytes(system_entropy(8), "big")))
+                self.store.install(tx)
+
+    async def _step(self, step: Step) -> Any:
+        try:
+            return await self.request(self._alone(step))
+        except SwarmError as error:
+            error.details |= about(self.store, step)
+            raise
+
+    def _alone(self, step: Step) -> Step:
+        """Return one of several steps, as Docker can make it. Services that should wait for others
+        start at once, as with ``docker stack deploy``."""
+        if isinstance(step, CreateService):
+            step = attrs.evolve(step, after=())
+        return with_ids(self.store, step)
+
+    def _call(self, body: Any) -> Call:
+        """Return the call for a request. Raises ``Unimplemented`` for what Docker's managers
+        lack."""
+        spec = getattr(body, "spec", None)
+        if isinstance(spec, ServiceSpec):
+            service = self.store.service(getattr(body, "service_id", ""))
+            known = service.spec.task.placement.constraints if service is not None else ()
+            for text in spec.task.placement.constraints:
+                if text not in known and not Constraint.parse(text).is_swarms:
+                    raise Unimplemented(f"a Docker swarm does not know constraints like {text!r}")
+        call = call_for(body, self.mirror)
+        return in_version(call, self.engine.client.api, self.mirror.said(call.kind, call.id))
+
+    async def _change(self, body: Any) -> Any:
+        call = self._call(body)
+        said = await self._send(call) or {}
+        id = call.id or said.get("ID") or said.get("Id", "")
+        look = Look(call.kind) if call.kind == "swarm" else Look(call.kind, "id", id)
+        await self.fetch((look,))
+        if call.kind == "network" and not call.id:
+            with trio.move_on_after(SUBNET_S):
+                while not self.store.get("network", id).ipam:
+                    await trio.sleep(RETRY_S / 10)
+                    await self.fetch((look,))
+        return self.store.get(call.kind, id)
+
+    async def _send(self, call: Call) -> Any:
+        """Send a call, and retry it if that is safe: a change names the version that it replaces,
+        so it is made only once, and a removal may be repeated."""
+        lost: Unavailable | None = None
+        until = self.clock.monotonic() + LEADER_S
+        while True:
+            try:
+                return await self.engine.send(call)
+            except (NotFound, OutOfSequence):
+                if lost is None:
+                    raise
+                if call.method == "DELETE" or await self._is_made(call):
+                    return None  # an earlier try arrived
+                raise lost from None
+            except Unavailable as problem:
+                is_safe = problem.outcome == "not_applied" or call.is_repeatable
+                is_late = self.clock.monotonic() > until
+                if not is_safe or is_late or LEADERLESS not in problem.details:
+                    raise
+                lost = problem if problem.outcome == "unknown" else lost
+            await trio.sleep(RETRY_S)
+
+    async def _is_made(self, call: Call) -> bool:
+        """Return whether the object has the spec that the change asked for."""
+        await self.fetch((Look(call.kind, "id", call.id),))
+        said = self.mirror.said(call.kind, call.id)
+        return said is not None and said.get("Spec") == call.body
+
+    async def call(self, body: Any) -> Any:
+        raise Unimplemented(f"a Docker swarm has no {type(body).__name__.lower()} from here")
+
+    async def seal(self, data: bytes) -> Sealed:
+        return unsealed(data)
+
+    async def open_sealed(self, sealed: Sealed) -> bytes:
+        return payload_of(sealed)
+
+    async def has_payload(self, thing: Secret | Config, payload: bytes) -> bool:
+        if isinstance(thing, Config):
+            return await super().has_payload(thing, payload)
+        said = self.mirror.said("secret", thing.id)
+        token = await self.read(lambda store: store.swarm.root_ca.manager_token)
+        return said is not None and is_marked(said, token, payload)
+
+    def is_known(self, secret: Secret) -> bool:
+        """Return whether the secret has a mark."""
+        said = self.mirror.said("secret", secret.id) or {}
+        return MARK in ((said.get("Spec") or {}).get("Labels") or {})
+
+    async def compare(self, secret: Secret, payload: bytes) -> bool:
+        """Have the engine compare: see :mod:`pyswarm.docker.api.client.secret_digests`."""
+        self._check_may_write()
+        for left in reversed(range(CHANGE_TRIES)):
+            await self.fetch((Look("secret", "id", secret.id), Look("swarm")))
+            present = self.store.secret(secret.id)
+            if present is None:
+                return False
+            try:
+                await self._send(comparison(present, payload, self.mirror))
+            except InvalidArgument:
+                return False
+            except OutOfSequence:
+                if not left:
+                    raise
+            else:
+                await self.fetch((Look("secret", "id", secret.id),))
+                return True
+        return False
+
+
+def _whole(store: Store) -> Store:
+    """Return the store: a question that reads everything."""
+    store.count("task")
+    return store
+
+
+def _is_premature(outcome: Any) -> bool:
+    """Return whether a node has room for the tasks that wait: Docker's scheduler places them a
+    moment later."""
+    outcomes = outcome if isinstance(outcome, tuple) else (outcome,)
+    return any(
+        explanation.ranking
+        for one in outcomes
+        if isinstance(one, Blocked)
+        for explanation in one.explanations
+    )
+
+
+def checked_state(info: Mapping[str, Any], address: object) -> None:
+    """Raise ``FailedPrecondition`` if the engine is not a manager of a swarm."""
+    state = info.get("LocalNodeState")
+    if state == "active" and info.get("ControlAvailable"):
+        return
+    if state == "active":
+        managers = ", ".join(one.get("Addr", "") for one in info.get("RemoteManagers") or ())
+        raise FailedPrecondition(
+            f"the engine at {address} is a worker of its swarm, and only managers can be asked",
+            hint=f"its managers: {managers}" if managers else "connect to a manager",
+        )
+    reason = f": {info['Error']}" if info.get("Error") else ""
+    raise FailedPrecondition(
+        f"the engine at {address} is in no swarm (its state is {state}){reason}",
+        hint="docker swarm init, or connect to a manager",
+    )

@@ -1,0 +1,146 @@
+"""Keeps the mirror of a Docker swarm up to date, by the engine's events and regular full reads.
+
+Engines send events of services, nodes, networks, secrets and configs, not of tasks. So after an
+event its object and the object's tasks are read again. While a caller watches everything,
+everything is read repeatedly, as often as the swarm's size allows. A stream that breaks is opened
+anew.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import trio
+
+from pyswarm.docker.api.client import EVERYTHING, Look, Mirror
+from pyswarm.docker.client.engine import EngineClient
+from pyswarm.env import Clock, system_entropy
+from pyswarm.errors import SwarmError, Unavailable
+from pyswarm.ioutil.observe import log_event
+
+LOOK_S = 30.0  # between full reads while nobody watches: an event may be lost
+WATCH_S = 0.5  # between full reads while somebody watches
+WATCH_SHARE = 5  # … or this many times as long as a read takes
+LOST_S = 30.0  # how long a caller that watches is not told that the engine is silent
+AGAIN_S = 1.0  # until the next try after a failure
+TOGETHER_S = 0.05  # events within this time cause one read
+KINDS = ("service", "node", "network", "secret", "config")
+
+
+class ChangeWatcher:
+    """Wakes callers that wait for changes of the swarm."""
+
+    def __init__(
+        self,
+        client: EngineClient,
+        clock: Clock,
+        mirror: Mirror,
+        fetch: Callable[[Iterable[Look]], Awaitable[None]],
+    ) -> None:
+        self._client = client
+        self._clock = clock
+        self._mirror = mirror
+        self._fetch = fetch
+        self.epoch = int.from_bytes(system_entropy(6), "big")
+        """Identifies this connection, which counts the versions: those of another one mean nothing
+        here."""
+        self._events: dict[trio.Event, None] = {}
+        self._watching = 0
+        self._poked = trio.Event()
+        self._dirty: dict[Look, None] = {}
+        self._problem: SwarmError | None = None
+        self._heard_at = clock.monotonic()
+        self._full_at = self._heard_at + LOOK_S
+
+    @contextmanager
+    def listening(self) -> Iterator[trio.Event]:
+        """Yield an event that is set as soon as the engine reports a change."""
+        event = trio.Event()
+        self._events[event] = None
+        try:
+            yield event
+        finally:
+            del self._events[event]
+
+    async def wait_changed(self) -> None:
+        """Wait until the mirror has changed. Raises ``Unavailable`` once the engine has not
+        answered for some time."""
+        version = self._mirror.store.version
+        self._watching += 1
+        self._poked.set()
+        try:
+            while self._mirror.store.version == version:
+                if self._problem is not None and self._silence_s() > LOST_S:
+                    raise self._problem
+                with self.listening() as changed, trio.move_on_after(AGAIN_S):
+                    await changed.wait()
+        finally:
+            self._watching -= 1
+
+    def _silence_s(self) -> float:
+        return self._clock.monotonic() - self._heard_at
+
+    async def run(self) -> None:
+        """Follow the swarm until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._follow_events)
+            pause = LOOK_S
+            while True:
+                with trio.move_on_after(pause):
+                    await self._poked.wait()
+                    await trio.sleep(TOGETHER_S)
+                pause = await self._look()
+
+    async def _look(self) -> float:
+        """Read what may have changed; return the seconds to wait before the next read."""
+        clock = self._clock
+        began = clock.monotonic()
+        self._poked = trio.Event()
+        is_full = bool(self._watching) or began >= self._full_at
+        looks, self._dirty = (EVERYTHING if is_full else tuple(self._dirty)), {}
+        version = self._mirror.store.version
+        try:
+            await self._fetch(looks)
+        except SwarmError as problem:
+            self._problem = problem
+            return AGAIN_S
+        self._problem, self._heard_at = None, clock.monotonic()
+        if self._mirror.store.version != version:
+            self._wake()
+        took = self._heard_at - began
+        if is_full:
+            self._full_at = self._heard_at + max(LOOK_S, took * WATCH_SHARE)
+        if self._watching:
+            return max(WATCH_S, took * WATCH_SHARE)
+        return max(0.0, self._full_at - self._heard_at)
+
+    def _wake(self) -> None:
+        for event in self._events:
+            event.set()
+
+    async def _follow_events(self) -> None:
+        query = {"filters": {"type": list(KINDS)}}
+        while True:
+            try:
+                async with self._client.open("GET", "/events", query) as reply:
+                    async for event in reply.values():
+                        self._take(event)
+                problem: SwarmError = Unavailable("the stream of events ended")
+            except SwarmError as error:
+                problem = error
+            log_event("docker", "events.lost", "debug", {"reason": str(problem)})
+            await trio.sleep(AGAIN_S)
+            self._dirty.update(dict.fromkeys(EVERYTHING))  # what came meanwhile was missed
+            self._poked.set()
+
+    def _take(self, event: Any) -> None:
+        kind, id = event.get("Type"), (event.get("Actor") or {}).get("ID", "")
+        if kind not in KINDS or event.get("scope") == "local":
+            return
+        self._dirty[Look(kind) if kind == "network" else Look(kind, "id", id)] = None
+        if kind in ("service", "node"):
+            self._dirty[Look("task", kind, id)] = None
+        self._poked.set()
+        self._wake()

@@ -1,0 +1,402 @@
+"""Connects an agent, which never waits, to an executor, whose operations take time.
+
+``perform`` takes a :class:`~pyswarm.agent.Perform` and returns at once; when the executor has
+finished, the answer is posted as an :class:`~pyswarm.agent.OperationDone`. For each task, a more
+forceful operation cancels the ones that it replaces and begins when they have ended: SHUTDOWN
+cancels PREPARE and START, TERMINATE also SHUTDOWN, REMOVE everything. WAIT continues beside them,
+since it reports the exit code. A cancelled operation posts nothing.
+
+The bridge watches a task's health check (:mod:`pyswarm.executors.health`) if the executor
+can probe: START ends when the task is healthy, WAIT when the task was stopped for its health.
+
+The bridge also expands templates and opens sealed payloads, with functions handed in. The agent
+never sees a secret, and a missing one fails the task like any other error.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from math import inf
+from typing import Literal
+
+import attrs
+import trio
+
+from pyswarm.agent import (
+    Executor,
+    Exited,
+    FileSource,
+    Operation,
+    OperationDone,
+    Perform,
+    Started,
+    TaskContext,
+    TaskFailed,
+    TaskFile,
+    TaskListens,
+    TaskProgress,
+    TaskRejected,
+    TaskUnhealthy,
+    TemporaryFailure,
+    task_context,
+)
+from pyswarm.agent.abilities import RejoinsNetworks
+from pyswarm.agent.executor import STOP_GRACE_SECONDS, Attachment
+from pyswarm.dataplane.host_ports import HostPorts
+from pyswarm.dataplane.hosts_files import TaskNames
+from pyswarm.dataplane.port_discovery import port_failure
+from pyswarm.dataplane.rootless import NodeNetworks, obstacle
+from pyswarm.errors import SwarmError
+from pyswarm.executors.health import HealthWatch
+from pyswarm.executors.ownership import belonging
+from pyswarm.executors.task_times import TaskTimesTable
+from pyswarm.executors.templates import expand_file
+from pyswarm.ioutil.clock import SystemClock
+from pyswarm.ioutil.errorgroups import beside
+from pyswarm.model.objects import NodeDescription, Sealed, Task
+from pyswarm.model.session import Driven, Plain
+from pyswarm.model.specs import PortConfig
+from pyswarm.templating import expand_task
+
+logger = logging.getLogger("pyswarm.executor")
+
+Answer = OperationDone | TaskListens | TaskProgress | TaskUnhealthy
+
+Unseal = Callable[[Sealed], bytes]  # opens a sealed payload; only a manager's runtime can
+
+ExpandTask = Callable[[Task, NodeDescription], Task]
+"""Fills in the placeholders of a task's spec (environment, host name, mounts)."""
+
+ExpandFile = Callable[[FileSource, bytes, TaskContext], bytes]
+"""Fills in the placeholders of a secret or config that is a template; given all its files."""
+
+Fetch = Callable[[FileSource], Awaitable[Plain]]
+"""Fetches a payload from its driver; raises :class:`TaskRejected` if the driver has none."""
+
+DRAIN_SHARE = 0.5
+DRAIN_MAX_S = 60.0
+"""The share of a task's grace period that its connections may take, and its limit; the rest is for
+the task."""
+
+REJOIN_S = 1.0  # before another attempt to restore a task's networks
+
+_CANCELS: dict[Operation, tuple[Operation, ...]] = {
+    Operation.PREPARE: (),
+    Operation.START: (),
+    Operation.WAIT: (),
+    Operation.SHUTDOWN: (Operation.PREPARE, Operation.START),
+    Operation.TERMINATE: (Operation.PREPARE, Operation.START, Operation.SHUTDOWN),
+    Operation.REMOVE: tuple(op for op in Operation if op is not Operation.REMOVE),
+}
+
+
+class _Pending:
+    """An operation in progress."""
+
+    __slots__ = ("ended", "scope")
+
+    def __init__(self) -> None:
+        self.scope = trio.CancelScope()
+        self.ended = trio.Event()
+
+
+class ExecutorBridge:
+    """See :func:`open_bridge`."""
+
+    def __init__(
+        self,
+        executor: Executor,
+        post: Callable[[Answer], None],
+        nursery: trio.Nursery,
+        unseal: Unseal | None,
+        expand_task: ExpandTask | None,
+        expand_file: ExpandFile | None,
+        fetch: Fetch | None,
+    ) -> None:
+        self.executor = executor
+        self._post = post
+        self._nursery = nursery
+        self._unseal = unseal
+        self._expand_task = expand_task
+        self._expand_file = expand_file
+        self._fetch = fetch
+        self._pending: dict[str, dict[Operation, _Pending]] = {}
+        self.health = HealthWatch(executor)
+        self.lives = TaskTimesTable(SystemClock())
+        self.host_ports: HostPorts | None = None
+        """Gives tasks ports to listen at; set if the node forwards published ports to them."""
+        self.networks: NodeNetworks | None = None
+        """Creates the tasks' own network namespaces; set if the node has them."""
+        self.drain: Callable[[str, float], Awaitable[None]] | None = None
+        """Waits for a task's connections to end, for so many seconds at most."""
+        self.make_way: Callable[[Task], Awaitable[None]] | None = None
+        """Frees the ports that a task needs, before the task is started."""
+        self.publish: Callable[[Task], tuple[PortConfig, ...]] | None = None
+        self.withdraw: Callable[[str], None] | None = None
+        """These two open and close the ports that a task with a namespace publishes on this node
+        alone."""
+        self.names: TaskNames | None = None  # tells tasks how to find each other
+
+    @property
+    def busy(self) -> int:
+        """The number of tasks with an operation in progress."""
+        return len(self._pending)
+
+    def perform(self, effect: Perform) -> None:
+        """Start an operation. One in progress is not started twice."""
+        operation = effect.operation
+        under_way = self._pending.setdefault(effect.task.id, {})
+        if operation in under_way:
+            return
+        before = [under_way[op] for op in _CANCELS[operation] if op in under_way]
+        for other in before:
+            other.scope.cancel()
+        under_way[operation] = _Pending()
+        self._nursery.start_soon(self._run, effect, under_way, before)
+
+    async def _run(
+        self, effect: Perform, under_way: dict[Operation, _Pending], before: list[_Pending]
+    ) -> None:
+        own = under_way[effect.operation]
+        answer: OperationDone | None = None
+        try:
+            with own.scope:
+                for other in before:
+                    await other.ended.wait()
+                answer = await self._do(effect)
+        finally:
+            del under_way[effect.operation]
+            if not under_way:
+                self._pending.pop(effect.task.id, None)
+            own.ended.set()
+        if answer is not None:
+            self.lives.note(answer)
+            self._post(answer)
+
+    async def _do(self, effect: Perform) -> OperationDone:
+        task_id, operation = effect.task.id, effect.operation
+        try:
+            result = await self._ask(effect)
+        except SwarmError as error:
+            return OperationDone(task_id, operation, error=error)
+        except trio.TooSlowError as error:
+            failure = TemporaryFailure(str(error) or "it took too long")
+            return OperationDone(task_id, operation, error=failure)
+        except Exception as error:
+            logger.exception("executor: %s of task %s failed", operation, task_id)
+            reason = f"{type(error).__name__}: {error}"
+            return OperationDone(task_id, operation, error=TaskFailed(reason))
+        return OperationDone(task_id, operation, result)
+
+    async def _ask(self, effect: Perform) -> Started | Exited | None:
+        executor, task_id = self.executor, effect.task.id
+        match effect.operation:
+            case Operation.PREPARE:
+                context = self.context(await self._fetched(effect))
+                await executor.prepare(await self._joining(context))
+            case Operation.START:
+                if self.make_way is not None:
+                    await self.make_way(effect.task)
+                tell = partial(self._tell, task_id)
+                started = await self.health.start(effect.task, self.lives.begun, tell)
+                if self.names is not None:
+                    self.names.begun(task_id, executor, partial(self._listens, task_id))
+                if isinstance(started, Started) and (ports := self._published(effect.task)):
+                    started = attrs.evolve(started, ports=(*started.ports, *ports))
+                return started
+            case Operation.WAIT:
+                async with beside(partial(self._rejoin, effect)):
+                    exited = await self.health.wait(
+                        effect.task,
+                        is_stopping=lambda: self._is_stopping(task_id),
+                        tell=lambda: self._post(TaskUnhealthy(task_id)),
+                    )
+                exited = await self._explained(effect.task, exited)
+                await self._detach(task_id)
+                return exited
+            case Operation.SHUTDOWN:
+                await self._shut_down(effect.task)
+            case Operation.TERMINATE:
+                await executor.terminate(task_id)
+            case Operation.REMOVE:
+                self.health.forget(task_id)
+                await executor.remove(task_id)
+                await self._detach(task_id)
+                if self.host_ports is not None:
+                    self.host_ports.forget(task_id)
+                if self.names is not None:
+                    self.names.forget(task_id)
+        return None
+
+    async def _explained(self, task: Task, exited: Exited) -> Exited:
+        """Add the reason if a program has failed because it has no network of its own."""
+        networks = self.networks
+        if not exited.code or exited.reason or networks is None or networks.has(task.id):
+            return exited
+        with suppress(SwarmError):
+            if reason := await port_failure(self.executor, task):
+                lacks = obstacle(self.executor)
+                return attrs.evolve(exited, reason=f"{reason}{f'; {lacks}' if lacks else ''}")
+        return exited
+
+    async def _rejoin(self, effect: Perform) -> None:
+        """Restore the networks of a task that has outlived a restart of its node."""
+        networks, executor = self.networks, self.executor
+        if networks is None or not isinstance(executor, RejoinsNetworks):
+            return
+        while not networks.has(effect.task.id) and await networks.is_for(effect.task):
+            try:
+                context = await self._joining(self.context(effect))
+                if context.attach is not None:
+                    await executor.rejoin(context)
+                    self._published(effect.task)
+                return
+            except TemporaryFailure:
+                await trio.sleep(REJOIN_S)
+            except SwarmError as error:
+                logger.warning("task %s has no networks any more: %s", effect.task.name, error)
+                return
+
+    def _published(self, task: Task) -> tuple[PortConfig, ...]:
+        """Open the ports that a task with a network namespace publishes on this node alone."""
+        if self.publish is None or self.networks is None or not self.networks.has(task.id):
+            return ()
+        return self.publish(task)
+
+    async def _detach(self, task_id: str) -> None:
+        if self.withdraw is not None:
+            self.withdraw(task_id)
+        if self.networks is not None:
+            await self.networks.detach(task_id)
+
+    async def _shut_down(self, task: Task) -> None:
+        """Close the task's connections first, then the task, within one grace period."""
+        container = task.spec.container
+        grace = container.stop_grace_period if container is not None else None
+        grace = STOP_GRACE_SECONDS if grace is None else grace
+        left = grace
+        if self.drain is not None:
+            began = trio.current_time()
+            await self.drain(task.id, min(grace * DRAIN_SHARE, DRAIN_MAX_S))
+            left = max(left - (trio.current_time() - began), 0.0)
+        with trio.move_on_after(left if left < grace * 0.99 else inf) as scope:
+            await self.executor.shutdown(task.id)
+        if scope.cancelled_caught:
+            await self.executor.terminate(task.id)
+
+    def _listens(self, task_id: str, ports: tuple[PortConfig, ...]) -> None:
+        self._post(TaskListens(task_id, ports))
+
+    def _is_stopping(self, task_id: str) -> bool:
+        under_way = self._pending.get(task_id, {})
+        return Operation.SHUTDOWN in under_way or Operation.TERMINATE in under_way
+
+    async def _fetched(self, effect: Perform) -> Perform:
+        """Return the payloads, with those that drivers supply fetched now."""
+        fetch = self._fetch
+        if fetch is None or not any(isinstance(one.payload, Driven) for one in effect.files):
+            return effect
+        files = []
+        for source in effect.files:
+            if isinstance(source.payload, Driven):
+                source = attrs.evolve(source, payload=await fetch(source))
+            files.append(source)
+        return attrs.evolve(effect, files=tuple(files))
+
+    def context(self, effect: Perform) -> TaskContext:
+        """Return the executor's input: templates expanded, payloads opened."""
+        task = effect.task
+        if self._expand_task is not None:
+            task = self._expand_task(task, effect.description)
+        hostname, platform = effect.description.hostname, effect.description.platform
+        sources = [source for source in effect.files if source.kind != "registry"]
+        plain = {source.path: self._file(source) for source in sources}
+        auth = [self._opened(one).decode() for one in effect.files if one.kind == "registry"]
+        context = task_context(task, hostname=hostname, files=plain, platform=platform)
+        context = attrs.evolve(context, progress=partial(self._tell, task.id))
+        if auth:
+            context = attrs.evolve(context, registry_auth=auth[0])
+        if self.host_ports is not None:
+            context = attrs.evolve(context, host_env=self.host_ports.env(task))
+        if self.names is not None:
+            context = attrs.evolve(context, names_env=partial(self.names.on_host, context))
+        if self._expand_file is None or not any(s.templating for s in sources):
+            return context
+        expanded: Mapping[str, TaskFile] = {
+            source.path: self._expanded(source, plain[source.path], context) for source in sources
+        }
+        return attrs.evolve(context, files=expanded)
+
+    def _tell(self, task_id: str, message: str) -> None:
+        self._post(TaskProgress(task_id, message))
+
+    async def _joining(self, context: TaskContext) -> TaskContext:
+        """Return the context, with a network namespace if the task gets one of its own."""
+        networks, names = self.networks, self.names
+        if networks is None or names is None:
+            return context
+        if networks.wants_host(context.task):
+            return attrs.evolve(context, wants_host_network=True)
+        if not await networks.is_for(context.task):
+            return context
+
+        async def attach(namespace: int | None = None) -> Attachment:
+            attachment = await networks.attach(context.task, namespace)
+            names.serve(context.id, await networks.open_resolver(context.task))
+            return attachment
+
+        told = partial(names.in_namespace, context, tells_ports=networks.space is not None)
+        return attrs.evolve(context, attach=attach, names_env=told)
+
+    def _opened(self, source: FileSource) -> bytes:
+        if isinstance(source.payload, Plain):
+            return source.payload.data
+        if self._unseal is not None and isinstance(source.payload, Sealed):
+            return self._unseal(source.payload)
+        raise TaskRejected(f"{source.kind} {source.name} came sealed to this node")
+
+    def _file(self, source: FileSource) -> TaskFile:
+        data = self._opened(source)
+        kind: Literal["secret", "config"] = "secret" if source.kind == "secret" else "config"
+        return TaskFile(kind, source.name, source.path, data, source.uid, source.gid, source.mode)
+
+    def _expanded(self, source: FileSource, file: TaskFile, context: TaskContext) -> TaskFile:
+        if not source.templating or self._expand_file is None:
+            return file
+        data = self._expand_file(source, file.data, context)
+        return TaskFile(file.kind, file.name, file.path, data, file.uid, file.gid, file.mode)
+
+
+@asynccontextmanager
+async def open_bridge(
+    executor: Executor,
+    post: Callable[[Answer], None],
+    *,
+    unseal: Unseal | None = None,
+    expand_task: ExpandTask | None = expand_task,
+    expand_file: ExpandFile | None = expand_file,
+    fetch: Fetch | None = None,
+    close_executor: bool = True,
+) -> AsyncIterator[ExecutorBridge]:
+    """Open a bridge to ``executor``. Leaving the block cancels its operations and closes it.
+
+    ``post`` is called in the node's loop, never from within ``perform``. Raises ``InvalidArgument``
+    for an executor that belongs to another node.
+    """
+    with belonging(executor):
+        try:
+            async with trio.open_nursery() as nursery:
+                bridge = ExecutorBridge(
+                    executor, post, nursery, unseal, expand_task, expand_file, fetch
+                )
+                try:
+                    yield bridge
+                finally:
+                    nursery.cancel_scope.cancel()
+        finally:
+            if close_executor:
+                with trio.CancelScope(shield=True):
+                    await executor.aclose()

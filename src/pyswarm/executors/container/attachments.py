@@ -1,0 +1,99 @@
+"""The streams of a container's main process.
+
+They end with the process, and also when the engine ends; then the node attaches again. What the
+container writes in between is only in its log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from typing import Any
+
+import trio
+
+from pyswarm.agent import Exited, TaskFailed
+from pyswarm.docker.client.engine import EngineClient, fields
+from pyswarm.docker.client.logs import is_running
+from pyswarm.docker.client.output import Frames
+from pyswarm.errors import SwarmError, Unavailable
+from pyswarm.executors.container.execs import LOOK_FIRST_S, LOOK_MAX_S, ContainerExecution
+from pyswarm.model.engine import Command
+
+SETTLE_S = 2.0
+"""How long a container may take to end after its streams have. Only then does the node attach
+again, since Podman creates an ended container anew for a client that attaches."""
+
+
+async def attach(
+    client: EngineClient, found: Mapping[str, Any], wait: Callable[[], Awaitable[Exited]]
+) -> Attachment:
+    """Connect to the container that the engine describes as ``found``; ``wait`` waits for its end.
+    Raises :class:`TaskFailed` if it does not run."""
+    state, config = fields(found, "State"), fields(found, "Config")
+    if not state.get("Running"):
+        raise TaskFailed("the task does not run")
+    streams = Command(argv=(), tty=bool(config.get("Tty")), stdin=bool(config.get("OpenStdin")))
+    made = Attachment(client, f"/containers/{found['Id']}", streams, wait)
+    made.pid = int(state.get("Pid") or 0)
+    await made.begin()
+    return made
+
+
+class Attachment(ContainerExecution):
+    """Implements :class:`pyswarm.agent.abilities.Execution` for a container itself."""
+
+    def __init__(
+        self,
+        client: EngineClient,
+        path: str,
+        command: Command,
+        wait: Callable[[], Awaitable[Exited]],
+    ) -> None:
+        super().__init__(client, path, command)
+        self._wait = wait
+        self._is_closed = False
+
+    async def begin(self) -> None:
+        """Attach to the container's streams, which start at the beginning of a frame."""
+        query = {"stream": True, "stdin": self._command.stdin, "stdout": True, "stderr": True}
+        stream, ahead = await self._client.take_over(f"{self._path}/attach", query)
+        if self._is_closed:  # closed while it connected
+            await trio.aclose_forcefully(stream)
+            return
+        self._stream, self._frames = stream, Frames(is_raw=self._command.tty)
+        self._ready.extend(self._frames.feed(ahead) if ahead else ())
+
+    async def _settle(self) -> bool:
+        if self._stream is not None:
+            await trio.aclose_forcefully(self._stream)
+        pause, settled_at = LOOK_FIRST_S, trio.current_time() + SETTLE_S
+        while not self._is_closed:
+            try:
+                if not await is_running(self._client, self._path.rpartition("/")[2]):
+                    await self.wait()
+                    return True
+                if trio.current_time() > settled_at:
+                    with suppress(SwarmError):
+                        await self.begin()
+                        return False
+            except Unavailable:
+                pass  # the container may go on without its engine
+            await trio.sleep(pause)
+            pause = min(2 * pause, LOOK_MAX_S)
+        return True
+
+    def close(self) -> None:
+        """Close the streams; the task goes on."""
+        self._is_closed = True
+        super().close()
+
+    async def feed(self, data: bytes) -> None:
+        """Write input as fast as the task reads it."""
+        if data and self._command.stdin:
+            await super().feed(data)
+
+    async def wait(self) -> int:
+        """Wait until the task has ended; return its exit code."""
+        self.exit_code = (await self._wait()).code
+        return self.exit_code

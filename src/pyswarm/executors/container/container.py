@@ -1,0 +1,178 @@
+"""The life of one task's container: its start, its health and its end."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any
+
+import attrs
+import trio
+
+from pyswarm.agent import Exited, Started, TaskFailed, TaskGone
+from pyswarm.agent.executor import drop_line
+from pyswarm.agent.progress import exit_error
+from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, fields, items
+from pyswarm.errors import Unavailable
+from pyswarm.executors.container.field_support import lost_limits
+from pyswarm.executors.container.healthchecks import (
+    health_of,
+    is_checked,
+    keep_checked,
+    tell_failures,
+    unhealthy,
+)
+from pyswarm.executors.container.states import (
+    KILLED,
+    engine_errors,
+    exited,
+    gone,
+    has_ended,
+    is_live,
+    started,
+)
+from pyswarm.executors.container.watch import EngineWatch
+from pyswarm.ioutil.errorgroups import beside
+
+LOOK_S = 1.0  # before an engine that did not answer is asked again
+
+
+@attrs.define(eq=False)
+class Container:
+    """The container of one task. ``began`` is set when it was started, or never will be."""
+
+    client: EngineClient
+    watch: EngineWatch
+    task_id: str
+    container_id: str
+    stop_signal: str = "SIGTERM"
+    grace_s: float = 10.0
+    is_terminal: bool = False
+    volumes: tuple[str, ...] = ()
+    address: str = ""  # where this host reaches it, if it has the networks of its task
+    started: Started | None = None
+    is_over: bool = False
+    began: trio.Event = attrs.field(factory=trio.Event)
+    progress: Callable[[str], None] = drop_line
+    asked: Mapping[str, Any] = attrs.field(factory=dict)
+    """The ``HostConfig`` that the container was created with."""
+    warn: Callable[[str], None] = drop_line
+
+    def adopt(self, found: Mapping[str, Any]) -> None:
+        """Take over the settings and the state of a container that another process created."""
+        config = fields(found, "Config")
+        self.stop_signal = str(config.get("StopSignal") or self.stop_signal)
+        grace = config.get("StopTimeout")
+        self.grace_s = self.grace_s if grace is None else float(grace)
+        self.is_terminal = bool(config.get("Tty"))
+        mounts = [one for one in items(found.get("Mounts")) if one.get("Type") == "volume"]
+        self.volumes = tuple(str(one.get("Name")) for one in mounts)
+        if fields(found, "State").get("Status") != "created":
+            self.started = started(found)
+            self._check_health(found)
+            self.began.set()
+
+    async def start(self, mounted: Callable[[], None]) -> Mapping[str, Any]:
+        """Start it and return its description. ``mounted`` is called once it has its files."""
+        try:
+            await self.client.ask("POST", f"/containers/{self.container_id}/start")
+        except EngineRefusal as refusal:
+            state = fields(await self.inspect(), "State")
+            self.is_over = True
+            self.began.set()
+            raise TaskFailed(refusal.message, exit_code=int(state.get("ExitCode") or 0)) from None
+        mounted()
+        found = await self.inspect()
+        self.started = started(found)
+        if lost := lost_limits(self.asked, found, self.client.lacks):
+            self.warn(f"the engine sets none of its {', '.join(lost)}")
+        self._check_health(found)
+        self.began.set()
+        return found
+
+    async def until_healthy(self, found: Mapping[str, Any]) -> None:
+        """Wait until the container is healthy, and report failed checks."""
+        async with beside(partial(tell_failures, self.client, found, self.progress)):
+            found = await self.until(lambda found: health_of(found) != "starting")
+        state = fields(found, "State")
+        if health_of(found) == "unhealthy":
+            await self.end()
+            ended = unhealthy(found)
+            raise TaskFailed(exit_error(ended), exit_code=ended.code, note=ended.note)
+        if has_ended(state) and health_of(found) and state.get("ExitCode"):
+            ended = exited(found, is_podman=self.client.is_podman)
+            raise TaskFailed(exit_error(ended), exit_code=ended.code)
+
+    async def wait(self) -> Exited:
+        """Wait for its end; end it if it becomes unhealthy."""
+        try:
+            found = await self.until(lambda found: health_of(found) == "unhealthy")
+        except TaskGone:  # by ``docker rm --force``, before its end was seen
+            return Exited(KILLED, "its container was removed")
+        if has_ended(fields(found, "State")):
+            return exited(found, is_podman=self.client.is_podman)
+        await self.end()
+        return unhealthy(found)
+
+    async def end(self) -> None:
+        """Send the stop signal, and kill it after its grace period."""
+        if await self._signalled(self.stop_signal):
+            with trio.move_on_after(self.grace_s):
+                await self.until()
+            await self.kill()
+
+    async def kill(self) -> None:
+        """Kill it, and wait for its end."""
+        if await self._signalled("SIGKILL"):
+            await self.until()
+
+    async def _signalled(self, name: str) -> bool:
+        """Send a signal; return whether the container runs. One that was not started yet never will
+        be."""
+        self.is_over = True
+        with engine_errors(TaskFailed):
+            try:
+                state = fields(await self.inspect(), "State")
+                if is_live(state):
+                    query = {"signal": name}
+                    await self.client.ask("POST", f"/containers/{self.container_id}/kill", query)
+            except EngineRefusal:
+                state = fields(await self.inspect(), "State")
+                if is_live(state):
+                    raise
+        self.began.set()
+        return is_live(state)
+
+    def _check_health(self, found: Mapping[str, Any]) -> None:
+        if self.client.is_podman and is_checked(found):
+            tell = partial(self.watch.ring, str(found["Id"]))
+            trio.lowlevel.spawn_system_task(keep_checked, self.client, found, tell)
+
+    async def inspect(self) -> Mapping[str, Any]:
+        """Return the engine's description. Raises :class:`TaskGone`."""
+        try:
+            found = await self.client.ask("GET", f"/containers/{self.container_id}/json")
+        except NoSuchObject:
+            raise gone(self.task_id) from None
+        assert isinstance(found, dict)
+        return found
+
+    async def until(
+        self, is_decided: Callable[[Mapping[str, Any]], bool] = lambda found: False
+    ) -> Mapping[str, Any]:
+        """Return the engine's description of a container once the container has ended, or
+        ``is_decided`` is true of it. An engine that does not answer may come back: its containers
+        may still run."""
+        with self.watch.of(self.container_id) as bell:
+            while True:
+                pause = math.inf
+                await self.watch.opened()
+                try:
+                    found = await self.inspect()
+                    if has_ended(fields(found, "State")) or is_decided(found):
+                        return found
+                except Unavailable:
+                    pause = LOOK_S
+                with trio.move_on_after(pause):
+                    await bell.rung()

@@ -1,0 +1,212 @@
+"""Translates a task for an engine, into the body of ``POST /containers/create``.
+
+Every field of the spec is translated, or :func:`creation` raises: an engine silently drops a field
+that it does not know.
+"""
+
+from __future__ import annotations
+
+import math
+import resource
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import attrs
+
+from pyswarm.agent import TaskContext, TaskRejected
+from pyswarm.docker.api.convert.mounts import show_mount
+from pyswarm.executors.container.ownership import NODE_LABEL, TASK_LABEL
+from pyswarm.executors.container.ports import bindings
+from pyswarm.executors.field_support import UNKNOWN_MOUNTS
+from pyswarm.model.references import SECRETS_ROOT
+from pyswarm.model.specs import Healthcheck, LogDriver, Mount, Privileges, Ulimit
+
+NANO = 1_000_000_000
+
+PID_MAX = Path("/proc/sys/kernel/pid_max")
+
+
+def task_labels(task: TaskContext) -> dict[str, str]:
+    """Return the container's labels: Swarm's, which other tools read, and pyswarm's own."""
+    swarm = "com.docker.swarm"
+    return {
+        f"{swarm}.node.id": task.node_id,
+        f"{swarm}.service.id": task.task.service_id,
+        f"{swarm}.service.name": task.service_name,
+        f"{swarm}.task": "",
+        f"{swarm}.task.id": task.id,
+        f"{swarm}.task.name": task.name,
+        TASK_LABEL: task.id,
+        NODE_LABEL: task.node_id,
+    }
+
+
+def creation(
+    task: TaskContext,
+    image: str,
+    files: Mapping[str, str],
+    *,
+    is_podman: bool = False,
+    seccomp: str = "",
+    network: str = "",
+) -> dict[str, Any]:
+    """Return the body that creates the task's container from ``image``; ``files`` maps the paths of
+    its secrets and configs to those on the engine's host. ``seccomp`` is the service's own profile:
+    its text for Docker, a file's path for Podman. ``network`` is the network mode of a container
+    outside the engine's own network: ``host``, or a namespace with its task's networks, to which
+    the engine adds nothing.
+
+    Raises :class:`TaskRejected`, with the name of the field, for what no engine can do.
+    """
+    container = task.container
+    ports = {} if network else bindings(task)
+    body: dict[str, Any] = {
+        "Image": image,
+        "Env": [f"{name}={value}" for name, value in _environment(task).items()],
+        "Labels": {**container.labels, **task_labels(task)},
+        "Hostname": container.hostname,
+        "User": container.user,
+        "WorkingDir": container.dir,
+        "Tty": container.tty,
+        "OpenStdin": container.open_stdin,
+        "StopSignal": container.stop_signal or None,
+        "StopTimeout": math.ceil(task.stop_grace_seconds),  # for other clients that stop it
+        "ExposedPorts": {name: {} for name in ports},
+        "HostConfig": _host(task, files, is_podman, seccomp) | {"PortBindings": ports},
+    }
+    if container.command:
+        body["Entrypoint"] = list(container.command)
+    if container.args:
+        body["Cmd"] = list(container.args)
+    if container.healthcheck is not None:
+        body["Healthcheck"] = _health(container.healthcheck)
+    if network:
+        body["HostConfig"]["NetworkMode"] = network
+    if network not in ("", "host"):
+        taken = ("Dns", "DnsSearch", "DnsOptions", "ExtraHosts")  # the task's own files have them
+        for name in taken:
+            body["HostConfig"].pop(name, None)
+        if not is_podman:
+            body["Hostname"] = ""  # Docker takes the holder's
+    return {name: value for name, value in body.items() if value not in (None, "")}
+
+
+def _environment(task: TaskContext) -> dict[str, str]:
+    """Return the variables. A program finds its files by the same ones as in a task that is a
+    process."""
+    places = {f"PYSWARM_MOUNT_{n}": one.target for n, one in enumerate(task.container.mounts, 1)}
+    if task.secrets:
+        places["PYSWARM_SECRETS_DIR"] = SECRETS_ROOT
+    return {**places, **task.env}
+
+
+def _host(
+    task: TaskContext, files: Mapping[str, str], is_podman: bool, seccomp: str
+) -> dict[str, Any]:
+    container, resources = task.container, task.task.spec.resources
+    dns = container.dns
+    host: dict[str, Any] = {
+        "Mounts": [*map(_mount, container.mounts), *_files(files)],
+        "GroupAdd": list(container.groups),
+        "ReadonlyRootfs": container.read_only,
+        "Init": container.init,
+        "ExtraHosts": list(_hosts(container.hosts)),
+        "Isolation": container.isolation,
+        "Sysctls": dict(container.sysctls),
+        "CapAdd": list(container.capability_add),
+        "CapDrop": list(container.capability_drop),
+        "Ulimits": list(_ulimits(container.ulimits, is_podman)),
+        "OomScoreAdj": container.oom_score_adj,
+        "SecurityOpt": list(_security(container.privileges, seccomp)),
+        "PidsLimit": resources.limits.pids or container.pids_limit or None,
+        "NanoCpus": resources.limits.nano_cpus,
+        "Memory": resources.limits.memory_bytes,
+        "MemoryReservation": resources.reservations.memory_bytes,
+        "MemorySwappiness": resources.memory_swappiness,
+        "LogConfig": _logging(task.task.log_driver or task.task.spec.log_driver),
+        "RestartPolicy": {"Name": "no"},  # the swarm decides about restarts
+    }
+    if resources.swap_bytes is not None:
+        swap = resources.swap_bytes
+        host["MemorySwap"] = swap if swap < 0 else swap + resources.limits.memory_bytes
+    if dns is not None:
+        host |= {"Dns": list(dns.nameservers), "DnsSearch": list(dns.search)}
+        host["DnsOptions"] = list(dns.options)
+    return {name: value for name, value in host.items() if value not in (None, "", [], {})}
+
+
+def _ulimits(ulimits: Sequence[Ulimit], is_podman: bool) -> Iterator[dict[str, Any]]:
+    """Yield the limits. If any is set, Podman raises ``nofile`` and ``nproc`` to a million, and
+    fails without the right to do so; so both are set to Podman's defaults for containers without
+    limits."""
+    given = {one.name: (one.soft, one.hard) for one in ulimits}
+    if given and is_podman:
+        files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+        processes = resource.getrlimit(resource.RLIMIT_NPROC)[1]
+        with suppress(OSError, ValueError):
+            processes = min(processes, int(PID_MAX.read_text())) if processes > 0 else processes
+        given = {"nofile": (files, files), "nproc": (processes, processes)} | given
+    for name, (soft, hard) in given.items():
+        yield {"Name": name, "Soft": soft, "Hard": hard}
+
+
+def _mount(mount: Mount) -> dict[str, Any]:
+    """Return a mount for the engine. Raises :class:`TaskRejected` for a type that engines do not
+    have."""
+    if mount.type in UNKNOWN_MOUNTS:
+        raise TaskRejected(f"mounts.type {mount.type} is asked for, and engines here have none")
+    volume = mount.volume
+    if volume is not None and volume.driver_options and not volume.driver:
+        mount = attrs.evolve(mount, volume=attrs.evolve(volume, driver="local"))
+    return show_mount(mount)
+
+
+def _files(files: Mapping[str, str]) -> Iterator[dict[str, Any]]:
+    for target, source in files.items():
+        is_fixed = target not in ("/etc/hosts", "/etc/resolv.conf")  # which are the container's own
+        yield {"Type": "bind", "Source": source, "Target": target, "ReadOnly": is_fixed}
+
+
+def _hosts(entries: Sequence[str]) -> Iterator[str]:
+    """Convert a service's lines of ``/etc/hosts`` to a container's ``name:address``."""
+    for entry in entries:
+        address, *names = entry.split()
+        yield from (f"{name}:{address}" for name in names)
+
+
+def _security(privileges: Privileges | None, seccomp: str) -> Iterator[str]:
+    if privileges is None:
+        return
+    if privileges.no_new_privileges:
+        yield "no-new-privileges=true"
+    if privileges.seccomp_mode == "unconfined":
+        yield "seccomp=unconfined"
+    elif privileges.seccomp_mode == "custom":
+        yield f"seccomp={seccomp}"
+    if privileges.apparmor_mode == "disabled":
+        yield "apparmor=unconfined"
+    if (label := privileges.selinux_context) is not None:
+        if label.disable:
+            yield "label=disable"
+        for name in ("user", "role", "type", "level"):
+            if value := getattr(label, name):
+                yield f"label={name}:{value}"
+
+
+def _logging(driver: LogDriver | None) -> dict[str, Any] | None:
+    if driver is None or not (driver.name or driver.options):
+        return None
+    return {"Type": driver.name, "Config": dict(driver.options)}
+
+
+def _health(check: Healthcheck) -> dict[str, Any]:
+    return {
+        "Test": list(check.test),
+        "Interval": round(check.interval * NANO),
+        "Timeout": round(check.timeout * NANO),
+        "Retries": check.retries,
+        "StartPeriod": round(check.start_period * NANO),
+        "StartInterval": round(check.start_interval * NANO),
+    }

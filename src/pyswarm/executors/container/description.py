@@ -1,0 +1,89 @@
+"""Describes a node with an engine, from the engine's own report."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Mapping
+from typing import Any
+
+import attrs
+import trio
+
+from pyswarm.docker.client.engine import EngineClient, items
+from pyswarm.errors import SwarmError, Unavailable
+from pyswarm.model.objects import NodeDescription, Plugin
+from pyswarm.model.resources import NANO, GenericResource, Platform, Resources
+
+PATIENCE_S = 60.0
+"""How long a busy engine may take: Podman looks at all images and containers. An engine that hangs
+is noticed sooner."""
+
+
+SWARMS_OWN = ("bridge", "host", "null", "overlay")
+"""Network drivers that the swarm requires of a node. Podman does not report ``overlay``, without
+which no service with a published port is placed; this node has its own routing mesh."""
+
+
+@attrs.frozen
+class Overrides:
+    """Values that the node's owner sets in place of the engine's report."""
+
+    hostname: str | None = None
+    labels: Mapping[str, str] = attrs.field(factory=dict)
+    cpus: float | None = None
+    memory_bytes: int | None = None
+    generic: tuple[GenericResource, ...] = ()
+
+
+def described(client: EngineClient, wish: Overrides) -> NodeDescription:
+    """Return the engine's description of the node. This blocks, since a node is described before
+    its event loop runs.
+
+    Raises ``Unavailable``.
+    """
+    said: list[Any] = []
+
+    async def ask() -> None:
+        said.append(await client.ask("GET", "/info", timeout_s=PATIENCE_S))
+
+    def run() -> None:
+        try:
+            trio.run(ask)
+        except SwarmError as error:
+            said.append(error)
+
+    thread = threading.Thread(target=run, name="pyswarm engine info", daemon=True)
+    thread.start()
+    thread.join(PATIENCE_S + 1)
+    if not said or isinstance(said[0], SwarmError):
+        raise said[0] if said else Unavailable(f"the engine at {client.address} does not answer")
+    client.lacks = tuple(name for name, has in said[0].items() if has is False)
+    return from_info(said[0], wish)
+
+
+def from_info(info: Mapping[str, Any], wish: Overrides) -> NodeDescription:
+    """Return the description for an answer of ``/info``."""
+    cpus = wish.cpus if wish.cpus is not None else float(info.get("NCPU") or 1)
+    memory = wish.memory_bytes if wish.memory_bytes is not None else int(info.get("MemTotal") or 0)
+    labels = dict(str(one).partition("=")[::2] for one in items(info.get("Labels")))
+    plugins = {
+        Plugin(kind, str(name))
+        for kind, names in (info.get("Plugins") or {}).items()
+        for name in items(names)
+    }
+    plugins |= {Plugin("Network", name) for name in SWARMS_OWN}
+    if Plugin("Log", "k8s-file") in plugins:  # Podman accepts the name that services use
+        plugins.add(Plugin("Log", "json-file"))
+    return NodeDescription(
+        wish.hostname or str(info.get("Name") or ""),
+        Platform(str(info.get("OSType") or "linux"), _machine(str(info.get("Architecture") or ""))),
+        Resources(round(cpus * NANO), memory, wish.generic),
+        str(info.get("ServerVersion") or ""),
+        {**labels, **wish.labels},
+        tuple(sorted(plugins, key=lambda one: (one.type, one.name))),
+    )
+
+
+def _machine(name: str) -> str:
+    """Return the kernel's name of an architecture, as nodes report it. Podman reports Go's."""
+    return {"amd64": "x86_64", "arm64": "aarch64"}.get(name, name)

@@ -1,0 +1,457 @@
+"""Runs tasks as containers of Docker, Podman or any other engine with the Docker Engine API.
+
+A label names the task of each container, so that this executor, its node after a restart and a
+person with ``docker ps`` can find it. The engine has the true state; the executor keeps only what
+it was given. The node or the engine may end between any two requests: a repeated operation
+continues from what the first one left.
+
+Once a request that changes something is sent, cancellation waits for its answer for a while
+(:func:`.mutations.insisting`).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncGenerator, AsyncIterable, Callable, Collection, Mapping, Sequence
+from contextlib import aclosing, suppress
+from functools import partial
+
+import trio
+
+from pyswarm.agent import (
+    Exited,
+    LogLine,
+    Started,
+    TaskContext,
+    TaskFailed,
+    TaskGone,
+    TaskRejected,
+    TemporaryFailure,
+    Usage,
+)
+from pyswarm.dataplane.overlay import obstacle
+from pyswarm.docker.client.addresses import EngineAddress, find_engine
+from pyswarm.docker.client.engine import EngineClient, NoSuchObject, fields, items
+from pyswarm.docker.client.logs import is_running, read_lines
+from pyswarm.errors import SwarmError
+from pyswarm.executors.container.attachments import Attachment, attach
+from pyswarm.executors.container.container import Container
+from pyswarm.executors.container.copies import copy_in, copy_out
+from pyswarm.executors.container.creation import creation
+from pyswarm.executors.container.description import Overrides, described
+from pyswarm.executors.container.execs import ContainerExecution, execute
+from pyswarm.executors.container.field_support import check, honours
+from pyswarm.executors.container.healthchecks import health_of
+from pyswarm.executors.container.images import EngineImages
+from pyswarm.executors.container.leftovers import LATE_S, Leftovers
+from pyswarm.executors.container.mutations import create, delete, find, insisting
+from pyswarm.executors.container.namespaces import TaskNamespaces, in_container
+from pyswarm.executors.container.ownership import PROCESS_LABEL, TASK_LABEL, this_process
+from pyswarm.executors.container.ports import place_of
+from pyswarm.executors.container.states import engine_errors, gone, is_live
+from pyswarm.executors.container.task_files import TaskFiles
+from pyswarm.executors.container.volumes import EngineVolumes, make_ready
+from pyswarm.executors.container.watch import EngineWatch
+from pyswarm.executors.credentials import stop_signal
+from pyswarm.executors.field_support import Support
+from pyswarm.executors.images import command_line
+from pyswarm.model.engine import Command, Image, Volume
+from pyswarm.model.objects import NodeDescription
+from pyswarm.model.resources import GenericResource
+
+logger = logging.getLogger("pyswarm.executor")
+
+
+class ContainerExecutor:
+    """Runs each task as a container of the engine at ``engine``: an address (``unix:///…``,
+    ``tcp://…``), or by default the one that the docker CLI would use.
+
+    The other arguments replace parts of the engine's description of the node. Raises
+    ``Unavailable`` if there is no engine, and ``InvalidArgument``.
+    """
+
+    def __init__(
+        self,
+        engine: str | EngineAddress | None = None,
+        *,
+        hostname: str | None = None,
+        labels: Mapping[str, str] | None = None,
+        cpus: float | None = None,
+        memory_bytes: int | None = None,
+        generic: Sequence[GenericResource] = (),
+    ) -> None:
+        self.client = EngineClient(find_engine(engine))
+        self._wish = Overrides(hostname, dict(labels or {}), cpus, memory_bytes, tuple(generic))
+        self._description: NodeDescription | None = None
+        self._images = EngineImages(self.client)
+        self._volumes = EngineVolumes(self.client)
+        self._leftovers = Leftovers(self.client)
+        self._watch = EngineWatch(self.client, self._leftovers)
+        self._files = TaskFiles(self.client.address)
+        self._namespaces = TaskNamespaces(self.client)
+        self._tasks: dict[str, Container] = {}
+        self._warned: set[tuple[str, str]] = set()
+        self._is_lasting = self._closed = False
+
+    def __repr__(self) -> str:
+        return f"ContainerExecutor({str(self.client.address)!r})"
+
+    def describe(self) -> NodeDescription:
+        """Return the engine's description. The first call waits for it, some milliseconds."""
+        if self._description is None:
+            self._description = described(self.client, self._wish)
+        return self._description
+
+    @property
+    def honours(self) -> Mapping[str, Support]:
+        """How the engine treats each field of a service's spec."""
+        self.describe()
+        return honours(self.client.api)
+
+    @property
+    def joins_networks(self) -> bool:
+        """Whether containers can have the networks of their tasks: with an engine that runs as root
+        on this host."""
+        self.describe()
+        return not self._namespaces.missing
+
+    async def take_up(self, node_id: str, tasks: Collection[str], *, is_lasting: bool) -> None:
+        """Remove the containers of the node ``node_id`` except those of ``tasks``, which are looked
+        up when they are needed. An engine that does not answer now may do so later."""
+        self._is_lasting = is_lasting
+        self._files.take_up()
+        self._leftovers.belong_to(node_id, {*tasks, *self._tasks})
+        with trio.move_on_after(LATE_S), suppress(SwarmError):
+            self._watch.begin()
+            await self.client.version()  # fails at once if there is no engine
+            await self._watch.opened()
+        await self._leftovers.remove()
+
+    # -- one task
+
+    async def prepare(self, task: TaskContext, /) -> None:
+        if self._closed:
+            raise TaskFailed("the executor was closed")
+        if task.id in self._tasks:
+            await trio.lowlevel.checkpoint()
+            return
+        is_new = self._leftovers.is_new(task.id)
+        with engine_errors(TaskRejected):
+            found = None if is_new else await find(self.client, TASK_LABEL, task.id)
+            if found is not None and found["State"] != "created":
+                self._tasks[task.id] = await self._adopt(task.id, found["Id"])
+                return
+            auth = task.registry_auth or task.container.registry_auth
+            name, image = await self._images.provide(task.container.image, auth, task.progress)
+            command_line(image, task)
+            await self.client.version()
+            check(task.container, self.client.api)
+            own = {} if self._is_lasting else {PROCESS_LABEL: this_process()}
+            network, address = "host" if task.wants_host_network else "", ""
+            try:
+                if task.attach is not None:
+                    task = in_container(task)
+                    network, address = await self._namespaces.join(task, own)
+                with insisting():
+                    if found is not None:  # its files were lost with the node that made it
+                        await delete(self.client, found["Id"])
+                    made = await self._create(task, name, image, own, network)
+            except BaseException:
+                with suppress(SwarmError), insisting():
+                    await self._namespaces.leave(task.id)
+                raise
+            made.address = address
+            self._tasks[task.id] = made
+
+    async def _create(
+        self, task: TaskContext, name: str, image: Image, labels: Mapping[str, str], network: str
+    ) -> Container:
+        await make_ready(self.client, task.container.mounts)
+        try:
+            files = self._files.write(task.id, task.files.values())
+            is_podman = self.client.is_podman
+            seccomp = self._files.seccomp(task, is_path=is_podman)
+            body = creation(
+                task, name, files, is_podman=is_podman, seccomp=seccomp, network=network
+            )
+            body["Labels"].update(labels)
+            made = await create(self.client, task.name, body, TASK_LABEL)
+        except BaseException:
+            self._files.forget(task.id)
+            raise
+        if task.task.spec.networks and not network:
+            self._warn(task, "its containers are in the engine's own network", self._lack)
+        for warning in items(made.get("Warnings")):
+            self._warn(task, f"the engine says: {warning}")
+        return Container(
+            self.client,
+            self._watch,
+            task.id,
+            str(made["Id"]),
+            stop_signal=task.container.stop_signal or image.stop_signal or "SIGTERM",
+            grace_s=task.stop_grace_seconds,
+            is_terminal=task.container.tty,
+            volumes=tuple(one.source for one in task.container.mounts if one.source),
+            progress=task.progress,
+            asked=body["HostConfig"],
+            warn=partial(self._warn, task),
+        )
+
+    def _lack(self) -> str:
+        """Return why containers do not join networks here, if this host or the engine is the
+        cause."""
+        reason = self._namespaces.missing or obstacle(self)
+        return f": {reason}" if reason else ""
+
+    def _warn(self, task: TaskContext, warning: str, reason: Callable[[], str] = str) -> None:
+        """Warn once for each service, since its tasks are alike."""
+        if (known := (task.service_name, warning)) not in self._warned:
+            self._warned.add(known)
+            logger.warning("service %s: %s%s", task.service_name, warning, reason())
+
+    async def start(self, task_id: str, /) -> Started:
+        task = await self._get(task_id)
+        if task.started is None:
+            if task.is_over:
+                raise TaskFailed("the task was stopped before it was started")
+            with engine_errors(TaskFailed):
+                try:
+                    with insisting():
+                        found = await task.start(partial(self._files.forget, task_id))
+                    self._files.leave_placeholders(task_id, found)
+                    if health_of(found):
+                        await task.until_healthy(found)
+                except TaskFailed:
+                    await self._namespaces.leave(task_id)
+                    raise
+        assert task.started is not None
+        return task.started
+
+    async def wait(self, task_id: str, /) -> Exited:
+        task = await self._get(task_id)
+        if task.started is None:
+            raise TaskFailed("the task was not started")
+        ended = await task.wait()
+        with engine_errors(TaskFailed):
+            await self._namespaces.leave(task_id)
+        return ended
+
+    async def rejoin(self, task: TaskContext, /) -> None:
+        """Give a container that has outlived its node the networks of its task again."""
+        own = await self._get(task.id)
+        found = await own.inspect()
+        if is_live(fields(found, "State")) and self._namespaces.adopt(task.id, found):
+            pid = int(fields(found, "State").get("Pid") or 0)
+            own.address = await self._namespaces.complete(in_container(task), pid)
+
+    async def shutdown(self, task_id: str, /) -> None:
+        task = await self._get(task_id)
+        await task.end()
+        with engine_errors(TaskFailed):
+            await self._namespaces.leave(task_id)
+
+    async def terminate(self, task_id: str, /) -> None:
+        task = await self._get(task_id)
+        await task.kill()
+        with engine_errors(TaskFailed):
+            await self._namespaces.leave(task_id)
+
+    async def remove(self, task_id: str, /) -> None:
+        with engine_errors(TaskFailed), insisting():
+            try:
+                task = await self._get(task_id)
+                with suppress(TaskGone):
+                    await task.kill()
+                await delete(self.client, task.container_id)
+            except TaskGone:
+                pass  # it never had a container
+            await self._namespaces.leave(task_id)
+        self._files.forget(task_id)
+        self._tasks.pop(task_id, None)
+        self._leftovers.tasks.discard(task_id)
+
+    async def logs(
+        self,
+        task_id: str,
+        /,
+        *,
+        since: float = 0.0,
+        follow: bool = False,
+        tail: int | None = None,
+    ) -> AsyncGenerator[LogLine, None]:
+        """Yield the task's log lines, if its log driver can be read."""
+        task = await self._get(task_id)
+        if follow:
+            await task.began.wait()
+        if task.started is None:
+            return
+        lines = read_lines(
+            self.client,
+            f"/containers/{task.container_id}/logs",
+            is_terminal=task.is_terminal,
+            since=since,
+            follow=follow,
+            tail=tail,
+            goes_on=partial(is_running, self.client, task.container_id),
+        )
+        try:
+            async for line in lines:
+                yield line
+        except NoSuchObject:
+            raise gone(task_id) from None
+        finally:
+            with trio.CancelScope(shield=True):
+                await lines.aclose()
+
+    async def stats(self, task_id: str, /) -> Usage:
+        task = await self._get(task_id)
+        with engine_errors(TaskFailed):
+            query = {"stream": False, "one-shot": True}
+            said = await self.client.ask("GET", f"/containers/{task.container_id}/stats", query)
+        memory = fields(said, "memory_stats")
+        cache = fields(memory, "stats")
+        unused = cache.get("total_inactive_file") or cache.get("inactive_file") or 0
+        return Usage(
+            cpu_seconds=(fields(said, "cpu_stats", "cpu_usage").get("total_usage") or 0) / 1e9,
+            memory_bytes=max((memory.get("usage") or 0) - unused, 0),
+            processes=fields(said, "pids_stats").get("current") or 0,
+        )
+
+    def images(self) -> Mapping[str, Image]:
+        """Return the images of this node's tasks."""
+        return self._images.known
+
+    def signal(self, task_id: str, name: str) -> None:
+        """Send a signal (``SIGHUP``, ``HUP`` or a number) to a task's main process, in the
+        background. Raises :class:`TaskRejected` for an unknown one."""
+        number = stop_signal(name)
+        trio.lowlevel.spawn_system_task(self._send_signal, task_id, str(int(number)))
+
+    async def _send_signal(self, task_id: str, number: str) -> None:
+        try:
+            task = await self._get(task_id)
+            path = f"/containers/{task.container_id}/kill"
+            await self.client.ask("POST", path, {"signal": number})
+        except SwarmError as error:
+            logger.warning("signal %s to task %s: %s", number, task_id, error)
+
+    async def processes(self, task_id: str, /) -> list[int]:
+        """Return the process ids of a task, as the engine's host sees them."""
+        task = await self._get(task_id)
+        with engine_errors(TaskFailed):
+            await self.client.version()
+            columns = "hpid" if self.client.is_podman else "-eo pid"
+            path = f"/containers/{task.container_id}/top"
+            said = await self.client.ask("GET", path, {"ps_args": columns})
+        return [int(row[0]) for row in items(said.get("Processes"))]
+
+    async def reach(self, task_id: str, port: int, protocol: str, /) -> tuple[str, int] | None:
+        """Return the address at which the routing mesh finds a port of the task."""
+        task = await self._get(task_id)
+        if task.address:
+            return task.address, port
+        return place_of(await task.inspect(), port, protocol)
+
+    async def execute(self, task_id: str, command: Command) -> ContainerExecution:
+        """Run a command within a task's container."""
+        task = await self._get(task_id)
+        with engine_errors(TaskFailed):
+            return await execute(self.client, task.container_id, command)
+
+    async def attach(self, task_id: str, /) -> Attachment:
+        """Return the streams of a running task's main process. Raises :class:`TaskFailed`."""
+        task = await self._get(task_id)
+        with engine_errors(TaskFailed):
+            found = await task.inspect()
+            return await attach(self.client, found, partial(self.wait, task_id))
+
+    async def copy_out(self, task_id: str, path: str, /) -> AsyncGenerator[bytes, None]:
+        """Yield a tar archive of a task's file or directory. Raises ``NotFound``."""
+        task = await self._get(task_id)
+        with engine_errors(TaskFailed):
+            await task.inspect()
+            async with aclosing(copy_out(self.client, task.container_id, path)) as parts:
+                async for part in parts:
+                    yield part
+
+    async def copy_in(
+        self, task_id: str, directory: str, archive: bytes | AsyncIterable[bytes], /
+    ) -> None:
+        """Unpack a tar archive into a task's directory. Raises ``NotFound``."""
+        task = await self._get(task_id)
+        with engine_errors(TaskFailed):
+            await task.inspect()
+            await copy_in(self.client, task.container_id, directory, archive)
+
+    # -- volumes
+
+    async def volumes(self) -> list[Volume]:
+        """Return the engine's volumes by name."""
+        return await self._volumes.list()
+
+    async def create_volume(
+        self, name: str, labels: Mapping[str, str], options: Mapping[str, str] | None = None
+    ) -> None:
+        """Create a volume, unless it exists. Raises :class:`TaskRejected`."""
+        await self._volumes.create(name, labels, options or {})
+
+    async def remove_volume(self, name: str) -> None:
+        """Remove a volume. Raises ``NotFound``, and ``FailedPrecondition`` while it is in use."""
+        await self._volumes.remove(name)
+
+    @property
+    def volumes_in_use(self) -> tuple[str, ...]:
+        """The names of the volumes that tasks here use."""
+        return tuple(name for task in self._tasks.values() for name in task.volumes)
+
+    # -- its end
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the executor was closed, with its node."""
+        return self._closed
+
+    async def aclose(self) -> None:
+        """Stop every container of its tasks, and remove it unless the node may restart."""
+        if self._closed:
+            return
+        self._closed = True
+        with suppress(TemporaryFailure), insisting():
+            async with trio.open_nursery() as nursery:
+                for task_id in tuple(self._tasks):
+                    nursery.start_soon(self._close_one, task_id)
+        self._watch.close()
+        self._files.close()
+
+    async def _close_one(self, task_id: str) -> None:
+        with suppress(TaskFailed, TaskGone, TemporaryFailure):
+            await (self.terminate(task_id) if self._is_lasting else self.remove(task_id))
+
+    async def __aenter__(self) -> ContainerExecutor:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    # -- inside
+
+    async def _get(self, task_id: str) -> Container:
+        """Return the task, perhaps from before a restart of this node."""
+        task = self._tasks.get(task_id)
+        if task is None:
+            with engine_errors(TaskFailed):
+                found = await find(self.client, TASK_LABEL, task_id)
+                if found is None:
+                    raise gone(task_id)
+                task = self._tasks[task_id] = await self._adopt(task_id, found["Id"])
+        return task
+
+    async def _adopt(self, task_id: str, container_id: str) -> Container:
+        """Return the state of a container that another process created."""
+        task = Container(self.client, self._watch, task_id, container_id)
+        found = await task.inspect()
+        self._namespaces.adopt(task_id, found)
+        task.adopt(found)
+        if task.started is not None:
+            self._files.leave_placeholders(task_id, found)
+        return task

@@ -1,0 +1,93 @@
+"""What Docker and Podman do with each field of a service's spec, and since which API version.
+
+``docs/containers.md`` shows these tables; tests compare them with the model's fields and with the
+engines. The words are those of :mod:`pyswarm.executors.field_support`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
+
+from pyswarm.agent import TaskRejected
+from pyswarm.docker.client.engine import fields
+from pyswarm.executors.field_support import Support, names, refuse
+from pyswarm.model.specs import ContainerSpec
+
+SINCE: Mapping[str, tuple[int, int]] = {
+    "mounts.bind.create_mountpoint": (1, 42),
+    "mounts.bind.read_only_non_recursive": (1, 44),
+    "mounts.bind.read_only_force_recursive": (1, 44),
+    "mounts.volume.subpath": (1, 45),
+    "mounts.tmpfs.options": (1, 46),
+    "healthcheck.start_interval": (1, 44),
+}
+"""The API version that introduced a field; an older engine silently drops the field."""
+
+RELEASES = {(1, 42): "23.0", (1, 44): "25.0", (1, 45): "26.0", (1, 46): "27.0"}
+"""Docker's release for each API version. Podman 4 and 5 stay at 1.41."""
+
+WITHOUT_EFFECT = ("isolation", "mounts.consistency")
+"""Fields that have no effect on Linux. Docker for Windows and for the Mac use them."""
+
+UNKNOWN = ("privileges.credential_spec",)
+"""Fields that engines on Linux do not know."""
+
+HONOURS: Mapping[str, Support] = {
+    **dict.fromkeys(names(), Support.HONOURED),
+    **dict.fromkeys(WITHOUT_EFFECT, Support.CARRIED),
+    **dict.fromkeys(UNKNOWN, Support.REFUSED),
+}
+"""The table for an engine with the newest API version."""
+
+LIMITS = (
+    ("resources.limits.memory_bytes", "Memory", "MemoryLimit"),
+    ("resources.limits.nano_cpus", "NanoCpus", "CpuCfsQuota"),
+    ("resources.limits.pids", "PidsLimit", "PidsLimit"),
+    ("ulimits", "Ulimits", ""),
+)
+"""Fields that a rootless engine may drop, whatever its version: their names in a spec, in a
+container, and in the engine's description."""
+
+
+def lost_limits(
+    asked: Mapping[str, Any], container: Mapping[str, Any], lacks: Collection[str]
+) -> list[str]:
+    """Return the limits that a container was created with and does not have: Podman shows the
+    container without them, and Docker's description names what it ``lacks``. An engine without a
+    network loses published ports."""
+    has = fields(container, "HostConfig")
+    lost = [
+        name for name, at, kind in LIMITS if asked.get(at) and (kind in lacks or not has.get(at))
+    ]
+    if asked.get("PortBindings") and not any(
+        fields(container, "NetworkSettings", "Ports").values()
+    ):
+        lost.append("published ports")
+    return lost
+
+
+def honours(api: Sequence[int]) -> Mapping[str, Support]:
+    """Return the table for an engine with version ``api``."""
+    late = [name for name, since in SINCE.items() if tuple(api) < since and name in HONOURS]
+    return {**HONOURS, **dict.fromkeys(late, Support.REFUSED)}
+
+
+def check(container: ContainerSpec, api: Sequence[int]) -> None:
+    """Raise :class:`TaskRejected`, with the field's name, for the first field that is set and that
+    an engine with this API version does not know."""
+    refuse(container, HONOURS)
+    for name, since in SINCE.items():
+        if tuple(api) < since and _has(container, name.split(".")):
+            raise TaskRejected(
+                f"{name} is asked for, and the engine of this node does not know it: "
+                f"its API is {'.'.join(map(str, api))}, and it came with {since[0]}.{since[1]}"
+            )
+
+
+def _has(value: Any, path: Sequence[str]) -> bool:
+    if isinstance(value, tuple):
+        return any(_has(one, path) for one in value)
+    if value is None or not path:
+        return bool(value)
+    return _has(getattr(value, path[0]), path[1:])

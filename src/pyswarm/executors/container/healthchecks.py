@@ -1,0 +1,106 @@
+"""Reads containers' health from the engine, and requests health checks that it does not run.
+
+Docker runs them all. Podman leaves the timing to systemd, and without systemd (in a container, say)
+no check runs: then the node requests each one, and Podman counts the results as usual.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any
+
+import trio
+
+from pyswarm.agent.executor import Exited
+from pyswarm.agent.health import (
+    INTERVAL_SECONDS,
+    UNHEALTHY_CODE,
+    UNHEALTHY_REASON,
+    HealthState,
+    health_note,
+    probe_failure,
+)
+from pyswarm.docker.client.engine import EngineClient, fields, items
+from pyswarm.errors import SwarmError, Unavailable
+
+logger = logging.getLogger("pyswarm.executor")
+
+NANO = 1_000_000_000
+
+LOOK_S = 2.0  # between two polls of a container that starts
+
+
+def is_checked(found: Mapping[str, Any]) -> bool:
+    """Return whether a container has a health check."""
+    test = items(fields(found, "Config", "Healthcheck").get("Test"))
+    return bool(test) and test[0] != "NONE"
+
+
+def health_of(found: Mapping[str, Any]) -> str:
+    """Return ``starting``, ``healthy``, ``unhealthy``, or "" without a check."""
+    status = str(fields(found, "State", "Health").get("Status") or "")
+    return "" if status == "none" else status
+
+
+def note_of(found: Mapping[str, Any]) -> str:
+    """Return a readable note on a container's failed checks; "" if the last one succeeded."""
+    health, check = fields(found, "State", "Health"), fields(found, "Config", "Healthcheck")
+    last = items(health.get("Log"))[-1:]
+    if not last or not last[0].get("ExitCode"):
+        return ""
+    failures, retries = int(health.get("FailingStreak") or 0), int(check.get("Retries") or 0)
+    why = probe_failure(int(last[0]["ExitCode"]), str(last[0].get("Output") or ""))
+    is_ill = health_of(found) == "unhealthy"  # engines know more states than tasks have
+    state = HealthState.UNHEALTHY if is_ill else HealthState.STARTING
+    return health_note(state, failures, retries, why)
+
+
+def unhealthy(found: Mapping[str, Any]) -> Exited:
+    """Return the exit of a task that was ended because its container was unhealthy."""
+    return Exited(UNHEALTHY_CODE, UNHEALTHY_REASON, note_of(found))
+
+
+async def tell_failures(
+    client: EngineClient, found: Mapping[str, Any], tell: Callable[[str], None]
+) -> None:
+    """Report how many checks of a starting container have failed. This polls, since Docker's events
+    of checks come before their results."""
+    told = ""
+    while health_of(found) == "starting":
+        await trio.sleep(LOOK_S)
+        with suppress(SwarmError):
+            found = await client.ask("GET", f"/containers/{found['Id']}/json")
+        note = note_of(found)
+        if health_of(found) == "starting" and (count := note.partition(":")[0]) != told:
+            told = count
+            tell(note)
+
+
+async def keep_checked(
+    client: EngineClient, found: Mapping[str, Any], tell: Callable[[], None]
+) -> None:
+    """Request checks until the container has ended. ``tell`` is called after each."""
+    container_id = str(found["Id"])
+    interval = fields(found, "Config", "Healthcheck").get("Interval") or INTERVAL_SECONDS * NANO
+    seen: object = None
+    while True:
+        await trio.sleep(interval / NANO)
+        try:
+            state = fields(await client.ask("GET", f"/containers/{container_id}/json"), "State")
+            if not state.get("Running"):
+                return
+            last = items(fields(state, "Health").get("Log"))[-1:]
+            if last and last != seen and seen is not None:
+                seen = last  # systemd ran this check
+                continue
+            await client.ask("GET", f"/libpod/containers/{container_id}/healthcheck")
+            state = fields(await client.ask("GET", f"/containers/{container_id}/json"), "State")
+            seen = items(fields(state, "Health").get("Log"))[-1:]
+            tell()
+        except Unavailable:
+            continue  # it may come back
+        except SwarmError as error:
+            logger.info("no more health checks of a container: %s", error)
+            return

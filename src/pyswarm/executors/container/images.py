@@ -1,0 +1,110 @@
+"""Provides images of an engine for tasks.
+
+An existing image with a digest in its name needs no registry, nor does one that Podman built, which
+is named ``localhost/…``. Any other tag may have moved, so the registry is asked; if it does not
+answer, the node uses the image that it has.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import attrs
+
+from pyswarm.agent import TaskRejected
+from pyswarm.agent.executor import drop_line
+from pyswarm.docker.client.engine import EngineClient, NoSuchObject, fields, items
+from pyswarm.errors import InvalidArgument
+from pyswarm.executors.container.pulls import Pulls
+from pyswarm.model.engine import Image
+from pyswarm.model.images import ImageReference
+from pyswarm.model.specs import Healthcheck
+
+logger = logging.getLogger("pyswarm.executor")
+
+NANO = 1_000_000_000
+
+LOCAL = "localhost"
+
+
+class EngineImages:
+    """The engine's images, by the names that services used."""
+
+    def __init__(self, client: EngineClient) -> None:
+        self._client = client
+        self._pulls = Pulls(client)
+        self.known: dict[str, Image] = {}
+
+    async def provide(
+        self, name: str, auth: str, tell: Callable[[str], None] = drop_line
+    ) -> tuple[str, Image]:
+        """Pull the image if needed; return the engine's name of it, and its description. ``tell``
+        receives the progress of the pull.
+
+        Raises :class:`TaskRejected` if the image does not exist.
+        """
+        reference = parsed(name)
+        found = await self._find(reference)
+        problem = ""
+        is_own = self._client.is_podman and reference.domain == LOCAL
+        if found is None or not (reference.digest or is_own):
+            is_here = found is not None
+            problem = await self._pulls.pull(reference, auth, tell, is_here=is_here)
+            if found is None or not problem:
+                found = await self._find(reference)
+        if found is None:
+            raise TaskRejected(f"No such image: {name}" + (f" ({problem})" if problem else ""))
+        if problem and name not in self.known:
+            logger.warning("%s was not pulled, so what is here is used: %s", name, problem)
+        self.known[name] = found
+        return called(reference), found
+
+    async def _find(self, reference: ImageReference) -> Image | None:
+        try:
+            said = await self._client.ask("GET", f"/images/{called(reference)}/json")
+        except NoSuchObject:
+            return None
+        return image_of(str(reference), fields(said, "Config"))
+
+
+def parsed(name: str) -> ImageReference:
+    """Parse an image's name. Raises :class:`TaskRejected`."""
+    try:
+        return ImageReference.parse(name).tagged
+    except InvalidArgument as error:
+        raise TaskRejected(f"{error}: {name}") from None
+
+
+def called(reference: ImageReference) -> str:
+    """Return the name for an engine's API. Podman takes a tag or a digest, never both."""
+    return str(attrs.evolve(reference, tag="") if reference.digest else reference)
+
+
+def image_of(name: str, config: Mapping[str, Any]) -> Image:
+    """Return an image from the engine's answer."""
+    pairs = [str(one).partition("=") for one in items(config.get("Env"))]
+    return Image(
+        entrypoint=tuple(items(config.get("Entrypoint"))),
+        command=tuple(items(config.get("Cmd"))),
+        env={key: value for key, _, value in pairs},
+        dir=str(config.get("WorkingDir") or ""),
+        user=str(config.get("User") or ""),
+        stop_signal=str(config.get("StopSignal") or ""),
+        healthcheck=_check(fields(config, "Healthcheck")),
+        name=name,
+    )
+
+
+def _check(said: Mapping[str, Any]) -> Healthcheck | None:
+    if not items(said.get("Test")):
+        return None
+    return Healthcheck(
+        test=tuple(said["Test"]),
+        interval=said.get("Interval", 0) / NANO,
+        timeout=said.get("Timeout", 0) / NANO,
+        retries=said.get("Retries", 0),
+        start_period=said.get("StartPeriod", 0) / NANO,
+        start_interval=said.get("StartInterval", 0) / NANO,
+    )

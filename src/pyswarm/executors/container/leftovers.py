@@ -1,0 +1,61 @@
+"""Removes abandoned containers: those that a node left before it was restarted.
+
+An engine may create one even later, if the node was killed while the engine handled its request. So
+each new container is checked, and all of them whenever the engine has been unreachable.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Mapping
+
+import trio
+
+from pyswarm.docker.client.engine import EngineClient, items
+from pyswarm.errors import SwarmError
+from pyswarm.executors.container.mutations import delete
+from pyswarm.executors.container.ownership import NODE_LABEL, abandoned, is_abandoned
+
+logger = logging.getLogger("pyswarm.executor")
+
+LATE_S = 10.0  # how long a starting node waits for the engine's list of containers
+
+
+class Leftovers:
+    """The abandoned containers of one engine. ``tasks`` are the ones that the node knows."""
+
+    def __init__(self, client: EngineClient) -> None:
+        self._client = client
+        self._node_id = ""
+        self.tasks: set[str] = set()
+
+    def belong_to(self, node_id: str, tasks: Iterable[str]) -> None:
+        """Set the node that owns the containers, and the tasks that it knows."""
+        self._node_id, self.tasks = node_id, set(tasks)
+
+    def is_new(self, task_id: str) -> bool:
+        """Note that the node knows a task. Return whether it certainly has no container yet."""
+        is_known = task_id in self.tasks or not self._node_id
+        self.tasks.add(task_id)
+        return not is_known
+
+    async def remove(self) -> None:
+        """Remove all abandoned containers. An engine that does not answer now may do so later."""
+        query = {"all": True, "filters": {"label": [NODE_LABEL]}}
+        try:
+            said = await self._client.ask("GET", "/containers/json", query, timeout_s=LATE_S)
+            for container_id in abandoned(items(said), self._node_id, self.tasks):
+                await delete(self._client, container_id)
+        except SwarmError as error:
+            logger.warning("what earlier lives of this node left cannot be looked at: %s", error)
+
+    def look_at(self, container_id: str, labels: Mapping[str, str]) -> None:
+        """Remove a new container if it is abandoned."""
+        if self._node_id and is_abandoned(labels, self._node_id, self.tasks):
+            trio.lowlevel.spawn_system_task(self._remove_one, container_id)
+
+    async def _remove_one(self, container_id: str) -> None:
+        try:
+            await delete(self._client, container_id)
+        except SwarmError as error:
+            logger.warning("what an earlier life of this node left stays: %s", error)

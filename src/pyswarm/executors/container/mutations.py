@@ -1,0 +1,80 @@
+"""Creates and removes containers, whatever the result of earlier attempts.
+
+The node or the engine may end between a request and its answer. So :func:`create` looks, by label,
+for a container whose answer was lost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any
+
+import trio
+
+from pyswarm.agent import TemporaryFailure
+from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, items
+
+REFUSED_S = 10.0  # how long an engine may refuse to remove a container before the agent hears of it
+RETRY_S = 0.1
+
+INSIST_S = 60.0  # how long the answer to a change is awaited, even after cancellation
+
+
+@contextmanager
+def insisting() -> Iterator[None]:
+    """Run the block to its end despite cancellation, within :data:`INSIST_S`: an engine that still
+    handles a request would otherwise start what has just been stopped."""
+    with trio.move_on_after(INSIST_S, shield=True) as scope:
+        yield
+    if scope.cancelled_caught:
+        raise TemporaryFailure(f"the engine did not answer within {INSIST_S:g} s")
+
+
+async def find(client: EngineClient, label: str, value: str) -> Mapping[str, Any] | None:
+    """Return the container with this label, as the engine lists it."""
+    query = {"all": True, "filters": {"label": [f"{label}={value}"]}}
+    found = items(await client.ask("GET", "/containers/json", query))
+    return found[0] if found else None
+
+
+async def create(
+    client: EngineClient, name: str, body: Mapping[str, Any], label: str
+) -> Mapping[str, Any]:
+    """Create a container and return the engine's answer. ``label`` is the one in ``body`` that no
+    other container has: an existing container with it is replaced."""
+    until = trio.current_time() + REFUSED_S
+    while True:
+        try:
+            made = await client.ask("POST", "/containers/create", {"name": name}, body)
+            assert isinstance(made, dict)
+            return made
+        except EngineRefusal as refusal:
+            if refusal.status not in (409, 500) or trio.current_time() > until:
+                raise
+            found = await find(client, label, body["Labels"][label])
+            if found is not None:
+                await delete(client, found["Id"])
+            elif "already in use" in refusal.message:  # the engine still handles an earlier one
+                await trio.sleep(RETRY_S)
+            else:
+                raise
+
+
+async def delete(client: EngineClient, container_id: str) -> None:
+    """Remove the container with its unnamed volumes. Return when it is gone.
+
+    An engine may refuse for a moment: another client is removing it (409), or it is just ending
+    (Podman's 500). The agent repeats an operation that is still refused then.
+    """
+    path = f"/containers/{container_id}"
+    until = trio.current_time() + REFUSED_S
+    while True:
+        try:
+            await client.ask("DELETE", path, {"force": True, "v": True})
+        except NoSuchObject:
+            return
+        except EngineRefusal as refusal:
+            if trio.current_time() > until:
+                raise TemporaryFailure(refusal.message) from refusal
+            await trio.sleep(RETRY_S)

@@ -1,0 +1,79 @@
+"""Identifies the owner of a container, so that abandoned ones are removed.
+
+After a restart, a node recognises its tasks by its state directory. A node without one cannot
+restart, so its containers have a label that names its process. If that process ended without
+removing them (``kill -9``), the next executor on this host does. Processes that cannot be seen from
+here (on another host, or in another container) are unknown, and their containers are left alone.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Iterable, Mapping
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from pyswarm.docker.client.engine import fields
+
+TASK_LABEL, NODE_LABEL = "org.pyswarm.task", "org.pyswarm.node"
+"""The labels by which a node recognises its containers."""
+
+HOLDER_LABEL = "org.pyswarm.network"
+"""The label, in place of ``TASK_LABEL``, of a container that holds a task's network namespace."""
+
+PROCESS_LABEL = "org.pyswarm.process"
+RUNNING = ("running", "paused", "restarting")
+_BOOT = Path("/proc/sys/kernel/random/boot_id")
+
+
+@cache
+def _here() -> str:
+    """Return the host's boot id, and the namespace of its processes."""
+    try:
+        return f"{_BOOT.read_text().strip()}/{os.stat('/proc/self/ns/pid').st_ino}"
+    except OSError:
+        return ""
+
+
+def _start(pid: int) -> str:
+    """Return when a process began, in the kernel's ticks; "" if it does not exist."""
+    try:
+        stat = Path(f"/proc/{pid}/stat").read_text(errors="replace")
+    except OSError:
+        return ""
+    return stat.rpartition(")")[2].split()[19]
+
+
+def this_process() -> str:
+    """Return this process's identity for the label."""
+    return f"{_here()}/{os.getpid()}/{_start(os.getpid())}"
+
+
+def has_ended(process: str) -> bool:
+    """Return whether the process of a label has certainly ended."""
+    here, _, rest = process.rpartition("/")
+    here, _, pid = here.rpartition("/")
+    return bool(here) and here == _here() and pid.isdecimal() and _start(int(pid)) != rest
+
+
+def is_abandoned(labels: Mapping[str, str], node_id: str, tasks: Collection[str]) -> bool:
+    """Return whether the node ``node_id`` has to remove a container with these labels: its own,
+    except those of its ``tasks``, and those of nodes that cannot restart."""
+    is_known = labels.get(TASK_LABEL) in tasks or labels.get(HOLDER_LABEL) in tasks
+    is_left = labels.get(NODE_LABEL) == node_id and not is_known
+    return is_left or has_ended(labels.get(PROCESS_LABEL, ""))
+
+
+def abandoned(
+    found: Iterable[Mapping[str, Any]], node_id: str, tasks: Collection[str]
+) -> Iterable[str]:
+    """Yield the ids of the containers, as the engine lists them, that the node ``node_id`` has to
+    remove. These include holders of the networks of tasks that do not run."""
+    live = {fields(one, "Labels").get(TASK_LABEL) for one in found if one.get("State") in RUNNING}
+    for one in found:
+        labels = fields(one, "Labels")
+        holds = labels.get(HOLDER_LABEL)
+        known = [one for one in tasks if one in live] if holds else tasks
+        if is_abandoned(labels, node_id, known):
+            yield str(one["Id"])

@@ -1,0 +1,76 @@
+"""Finds where a container's ports are on its host.
+
+The engine publishes a port of mode ``host``. The routing mesh opens one of mode ``ingress`` on
+every node, and asks for the task's own address: the container's if this host is its gateway, else a
+port of the loopback interface that the engine forwards to the container (a rootless engine, or one
+in a virtual machine).
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from pyswarm.agent import TaskContext
+from pyswarm.docker.client.engine import fields, items
+from pyswarm.model.specs import PortConfig
+from pyswarm.model.states import Protocol, PublishMode
+
+LOOPBACK = "127.0.0.1"
+
+
+def named(port: PortConfig) -> str:
+    """Return a container's port as engines write it: ``80/tcp``."""
+    return f"{port.target_port}/{port.protocol}"
+
+
+def bindings(task: TaskContext) -> dict[str, list[dict[str, str]]]:
+    """Return the ports for the engine to publish: all of them if there is no mesh."""
+    found: dict[str, list[dict[str, str]]] = {}
+    has_mesh = bool(task.host_env)  # which says where a program of the host may listen
+    for one in task.task.endpoint.ports if task.task.endpoint else ():
+        if has_mesh and one.publish_mode is PublishMode.INGRESS:
+            place = {"HostIp": LOOPBACK, "HostPort": ""}
+        else:
+            place = {"HostPort": str(one.published_port or "")}
+        found.setdefault(named(one), []).append(place)
+    return found
+
+
+def host_ports(found: Mapping[str, Any]) -> tuple[PortConfig, ...]:
+    """Return the ports that the engine published on all interfaces, from its answer."""
+    ports = []
+    for name, places in fields(found, "NetworkSettings", "Ports").items():
+        target, _, protocol = name.partition("/")
+        wide = [one for one in items(places) if one.get("HostIp") != LOOPBACK]
+        for port in sorted({int(one["HostPort"]) for one in wide if one.get("HostPort")}):
+            kind = Protocol(protocol or "tcp")
+            ports.append(PortConfig(int(target), port, kind, PublishMode.HOST))
+    return tuple(ports)
+
+
+def place_of(found: Mapping[str, Any], port: int, protocol: str) -> tuple[str, int] | None:
+    """Return the address at which this host reaches a port of a container."""
+    if fields(found, "HostConfig").get("NetworkMode") == "host":
+        return LOOPBACK, port
+    for network in fields(found, "NetworkSettings", "Networks").values():
+        address, gateway = fields(network).get("IPAddress"), fields(network).get("Gateway")
+        if address and gateway and _is_own(gateway):
+            return address, port
+    published: Sequence[Any] = items(
+        fields(found, "NetworkSettings", "Ports").get(f"{port}/{protocol}")
+    )
+    numbers = [int(one["HostPort"]) for one in published if one.get("HostPort")]
+    return (LOOPBACK, numbers[0]) if numbers else None
+
+
+def _is_own(address: str) -> bool:
+    """Return whether this host has an address."""
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    with socket.socket(family, socket.SOCK_DGRAM) as probe:
+        try:
+            probe.bind((address, 0))
+        except OSError:
+            return False
+    return True

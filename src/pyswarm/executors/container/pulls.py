@@ -1,0 +1,135 @@
+"""Pulls images, one at a time for each image, and reports progress.
+
+Tasks that need an image that is being pulled wait for it and receive its progress. If the task that
+pulls is cancelled, a waiting one continues. A task with other credentials asks the registry anew,
+which is quick, since the layers exist.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import AbstractAsyncContextManager
+from math import inf
+from typing import Any
+
+import attrs
+import trio
+
+from pyswarm.docker.client.engine import EngineClient, EngineRefusal, fields
+from pyswarm.ioutil.errorgroups import beside
+from pyswarm.model.images import ImageReference
+
+TELL_S = 2.0
+"""The time between two progress messages of a pull. A shorter pull sends none, which saves the
+swarm a write."""
+
+HEARD_S = 30.0  # how long a registry may be silent before the local image is used
+MB = 1_000_000
+
+DOWNLOADED = ("Download complete", "Extracting", "Pull complete")
+LAYER = ("Pulling fs layer", "Waiting", "Downloading", "Verifying Checksum", *DOWNLOADED)
+
+
+class Progress:
+    """The progress of a pull, from the engine's messages about each layer."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._bytes: dict[str, int] = {}
+        self._here: set[str] = set()
+
+    def note(self, news: Mapping[str, Any]) -> None:
+        """Take in one line of an engine's answer. Docker and Podman use the same words."""
+        status, layer = str(news.get("status")), str(news.get("id"))
+        if status not in LAYER:
+            return
+        said = fields(news, "progressDetail")
+        known = self._bytes.setdefault(layer, 0)
+        if status == "Downloading":
+            self._bytes[layer] = max(known, int(said.get("current") or 0))
+        if status in DOWNLOADED:
+            self._here.add(layer)
+            self._bytes[layer] = max(known, int(said.get("total") or 0))
+
+    def __str__(self) -> str:
+        if not self._bytes:
+            return f"pulling {self._name}"
+        size = sum(self._bytes.values()) / MB
+        layers = f"{len(self._here)} of {len(self._bytes)} layers"
+        return f"pulling {self._name}: {layers}, {size:.0f} MB"
+
+
+@attrs.define(eq=False)
+class _Pull:
+    """One pull, with the tasks that wait for it."""
+
+    auth: str = attrs.field(repr=False)
+    progress: Progress
+    ended: trio.Event = attrs.field(factory=trio.Event)
+    is_over: bool = False
+    problem: str = ""
+
+
+class Pulls:
+    """The pulls of one engine."""
+
+    def __init__(self, client: EngineClient) -> None:
+        self._client = client
+        self._under_way: dict[str, _Pull] = {}
+
+    async def pull(
+        self, image: ImageReference, auth: str, tell: Callable[[str], None], *, is_here: bool
+    ) -> str:
+        """Pull ``image``, or wait for a pull in progress; return why it failed, or "".
+
+        ``auth`` is an ``X-Registry-Auth`` header. ``tell`` receives the progress. If the registry
+        is silent, a pull of an image that ``is_here`` is given up. Raises ``Unavailable``.
+        """
+        name = str(image)
+        while (other := self._under_way.get(name)) is not None:
+            async with _telling(tell, other.progress):
+                await other.ended.wait()
+            if other.is_over and other.auth == auth:
+                return other.problem
+        pull = self._under_way[name] = _Pull(auth, Progress(name))
+        try:
+            async with _telling(tell, pull.progress):
+                pull.problem = await self._pull(image, pull, HEARD_S if is_here else inf)
+            pull.is_over = True
+        finally:
+            del self._under_way[name]
+            pull.ended.set()
+        return pull.problem
+
+    async def _pull(self, image: ImageReference, pull: _Pull, patience_s: float) -> str:
+        """Pull the image. An engine answers 200 first, and then perhaps with an error."""
+        query = {"fromImage": image.name, "tag": image.digest or image.tag}
+        headers = {"X-Registry-Auth": pull.auth} if pull.auth else {}
+        with trio.move_on_after(patience_s) as silence:
+            try:
+                path = "/images/create"
+                async with self._client.open("POST", path, query, headers=headers) as reply:
+                    async for news in reply.values():
+                        silence.deadline = inf
+                        if problem := fields(news, "errorDetail").get("message"):
+                            return str(problem)
+                        if problem := news.get("error"):
+                            return str(problem)
+                        pull.progress.note(news)
+            except EngineRefusal as refusal:
+                return refusal.message
+            return ""
+        return f"the registry said nothing for {patience_s:g} s"
+
+
+def _telling(tell: Callable[[str], None], progress: Progress) -> AbstractAsyncContextManager[None]:
+    """Report the progress to ``tell`` for the duration of the block."""
+
+    async def repeat() -> None:
+        last = ""
+        while True:
+            await trio.sleep(TELL_S)
+            if last != (last := str(progress)):
+                tell(last)
+
+    return beside(repeat)

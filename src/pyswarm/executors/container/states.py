@@ -1,0 +1,84 @@
+"""Translates an engine's container states and errors into those of executors."""
+
+from __future__ import annotations
+
+import ctypes
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any
+
+from pyswarm.agent import Exited, Started, TaskFailed, TaskGone, TaskRejected, TemporaryFailure
+from pyswarm.docker.client.engine import EngineRefusal, fields
+from pyswarm.errors import Unavailable
+from pyswarm.executors.container.ports import host_ports
+
+OUT_OF_MEMORY = "out of memory"
+KILLED = 137
+
+
+def is_live(state: Mapping[str, Any]) -> bool:
+    """Return whether a container in this state has processes."""
+    return state.get("Status") in ("running", "paused", "restarting", "stopping")
+
+
+def has_ended(state: Mapping[str, Any]) -> bool:
+    """Return whether a container that was started has no processes any more. Podman creates an
+    ended container anew for a client that attaches to it: then the state is ``created``."""
+    return state.get("Status") in ("exited", "dead", "stopped", "removing", "created")
+
+
+def exited(found: Mapping[str, Any], *, is_podman: bool = False) -> Exited:
+    """Return how a container has ended."""
+    state = fields(found, "State")
+    if state.get("Status") == "created":
+        return Exited(KILLED, "the engine has forgotten how it ended")
+    code, reason = int(state.get("ExitCode") or 0), str(state.get("Error") or "")
+    may_be_untold = is_podman and code == KILLED and fields(found, "HostConfig").get("Memory")
+    if state.get("OOMKilled") or (may_be_untold and had_no_memory(str(found["Id"]))):
+        reason = OUT_OF_MEMORY
+    return Exited(code, reason)
+
+
+def started(found: Mapping[str, Any]) -> Started:
+    """Return how a container has started."""
+    pid = int(fields(found, "State").get("Pid") or 0)
+    return Started(str(found["Id"]), pid, host_ports(found))
+
+
+def gone(task_id: str) -> TaskGone:
+    """Return the error for a task without a container."""
+    return TaskGone(f"No such container: {task_id}")
+
+
+@contextmanager
+def engine_errors(kind: type[TaskRejected] | type[TaskFailed]) -> Iterator[None]:
+    """Translate an engine's errors: a refusal ends the task, a missing answer may be temporary."""
+    try:
+        yield
+    except (TaskFailed, TaskRejected, TaskGone, TemporaryFailure):
+        raise
+    except EngineRefusal as refusal:
+        raise kind(refusal.message) from refusal
+    except Unavailable as error:
+        raise TemporaryFailure(error.message, hint=error.hint) from error
+
+
+READ_ALL, SIZE = 3, 10  # actions of syslog(2)
+
+libc = ctypes.CDLL(None)
+
+
+def had_no_memory(container_id: str) -> bool:
+    """Return whether the kernel says that it killed a process of this container for want of
+    memory.
+
+    On cgroups v1, Podman does not notice an out-of-memory kill. The kernel log names the control
+    group, which contains the container's id. The log is short, so a late query finds nothing, and
+    neither does one without permission to read it.
+    """
+    if not hasattr(libc, "klogctl"):
+        return False
+    text = ctypes.create_string_buffer(max(libc.klogctl(SIZE, None, 0), 1))
+    length = libc.klogctl(READ_ALL, text, len(text))
+    lines = text.raw[: max(length, 0)].splitlines()
+    return any(b"oom-kill:" in line and container_id.encode() in line for line in lines)

@@ -1,0 +1,152 @@
+"""Keeps secrets and configs in the memory of the engine's host until their container has started.
+
+They are files in a tmpfs, each bound to its place in the container. As soon as the container runs,
+their names are removed, and the kernel keeps the contents for the container alone: nothing on the
+host leads to them any more, whatever happens to the node. An engine on another host cannot see
+them.
+
+Docker binds all sources again for each ``docker cp``, and fails if one is missing. So a placeholder
+takes each name. It is a socket, not an empty file: a container that somebody starts again by hand
+must not read an empty password.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import stat
+import subprocess
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, BinaryIO
+
+from pyswarm.agent import TaskContext, TaskFile, TaskRejected
+from pyswarm.docker.client.addresses import EngineAddress
+from pyswarm.docker.client.engine import items
+from pyswarm.executors.directories import (
+    MEMORY_PLACE,
+    is_locked_name,
+    is_memory,
+    locked_directory,
+    relative,
+    sweep,
+)
+
+
+class TaskFiles:
+    """The files of one executor's tasks. Methods block only for memory operations."""
+
+    def __init__(self, engine: EngineAddress) -> None:
+        self._engine = engine
+        self._root: Path | None = None
+        self._locks: dict[Path, int] = {}  # of the root, and of those of earlier runs
+
+    def write(self, task_id: str, files: Iterable[TaskFile]) -> dict[str, str]:
+        """Write the files of a task. Return their paths on the host by their paths in the
+        container.
+
+        Raises :class:`TaskRejected` if there is no memory for them, or no right to set an owner.
+        """
+        found: dict[str, str] = {}
+        for file in files:
+            path = self._of(task_id) / f"{file.kind}s" / relative(file)
+            with _created(path) as out:
+                out.write(file.data)
+                self._give(out.fileno(), file, path)
+            found[file.path] = str(path)
+        return found
+
+    def seccomp(self, task: TaskContext, *, is_path: bool) -> str:
+        """Return the service's own profile, or the path of a file with it, which an engine reads
+        when it creates the container."""
+        privileges = task.container.privileges
+        profile = privileges.seccomp_profile if privileges is not None else b""
+        if not profile or not is_path:
+            return profile.decode()
+        path = self._of(task.id) / "engine" / "seccomp.json"
+        with _created(path) as out:
+            out.write(profile)
+        return str(path)
+
+    def take_up(self) -> None:
+        """Remove the files of killed nodes."""
+        sweep(MEMORY_PLACE)
+
+    def forget(self, task_id: str) -> None:
+        """Remove the names of a task's files; a running container keeps the contents."""
+        for root in self._locks:
+            shutil.rmtree(root / task_id, ignore_errors=True)
+
+    def leave_placeholders(self, task_id: str, found: Mapping[str, Any]) -> None:
+        """Make placeholders for the files of the container that the engine describes as ``found``.
+        Errors are ignored: only copies need them."""
+        for mount in items(found.get("Mounts")):
+            source = Path(mount.get("Source") or "")
+            for directory in source.parents:
+                root = directory.parent
+                if directory.name == task_id and is_locked_name(root, MEMORY_PLACE):
+                    with suppress(OSError):
+                        self._take_over(root)
+                        source.parent.mkdir(mode=0o711, parents=True, exist_ok=True)
+                        os.mknod(source, stat.S_IFSOCK)
+
+    def _take_over(self, root: Path) -> None:
+        """Make the directory of an earlier run again. Raises ``OSError`` if somebody has it."""
+        if root not in self._locks:
+            new, lock = locked_directory(MEMORY_PLACE)
+            try:
+                self._locks[new.rename(root)] = lock
+            except OSError:
+                shutil.rmtree(new, ignore_errors=True)
+                os.close(lock)
+                raise
+
+    def close(self) -> None:
+        for root, lock in self._locks.items():
+            shutil.rmtree(root, ignore_errors=True)
+            os.close(lock)
+        self._root, self._locks = None, {}
+
+    def _of(self, task_id: str) -> Path:
+        if self._root is None:
+            if not is_memory(MEMORY_PLACE):
+                raise TaskRejected(f"secrets must lie in memory, and {MEMORY_PLACE} is no memory")
+            self._root, lock = locked_directory(MEMORY_PLACE)
+            self._locks[self._root] = lock
+        return self._root / task_id
+
+    def _give(self, fd: int, file: TaskFile, path: Path) -> None:
+        """Set owner and mode. Root in a rootless engine's containers is the engine's user."""
+        if not (file.uid.isdecimal() and file.gid.isdecimal()):
+            raise TaskRejected(
+                f"{file.kind} {file.name}: its owner must be numbers of the container's"
+            )
+        is_root, user = os.geteuid() == 0, self._engine.owner or (0, 0)
+        if is_root:
+            os.fchown(fd, *(user if user[0] else (int(file.uid), int(file.gid))))
+        os.fchmod(fd, file.mode & 0o7777)
+        if (file.uid, file.gid) != ("0", "0") and (user[0] or not is_root):
+            _give_within(user, is_root, file, path)
+
+
+def _created(path: Path) -> BinaryIO:
+    path.parent.mkdir(mode=0o711, parents=True, exist_ok=True)
+    path.unlink(missing_ok=True)
+    return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb")
+
+
+def _give_within(user: tuple[int, int], is_root: bool, file: TaskFile, path: Path) -> None:
+    """Give a file to a user of a rootless engine's containers: one of the host's subordinate users
+    (``/etc/subuid``), which exist only in a user namespace like that of the containers."""
+    command = ["unshare", "--map-root-user", "--map-auto"]
+    command += ["chown", f"{file.uid}:{file.gid}", str(path)]
+    identity: Any = {"user": user[0], "group": user[1], "extra_groups": ()} if is_root else {}
+    try:
+        if not user[0]:
+            raise OSError("only a node that runs as root can")
+        subprocess.run(command, check=True, capture_output=True, text=True, **identity)
+    except (OSError, subprocess.CalledProcessError) as error:
+        reason = str(getattr(error, "stderr", "") or error).strip()
+        what = f"{file.kind} {file.name} cannot be given to user {file.uid}"
+        raise TaskRejected(f"{what}: {reason}") from None

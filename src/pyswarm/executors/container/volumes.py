@@ -1,0 +1,91 @@
+"""Manages the volumes of an engine, and prepares them for containers."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Mapping
+from urllib.parse import quote
+
+from pyswarm.agent import TaskRejected
+from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, fields, items
+from pyswarm.docker.client.output import seconds
+from pyswarm.errors import FailedPrecondition, NotFound
+from pyswarm.model.engine import Volume
+from pyswarm.model.specs import Mount
+from pyswarm.model.states import MountType
+
+
+class EngineVolumes:
+    """All volumes of the engine, including those of containers that are not tasks."""
+
+    def __init__(self, client: EngineClient) -> None:
+        self._client = client
+
+    async def list(self) -> list[Volume]:
+        """Return the volumes by name."""
+        said = await self._client.ask("GET", "/volumes")
+        found = [
+            Volume(
+                name=str(one["Name"]),
+                path=str(one.get("Mountpoint") or ""),
+                labels=dict(fields(one, "Labels")),
+                driver=str(one.get("Driver") or "local"),
+                created_at=seconds(str(one.get("CreatedAt") or "")),
+                options=dict(fields(one, "Options")),
+            )
+            for one in items(fields(said).get("Volumes"))
+        ]
+        return sorted(found, key=lambda one: one.name)
+
+    async def create(
+        self, name: str, labels: Mapping[str, str], options: Mapping[str, str]
+    ) -> None:
+        """Create a volume. Raises :class:`TaskRejected`."""
+        body = {"Name": name, "Labels": dict(labels), "DriverOpts": dict(options)}
+        try:
+            await self._client.ask("POST", "/volumes/create", None, body)
+        except EngineRefusal as refusal:
+            raise TaskRejected(refusal.message) from None
+
+    async def remove(self, name: str) -> None:
+        """Remove a volume. Raises ``NotFound``, and ``FailedPrecondition`` while it is in use."""
+        try:
+            await self._client.ask("DELETE", f"/volumes/{quote(name, safe='')}")
+        except NoSuchObject as refusal:
+            raise NotFound(refusal.message) from None
+        except EngineRefusal as refusal:
+            raise FailedPrecondition(refusal.message) from None
+
+
+async def make_ready(client: EngineClient, mounts: Iterable[Mount]) -> None:
+    """Create the volumes for which a task sets a driver, options or labels; an existing one stays
+    as it is. Docker would do so with the container; Podman silently creates a plain one.
+
+    Raises :class:`TaskRejected` for a missing directory of the host, which Podman would create.
+    """
+    await client.version()
+    for mount in mounts:
+        if mount.type is MountType.BIND:
+            _check_source(client, mount)
+        wish = mount.volume
+        if mount.type is not MountType.VOLUME or not mount.source or wish is None:
+            continue
+        if wish.driver or wish.driver_options or wish.labels:
+            body = {
+                "Name": mount.source,
+                "Driver": wish.driver or "local",
+                "DriverOpts": dict(wish.driver_options),
+                "Labels": dict(wish.labels),
+            }
+            made = await client.ask("POST", "/volumes/create", None, body)
+            if made.get("Driver") != body["Driver"]:  # Podman ignores another driver
+                raise TaskRejected(f"volume {mount.source} is there, of driver {made['Driver']}")
+
+
+def _check_source(client: EngineClient, mount: Mount) -> None:
+    is_made = mount.bind is not None and mount.bind.create_mountpoint
+    if not client.is_podman or not client.address.socket or is_made:
+        return
+    if not os.path.lexists(mount.source):
+        what = f"bind source path does not exist: {mount.source}"
+        raise TaskRejected(f'invalid mount config for type "bind": {what}')

@@ -1,0 +1,157 @@
+"""Watches an engine's events with one stream for all tasks.
+
+An event is only a hint to ask the engine for the present state. So an event that is missed while
+the stream is down costs nothing: after a reconnect, every waiting task asks.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any
+
+import trio
+
+from pyswarm.docker.client.engine import EngineClient, fields
+from pyswarm.errors import SwarmError
+from pyswarm.executors.container.leftovers import Leftovers
+from pyswarm.ioutil.errorgroups import beside
+
+logger = logging.getLogger("pyswarm.executor")
+
+RETRY_FIRST_S, RETRY_MAX_S = 0.1, 2.0
+"""Pause before the stream is opened again: an engine that restarts takes some seconds."""
+
+PULSE_S = 20.0  # between two pings of the engine while its stream of events is open
+
+SUBSCRIBING_S = (1.0, 2.0, 4.0, 8.0, 16.0)
+"""Pauses after which all tasks ask again once the stream is open. An engine answers the request
+before it subscribes, and what happens in between has no event."""
+
+TELLING = ("start", "die", "died", "oom", "destroy", "remove", "cleanup", "health_status")
+"""Events that may change a container's state. Engines send many others, such as each health
+check."""
+
+MORTAL = 'Docker ends containers with itself, unless its daemon.json has {"live-restore": true}'
+
+
+class Notifier:
+    """Wakes one waiting task when its container, or the engine, has news."""
+
+    def __init__(self) -> None:
+        self._event = trio.Event()
+
+    def ring(self) -> None:
+        self._event.set()
+
+    async def rung(self) -> None:
+        """Wait until the bell was rung since the last wait."""
+        await self._event.wait()
+        self._event = trio.Event()
+
+
+class EngineWatch:
+    """The stream of events. The first waiting task opens it, and :meth:`close` ends it. New
+    containers are reported to ``leftovers``."""
+
+    def __init__(self, client: EngineClient, leftovers: Leftovers) -> None:
+        self._client = client
+        self._leftovers = leftovers
+        self._bells: dict[str, list[Notifier]] = {}
+        self._scope: trio.CancelScope | None = None
+        self._is_open = trio.Event()
+        self._is_lost = False
+
+    @contextmanager
+    def of(self, container_id: str) -> Iterator[Notifier]:
+        """Return a bell for the duration of the block."""
+        bell = Notifier()
+        bells = self._bells.setdefault(container_id, [])
+        bells.append(bell)
+        try:
+            yield bell
+        finally:
+            bells.remove(bell)
+            if not bells:
+                self._bells.pop(container_id, None)
+
+    def begin(self) -> None:
+        """Open the stream, and reopen it whenever it breaks."""
+        if self._scope is None:
+            self._scope = trio.CancelScope()
+            trio.lowlevel.spawn_system_task(self._run, self._scope)
+
+    async def opened(self) -> None:
+        """Wait until the stream is open."""
+        self.begin()
+        await self._is_open.wait()
+
+    def close(self) -> None:
+        if self._scope is not None:
+            self._scope.cancel()
+
+    def ring(self, container_id: str) -> None:
+        """Wake tasks for news that no event reports."""
+        for bell in self._bells.get(container_id, ()):
+            bell.ring()
+
+    def _ring_all(self) -> None:
+        for bells in self._bells.values():
+            for bell in bells:
+                bell.ring()
+
+    async def _run(self, scope: trio.CancelScope) -> None:
+        pause = RETRY_FIRST_S
+        with scope:
+            while True:
+                try:
+                    async with beside(self._look_after):
+                        await self._listen()
+                    pause = RETRY_FIRST_S
+                except SwarmError as error:
+                    self._lost(error)
+                except Exception:
+                    logger.exception("the engine's events cannot be read")
+                if self._is_open.is_set():  # else tasks wait for this very event
+                    self._is_open = trio.Event()
+                self._ring_all()
+                self._client.forget_version()  # another engine may replace it
+                await trio.sleep(pause)
+                pause = min(2 * pause, RETRY_MAX_S)
+
+    async def _look_after(self) -> None:
+        """Check an engine whose stream is silent: it may hang."""
+        while True:
+            await trio.sleep(PULSE_S)
+            await self._client.ping()
+
+    async def _ring_again(self) -> None:
+        for pause in SUBSCRIBING_S:
+            await trio.sleep(pause)
+            self._ring_all()
+
+    def _lost(self, error: SwarmError) -> None:
+        """Log the loss once, until the engine is back."""
+        if not self._is_lost:
+            logger.warning("its tasks are taken to run until it is back: %s", error)
+            if not self._client.is_podman and "LiveRestoreEnabled" in self._client.lacks:
+                logger.warning(MORTAL)
+        self._is_lost = True
+
+    async def _listen(self) -> None:
+        query: Mapping[str, Any] = {"filters": {"type": ["container"]}}
+        async with self._client.open("GET", "/events", query) as reply, beside(self._ring_again):
+            if self._is_lost:
+                logger.warning("the engine at %s answers again", self._client.address)
+                await self._leftovers.remove()
+            self._is_lost = False
+            self._is_open.set()
+            self._ring_all()
+            async for event in reply.values():
+                action = str(event.get("Action") or event.get("status") or "")
+                container_id = str(fields(event, "Actor").get("ID") or event.get("id"))
+                if action == "create":
+                    self._leftovers.look_at(container_id, fields(event, "Actor", "Attributes"))
+                elif action.partition(":")[0] in TELLING:
+                    self.ring(container_id)

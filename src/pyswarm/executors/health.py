@@ -1,0 +1,176 @@
+"""Runs tasks' health checks, by the rules of :mod:`pyswarm.agent.health`.
+
+A task with a health check counts as started when its first probe succeeds. If the task ends before,
+START reports how; if it becomes unhealthy, then or later, it is shut down within its grace period
+and ends with code 137 and Docker's reason, beside a note on the last probe. Without ``probe``, only
+the executor's ``start`` and ``wait`` are called: a container engine runs health checks itself.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable
+from contextlib import suppress
+
+import attrs
+import trio
+
+from pyswarm.agent.abilities import HasImageChecks
+from pyswarm.agent.executor import Executor, Exited, Started, TaskGone
+from pyswarm.agent.health import (
+    UNHEALTHY_CODE,
+    UNHEALTHY_REASON,
+    Health,
+    HealthState,
+    Prober,
+    TellsProbes,
+    healthcheck_of,
+    probe_failure,
+)
+from pyswarm.errors import SwarmError
+from pyswarm.ioutil.errorgroups import plain_errors
+from pyswarm.model.objects import Task
+
+logger = logging.getLogger("pyswarm.executor")
+
+NO_ANSWER = 124  # the code of a probe that took too long, as timeout(1) has it
+
+PAUSE_S = 1.0
+"""The least time between two notes on a starting task: each is a write to the swarm's log."""
+
+
+def ended_for(health: Health) -> Exited:
+    """Return the end of a task that was stopped because it was unhealthy."""
+    return Exited(UNHEALTHY_CODE, UNHEALTHY_REASON, health.note)
+
+
+class HealthWatch:
+    """The health of one executor's tasks."""
+
+    def __init__(self, executor: Executor) -> None:
+        self._executor = executor
+        self._known: dict[str, Health] = {}
+
+    def of(self, task_id: str) -> Health | None:
+        """Return the health of a watched task."""
+        return self._known.get(task_id)
+
+    def forget(self, task_id: str) -> None:
+        """Forget a removed task."""
+        self._known.pop(task_id, None)
+
+    async def start(
+        self,
+        task: Task,
+        begun: Callable[[str], None] = lambda task_id: None,
+        tell: Callable[[str], None] = lambda note: None,
+    ) -> Started | Exited:
+        """Start the task and wait until it is healthy, or return how it ended.
+
+        ``begun`` is called as soon as the task runs, ``tell`` with a note after failed probes.
+        """
+        started = await self._executor.start(task.id)
+        begun(task.id)
+        health = self._begin(task, healthy=False)
+        if health is None:
+            return started
+        ended = await self._until_decided(task.id, health, tell)
+        if health.state is HealthState.UNHEALTHY:
+            await self._end(task.id)
+            return ended_for(health)
+        return ended if ended is not None and ended.code else started
+
+    async def wait(
+        self, task: Task, *, is_stopping: Callable[[], bool], tell: Callable[[], None]
+    ) -> Exited:
+        """Wait for the task's end. ``tell`` is called as soon as it is unhealthy, before it is shut
+        down. While it ``is_stopping``, it is not probed.
+        """
+        health = self._known.get(task.id) or self._begin(task, healthy=True)
+        if health is None:
+            return await self._executor.wait(task.id)
+        with plain_errors():
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._watch, task.id, health, is_stopping, tell)
+                exited = await self._executor.wait(task.id)
+                nursery.cancel_scope.cancel()
+        self.forget(task.id)
+        if health.state is HealthState.UNHEALTHY and not is_stopping():
+            return ended_for(health)
+        return exited
+
+    def _begin(self, task: Task, *, healthy: bool) -> Health | None:
+        container = task.spec.container
+        if container is None or not isinstance(self._executor, Prober):
+            return None
+        if container.healthcheck is None and isinstance(self._executor, HasImageChecks):
+            own = self._executor.image_healthcheck(container.image)
+            container = attrs.evolve(container, healthcheck=own)
+        check = healthcheck_of(container)
+        if check is None:
+            return None
+        known = self._known.get(task.id)
+        if known is None:
+            known = Health(check, trio.current_time(), healthy=healthy)
+            self._known[task.id] = known
+        return known
+
+    async def _until_decided(
+        self, task_id: str, health: Health, tell: Callable[[str], None]
+    ) -> Exited | None:
+        """Probe until the health is decided, or until the task has ended."""
+        exited: Exited | None = None
+        told, told_at = -1, -math.inf
+
+        async def wait() -> None:
+            nonlocal exited
+            exited = await self._executor.wait(task_id)
+            nursery.cancel_scope.cancel()
+
+        with plain_errors():
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(wait)
+                while health.state is HealthState.STARTING:
+                    await self._probe(task_id, health)
+                    now = trio.current_time()
+                    is_news = health.state is HealthState.STARTING and health.failures != told
+                    if is_news and now - told_at >= PAUSE_S:
+                        told, told_at = health.failures, now
+                        tell(health.note)
+                nursery.cancel_scope.cancel()
+        return exited
+
+    async def _watch(
+        self,
+        task_id: str,
+        health: Health,
+        is_stopping: Callable[[], bool],
+        tell: Callable[[], None],
+    ) -> None:
+        while health.state is HealthState.HEALTHY:
+            await self._probe(task_id, health)
+            if is_stopping():
+                return
+        tell()
+        await self._end(task_id)
+
+    async def _probe(self, task_id: str, health: Health) -> None:
+        await trio.sleep_until(health.due)
+        executor, code = self._executor, NO_ANSWER
+        why = f"no answer within {health.timeout:g} s"
+        assert isinstance(executor, Prober)
+        with trio.move_on_after(health.timeout):
+            try:
+                code = await executor.probe(task_id)
+                output = executor.probe_output(task_id) if isinstance(executor, TellsProbes) else ""
+                why = probe_failure(code, output)
+            except SwarmError as error:
+                logger.info("the health check of task %s cannot be run: %s", task_id, error)
+                code, why = 1, f"it cannot be run: {error}"
+        health.probed(trio.current_time(), code, why)
+
+    async def _end(self, task_id: str) -> None:
+        self.forget(task_id)
+        with suppress(TaskGone):
+            await self._executor.shutdown(task_id)

@@ -1,0 +1,153 @@
+"""Connects the node to the process that forks its tasks' supervisors.
+
+That process (:mod:`pyswarm.executors.process.zygote`) is started with the first task, from a thread
+that lives as long as the executor: its parent-death signal is bound to the *thread* that started
+it. If it is killed, the next start creates another; on Linux its supervisors and their tasks end
+with it.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import subprocess
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import cache
+from importlib.resources import files
+
+from pyswarm.agent.executor import TaskFailed
+from pyswarm.executors.process.execution import framed
+from pyswarm.ioutil.open_files import restore_limit
+from pyswarm.ioutil.thread import OwnThread
+
+ZYGOTE = "pyswarm.executors.process.zygote"
+PROGRAMS = (
+    "pyswarm.executors.process.logwriter",
+    "pyswarm.executors.process.supervisor",
+    "pyswarm.executors.process.sandbox",
+)
+"""The programs that a zygote receives, in this order."""
+
+ATTEMPTS = 2
+"""The first zygote may have been killed. If a new one is gone at once, another would not help."""
+
+
+@cache
+def source(module: str) -> str:
+    """Return a program as text for Python's ``-c``: the package may be inside an archive."""
+    package, _, name = module.rpartition(".")
+    return (files(package) / f"{name}.py").read_text(encoding="utf-8")
+
+
+class ZygoteGone(OSError):
+    """The zygote does not answer: it was killed."""
+
+
+class Zygote:
+    """One zygote process. Methods block for some milliseconds."""
+
+    def __init__(self, python: str) -> None:
+        ours, theirs = socket.socketpair()
+        try:
+            with theirs:
+                self._process = subprocess.Popen(
+                    [python, "-I", "-S", "-c", source(ZYGOTE), str(os.getpid())],
+                    stdin=theirs.fileno(),
+                    stdout=subprocess.DEVNULL,
+                    stderr=subprocess.DEVNULL,
+                    cwd="/",
+                    env={},
+                )
+        except BaseException:
+            ours.close()
+            raise
+        self._line = ours
+        restore_limit(self._process.pid)
+        with suppress(OSError):  # it ended at once: the first request will fail
+            ours.sendall(framed([source(module) for module in PROGRAMS]))
+
+    def start(self, frame: bytes, given: Sequence[int] = ()) -> tuple[int, socket.socket]:
+        """Start a supervisor; return its process id and our end of its socket.
+
+        ``given`` are descriptors of mounts for its task. Raises ``OSError`` if no process can be
+        created, ``ZygoteGone`` if the zygote does not answer.
+        """
+        ours, theirs = socket.socketpair()
+        try:
+            with theirs:
+                word, number = self._ask("start", theirs.fileno(), *given).split()
+            if word != "pid":
+                raise OSError(int(number), os.strerror(int(number)))
+            with suppress(OSError):  # it ended at once: the reader will see
+                ours.sendall(frame)
+        except BaseException:
+            ours.close()
+            raise
+        ours.setblocking(False)
+        return int(number), ours
+
+    def kill(self, pid: int) -> None:
+        """Kill a supervisor if it still exists."""
+        with suppress(ZygoteGone):
+            self._ask(f"kill {pid}")
+
+    def bury(self, pid: int) -> None:
+        """Reap a supervisor; its process id is free afterwards."""
+        with suppress(ZygoteGone):
+            self._ask(f"bury {pid}")
+
+    def close(self) -> None:
+        """End the zygote and all its descendants."""
+        self._line.close()
+        self._process.kill()
+        self._process.wait()
+
+    def _ask(self, request: str, *descriptors: int) -> str:
+        try:
+            if descriptors:
+                socket.send_fds(self._line, [request.encode()], descriptors)
+            else:
+                self._line.sendall(request.encode())
+            answer = self._line.recv(100)
+        except OSError as error:
+            raise ZygoteGone(error.errno or 0, "the zygote is gone") from error
+        if not answer:
+            raise ZygoteGone(0, "the zygote is gone")
+        return answer.decode()
+
+
+class Launcher:
+    """Starts supervisors. ``python`` is their interpreter."""
+
+    def __init__(self, python: str) -> None:
+        self._python = python
+        self._zygote: Zygote | None = None
+        self.thread = OwnThread("pyswarm launcher")
+
+    async def start(
+        self, frame: bytes, given: Sequence[int] = ()
+    ) -> tuple[Zygote, int, socket.socket]:
+        """Start a supervisor; return its zygote, its process id, and our end of its socket.
+
+        ``given`` are descriptors of mounts for its task.
+        """
+        return await self.thread.run(self._start, frame, given)
+
+    async def aclose(self) -> None:
+        """End all processes and threads. All tasks must have ended before."""
+        if self._zygote is not None:
+            await self.thread.run(self._zygote.close)
+            self._zygote = None
+        self.thread.stop()
+
+    def _start(self, frame: bytes, given: Sequence[int]) -> tuple[Zygote, int, socket.socket]:
+        for _ in range(ATTEMPTS):
+            if self._zygote is None:
+                self._zygote = Zygote(self._python)
+            try:
+                return self._zygote, *self._zygote.start(frame, given)
+            except ZygoteGone:
+                self._zygote.close()
+                self._zygote = None
+        raise TaskFailed("starting container failed: its supervisor was killed")

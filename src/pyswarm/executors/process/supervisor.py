@@ -1,0 +1,546 @@
+"""Supervises one task as its parent process: reaps its processes, writes its log, and ends it.
+
+The process that is forked for each task (:mod:`.zygote`) receives this file as text, so it uses the
+standard library alone, and little of it. The supervisor
+
+- leads a session of its own and is *subreaper*: orphaned processes of the task become its children,
+  so that all of them can be found and ended with the task;
+- ends with its node: when the node closes the socket, or the thread that started this process ends
+  (a parent-death signal), everything below is killed, then its secret files are removed;
+- has its task end with itself: the task's process asks for a parent-death signal too;
+- writes what the task prints to log files that are rotated by size (:mod:`.logwriter`).
+
+Only Linux has subreapers and parent-death signals. Elsewhere the supervisor kills the process
+groups that it has started, and its node kills what has left them.
+
+Descriptor 0 is the socket to the node. The node first sends a frame (four bytes of length, then
+fields with NUL between, see :func:`read_frame`), then commands, one a line:
+
+- ``signal N`` and ``kill``: send this signal, or SIGKILL, to the task's main process;
+- ``probe N`` and ``unprobe N``: run the task's health check, or end it, answered by ``probed N CODE
+  OUTPUT`` (the output's end, in hex);
+- ``execute N``: run another program beside the task, answered by ``executing N PID`` and ``executed
+  N CODE``. Four descriptors come with it: a socket, and the program's own three. The node sends a
+  frame (:meth:`Supervisor.become_command`) over the socket, and reads from it why the program could
+  not start, or nothing;
+- ``tell GENERATION OFFSET``: answer ``news`` when the log goes beyond this.
+
+The supervisor also sends ``pid N`` or ``error STEP ERRNO`` once, and ``exit CODE`` when all
+processes have ended and the log is complete.
+"""
+
+import os
+import resource
+import select
+import signal
+import socket
+import sys
+import time
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+    from pyswarm.executors.process.logwriter import Log  # the zygote defines it here
+
+IS_LINUX = sys.platform == "linux"
+CHUNK_BYTES = 65536
+PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER, PR_SET_NO_NEW_PRIVS = 1, 36, 38
+PROBE_BYTES_MAX = 1000  # of a health check's output
+CONTROL = 0
+COMMAND_DESCRIPTORS = 4
+DESCRIPTORS_MAX = 16  # received with one read
+CANNOT_RUN = 126  # the code of shells and Docker for a program that cannot run
+
+
+def prctl(option: int, value: int) -> None:
+    """Set an attribute of this process (Linux only). Refusals are ignored."""
+    if IS_LINUX:
+        import ctypes
+
+        ctypes.CDLL(None).prctl(option, value, 0, 0, 0)
+
+
+class Supervisor:
+    """One task from start to end."""
+
+    def __init__(self, fields: "list[str]", sandbox: "dict[str, Any]", given: "list[int]") -> None:
+        self.sandbox = sandbox
+        self.given = given
+        take = iter(fields)
+        self.secrets_dir = next(take)
+        self.log = Log(next(take), int(next(take)), int(next(take)))
+        self.directory = next(take)
+        self.uid, self.gid = int(next(take)), int(next(take))
+        self.groups = numbers(next(take))
+        self.limits = [tuple(map(int, x.split(":"))) for x in next(take).split(",") if x]
+        self.no_new_privileges = next(take) == "1"
+        self.oom_score = next(take)
+        self.tty = next(take) == "1"
+        self.plan = next(take)
+        self.cgroups = [path for path in next(take).split(":") if path]
+        self.argv = [next(take) for _ in range(int(next(take)))]
+        self.check = [next(take) for _ in range(int(next(take)))]
+        self.env = dict(x.split("=", 1) for x in take)
+        self.own_pid = os.getpid()
+        self.main = 0
+        self.status: int | None = None
+        self.dying = False
+        self.telling = False
+        self.commands = b""
+        self.outputs: dict[int, int | bytearray] = {}  # streams of the log, and of probes
+        self.probes: dict[int, tuple[str, int, bytearray]] = {}
+        self.beside: dict[int, str] = {}
+        self.line = socket.socket(fileno=CONTROL)
+        self.received: list[int] = []
+
+    # -- the task
+
+    def start(self) -> bool:
+        """Fork and exec; return whether that succeeded."""
+        try:
+            out_r, out_w = self.open_output()
+            (err_r, err_w), (bad_r, bad_w) = os.pipe(), os.pipe()
+            self.main = os.fork()
+        except OSError as error:
+            self.say(f"error fork {error.errno or 0}")
+            return False
+        if self.main == 0:
+            self.become_task(self.argv, out_w, err_w, bad_w, self.confine)
+        for fd in (out_w, err_w, bad_w):
+            os.close(fd)
+        bad = os.read(bad_r, 1000)
+        for fd in (bad_r, *self.given):
+            os.close(fd)
+        if bad:
+            os.waitpid(self.main, 0)
+            self.say("error " + bad.decode())
+            return False
+        for stream, fd in ((1, out_r), (2, err_r)):
+            os.set_blocking(fd, False)
+            self.outputs[fd] = stream
+        self.say(f"pid {self.main}")
+        return True
+
+    def open_output(self) -> "tuple[int, int]":
+        """Return our end and the task's end of its output: a pipe, or a terminal."""
+        return os.openpty() if self.tty else os.pipe()
+
+    def probe(self, number: str) -> None:
+        """Run the health check as the task's user."""
+        pipe: tuple[int, ...] = ()
+        try:
+            out, into = pipe = os.pipe()
+            pid = os.fork()
+        except OSError:
+            for fd in pipe:
+                os.close(fd)
+            self.say(f"probed {number} 1")
+            return
+        if pid == 0:
+            self.become_task(self.check, into, into, into, self.join)
+        os.close(into)
+        os.set_blocking(out, False)
+        said = self.outputs[out] = bytearray()
+        self.probes[pid] = number, out, said
+
+    def probed(self, pid: int, status: int) -> None:
+        number, out, said = self.probes.pop(pid)
+        if out in self.outputs:
+            self.take_output(out)  # all of it: one read empties a pipe
+        self.say(f"probed {number} {exit_code(status)} {said.hex()}")
+
+    def end_probe(self, number: str) -> None:
+        for pid in [pid for pid in self.probes if self.probes[pid][0] == number]:
+            kill_with_group(pid)
+
+    def execute(self, number: str) -> None:
+        """Run a program beside the task, with the received descriptors."""
+        own = self.received[:COMMAND_DESCRIPTORS]
+        del self.received[:COMMAND_DESCRIPTORS]
+        try:
+            # Fewer than four arrive if this process has reached its limit of open files.
+            pid = os.fork() if len(own) == COMMAND_DESCRIPTORS else -1
+        except OSError:
+            pid = -1
+        if pid == 0:
+            try:
+                self.become_command(*own)
+            finally:
+                os._exit(CANNOT_RUN)
+        for fd in own:
+            os.close(fd)
+        if pid < 0:
+            self.say(f"executed {number} {CANNOT_RUN}")
+            return
+        self.beside[pid] = number
+        self.say(f"executing {number} {pid}")
+
+    def become_command(self, request: int, given: int, out: int, err: int) -> None:
+        """Become a command beside the task, in the child; never returns.
+
+        The frame holds directory, uid, gid and groups, number of arguments, the arguments, and the
+        environment; everything else is the task's.
+        """
+        take = iter(read_frame(request))
+        self.directory = next(take)
+        self.uid, self.gid = int(next(take)), int(next(take))
+        self.groups = numbers(next(take))
+        argv = [next(take) for _ in range(int(next(take)))]
+        self.env = dict(x.split("=", 1) for x in take)
+        self.become_task(argv, out, err, request, self.join, given)
+
+    def become_task(
+        self,
+        argv: "list[str]",
+        out: int,
+        err: int,
+        bad: int,
+        confine: "Callable[[], None]",
+        given: int = -1,
+    ) -> None:
+        """Become the task, in the child. ``given`` is its standard input, or -1."""
+        step = "setup"
+        try:
+            # A group of its own: a task that signals its group does not hit its supervisor.
+            if os.isatty(out):
+                self.take_terminal(out)
+                err = out
+            else:
+                os.setpgid(0, 0)
+                os.dup2(given if given >= 0 else os.open(os.devnull, os.O_RDONLY), 0)
+            os.dup2(out, 1)
+            os.dup2(err, 2)
+            hear_all_signals()
+            os.umask(0o022)
+            step = "cgroup"
+            for path in self.cgroups:
+                with open(path + "/cgroup.procs", "w") as file:
+                    file.write("0")
+            step = "oom_score_adj"  # before the sandbox, in which /proc may be read-only
+            self.set_oom_score()
+            step = "sandbox"
+            if self.plan:
+                confine()
+            step = "limits"
+            self.limit()
+            step = "user"
+            self.switch_user()
+            prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+            if os.getppid() != self.own_pid:
+                os._exit(127)  # the supervisor ended before the parent-death signal was set
+            step = "chdir"
+            os.chdir(self.directory)
+            step = "exec"
+            os.execvpe(argv[0], argv, self.env)
+        except OSError as error:
+            os.write(bad, f"{step} {error.errno or 0} {error.strerror}".encode())
+        except BaseException as error:
+            os.write(bad, f"{step} 0 {error}".encode())
+        os._exit(127)
+
+    def take_terminal(self, terminal: int) -> None:
+        """Make ``terminal`` the controlling terminal of a new session, owned by the task's user."""
+        import fcntl
+        import termios
+
+        os.setsid()
+        fcntl.ioctl(terminal, termios.TIOCSCTTY, 0)
+        if self.uid >= 0:
+            os.fchown(terminal, self.uid, self.gid)
+        os.dup2(terminal, 0)
+
+    def confine(self) -> None:
+        """Create the task's namespaces and their contents."""
+        self.sandbox["enter"](self.plan, self.given)
+
+    def join(self) -> None:
+        """Enter the task's namespaces."""
+        self.sandbox["join"](self.main, self.plan)
+
+    def limit(self) -> None:
+        for number, soft, hard in self.limits:
+            resource.setrlimit(number, (soft, hard))
+
+    def set_oom_score(self) -> None:
+        if self.oom_score != "0" and IS_LINUX:
+            with open("/proc/self/oom_score_adj", "w") as file:
+                file.write(self.oom_score)
+
+    def switch_user(self) -> None:
+        if self.uid >= 0:
+            os.setgroups(self.groups)
+            os.setgid(self.gid)
+            os.setuid(self.uid)
+        if self.no_new_privileges:
+            prctl(PR_SET_NO_NEW_PRIVS, 1)
+
+    # -- its life
+
+    def run(self) -> None:
+        """Run until the task and all its descendants have ended."""
+        wake_r, wake_w = os.pipe()
+        os.set_blocking(wake_r, False)
+        os.set_blocking(wake_w, False)
+        signal.set_wakeup_fd(wake_w)
+        signal.signal(signal.SIGCHLD, lambda *_: None)
+        signal.signal(signal.SIGTERM, self.on_terminate)
+        if not self.start():
+            return
+        while self.status is None and not self.dying:
+            # The descriptors are few and low, and the `poll` of macOS refuses terminals.
+            for fd in select.select([wake_r, CONTROL, *self.outputs], [], [])[0]:
+                if fd == CONTROL:
+                    self.listen()
+                elif fd in self.outputs:
+                    self.take_output(fd)
+                else:
+                    os.read(wake_r, 512)
+            self.reap()
+        self.kill_all()
+        for fd in list(self.outputs):
+            while fd in self.outputs and self.take_output(fd):
+                pass
+        self.log.finish()
+        self.remove_secrets()
+        code = self.code()
+        reason = " oom" if code == 137 and self.was_out_of_memory() else ""
+        self.remove_cgroups()
+        self.say(f"exit {code}{reason}")
+
+    def on_terminate(self, *_: object) -> None:
+        self.dying = True
+
+    def listen(self) -> None:
+        try:
+            data, came, _, _ = socket.recv_fds(self.line, 4096, DESCRIPTORS_MAX)
+        except OSError:
+            data, came = b"", []
+        for fd in came:
+            os.set_inheritable(fd, False)  # Python 3.11 forgets the flag that would do so
+        self.received += came
+        if not data:
+            self.dying = True  # the node is gone, or wants this task gone
+            return
+        *lines, self.commands = (self.commands + data).split(b"\n")
+        for line in lines:
+            self.obey(line.decode().split())
+
+    def obey(self, words: "list[str]") -> None:
+        if words[0] == "signal":
+            self.signal_task(int(words[1]))
+        elif words[0] == "kill":
+            self.signal_task(signal.SIGKILL)
+        elif words[0] == "probe":
+            self.probe(words[1])
+        elif words[0] == "unprobe":
+            self.end_probe(words[1])
+        elif words[0] == "execute":
+            self.execute(words[1])
+        elif words[0] == "tell":
+            self.telling = (int(words[1]), int(words[2])) == (self.log.generation, self.log.size)
+            if not self.telling:
+                self.say("news")
+
+    def signal_task(self, number: int) -> None:
+        if self.status is None:  # not reaped, so the number is still its own
+            os.kill(self.main, number)
+
+    def take_output(self, fd: int) -> bool:
+        """Move available output to the log, or keep a probe's; return whether more may follow."""
+        try:
+            data = os.read(fd, CHUNK_BYTES)
+        except BlockingIOError:
+            return False
+        except OSError:  # a terminal that no process has open any more
+            data = b""
+        if not data:
+            os.close(fd)
+            del self.outputs[fd]
+            return False
+        stream = self.outputs[fd]
+        if isinstance(stream, bytearray):
+            stream += data
+            del stream[:-PROBE_BYTES_MAX]
+        elif self.log.write(stream, data) and self.telling:
+            self.telling = False
+            self.say("news")
+        return True
+
+    def reap(self) -> None:
+        try:
+            while True:
+                pid, status = os.waitpid(-1, os.WNOHANG)
+                if pid == self.main:
+                    self.status = status
+                if pid in self.probes:
+                    self.probed(pid, status)
+                if pid in self.beside:
+                    self.say(f"executed {self.beside.pop(pid)} {exit_code(status)}")
+                if pid == 0:
+                    return
+        except ChildProcessError:
+            return
+
+    # -- its end
+
+    def kill_all(self) -> None:
+        """Kill all descendants. Orphans become children of this process meanwhile."""
+        if not IS_LINUX:
+            self.kill_groups()
+        while True:
+            for pid in children() if IS_LINUX else ():
+                try:
+                    os.kill(pid, signal.SIGKILL)
+                except ProcessLookupError:
+                    pass
+            try:
+                pid, status = os.waitpid(-1, os.WNOHANG)
+            except ChildProcessError:
+                return
+            if pid == self.main:
+                self.status = status
+            if pid == 0:
+                time.sleep(0.001)
+
+    def kill_groups(self) -> None:
+        """Kill the processes that this one has started, and their groups."""
+        self.signal_task(signal.SIGKILL)
+        kill_group(self.main)  # a group keeps its number after its leader's end
+        for pid in (*self.probes, *self.beside):
+            kill_with_group(pid)
+
+    def code(self) -> int:
+        return 137 if self.status is None else exit_code(self.status)
+
+    def say(self, line: str) -> None:
+        try:
+            os.write(CONTROL, line.encode() + b"\n")
+        except OSError:
+            pass  # the node has gone
+
+    def was_out_of_memory(self) -> bool:
+        """Return whether the kernel killed a process for the task's memory limit."""
+        for path in self.cgroups:
+            for name in ("memory.events", "memory.oom_control"):
+                try:
+                    with open(f"{path}/{name}") as file:
+                        counts = dict(line.split() for line in file)
+                except (OSError, ValueError):
+                    continue
+                if counts.get("oom_kill", "0") != "0":
+                    return True
+        return False
+
+    def remove_cgroups(self) -> None:
+        for path in self.cgroups:
+            try:
+                os.rmdir(path)
+            except OSError:
+                pass  # the next node removes it
+
+    def remove_secrets(self) -> None:
+        """Remove the task's secrets once it or its node has ended."""
+        try:
+            for root, directories, files in os.walk(self.secrets_dir, topdown=False):
+                for name in files:
+                    os.unlink(f"{root}/{name}")
+                for name in directories:
+                    path = f"{root}/{name}"
+                    (os.unlink if os.path.islink(path) else os.rmdir)(path)
+            if self.secrets_dir:
+                os.rmdir(self.secrets_dir)
+        except OSError:
+            pass  # the node removes what is left, now or when it starts again
+
+
+def kill_group(leader: int) -> None:
+    """Kill a process group, if there is one."""
+    try:
+        os.killpg(leader, signal.SIGKILL)
+    except OSError:
+        pass
+
+
+def kill_with_group(child: int) -> None:
+    """Kill a child that is not reaped yet, and its group if it has made one by now."""
+    os.kill(child, signal.SIGKILL)
+    kill_group(child)
+
+
+def exit_code(status: int) -> int:
+    """Return the exit code as a shell reports it: 128 plus the signal for a killed process."""
+    code = os.waitstatus_to_exitcode(status)
+    return code if code >= 0 else 128 - code
+
+
+def numbers(text: str) -> "list[int]":
+    return [int(one) for one in text.split(",") if one]
+
+
+def hear_all_signals() -> None:
+    """Reset all signals: the task must not inherit its node's ignored ones."""
+    signal.set_wakeup_fd(-1)
+    for number in signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}:
+        signal.signal(number, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+
+
+def children() -> "list[int]":
+    """Return the direct children of this process."""
+    own = os.getpid()
+    try:
+        with open(f"/proc/{own}/task/{own}/children") as file:
+            return [int(pid) for pid in file.read().split()]
+    except OSError:
+        pass
+    found = []
+    for name in os.listdir("/proc"):
+        if name.isdigit():
+            try:
+                with open(f"/proc/{name}/stat") as file:
+                    parent = int(file.read().rpartition(")")[2].split()[1])
+            except (OSError, IndexError, ValueError):
+                continue
+            if parent == own:
+                found.append(int(name))
+    return found
+
+
+def read_exactly(size: int, fd: int) -> bytes:
+    data = b""
+    while len(data) < size:
+        chunk = os.read(fd, size - len(data))
+        if not chunk:
+            os._exit(1)
+        data += chunk
+    return data
+
+
+def read_frame(fd: int) -> "list[str]":
+    """Read a frame and return its fields. Those of the first frame are: secrets' directory, log
+    directory, its size and number limits, working directory, uid, gid (-1: as the node), groups,
+    limits, no-new-privileges, oom score, terminal, the plan of the sandbox, control groups, number
+    of arguments, the arguments, the same of the health check, and the environment."""
+    size = int.from_bytes(read_exactly(4, fd), "big")
+    return read_exactly(size, fd).decode("utf-8", "surrogateescape").split("\0")
+
+
+def main(parent: int, sandbox: "dict[str, Any]", given: "list[int]") -> None:
+    """Run one supervisor in a process of its own; never returns.
+
+    ``given`` are descriptors of mounts, for the sandbox.
+    """
+    os.setsid()
+    prctl(PR_SET_CHILD_SUBREAPER, 1)
+    prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
+    if os.getppid() != parent:
+        os._exit(1)
+    supervisor = Supervisor(read_frame(CONTROL), sandbox, given)
+    try:
+        supervisor.run()
+    finally:
+        supervisor.remove_secrets()
+        supervisor.remove_cgroups()
+        os._exit(0)

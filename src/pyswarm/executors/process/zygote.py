@@ -1,0 +1,113 @@
+"""Forks supervisors from one Python process, which is started once for a node.
+
+A separate Python for each supervisor (:mod:`pyswarm.executors.process.supervisor`) would cost its
+start time and memory for each task. The zygote has imported all that supervisors and sandboxes need
+and only forks: a start takes a few milliseconds, and supervisors share their common memory.
+
+This file is given to Python as text (``python -I -S -c``), never imported. The zygote ends with its
+node: when the node closes the socket, or on Linux when the thread that started it ends. Its
+supervisors then receive a parent-death signal, and end too.
+
+Descriptor 0 is the socket to the node. The node first sends a frame: four bytes of length, and the
+text of the three programs, with a NUL between. Then it sends requests, each after the answer to the
+last: ``start``, with the descriptors of the new supervisor's own socket and of mounts for its task
+(``pid N`` or ``error ERRNO``); ``kill N``; ``bury N``, which waits for its end, so that the number
+stays reserved until then (both: ``done``).
+"""
+
+import gc
+import os
+import signal
+import socket
+import sys
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+PR_SET_PDEATHSIG = 1
+DESCRIPTORS_MAX = 253  # the most that one request brings
+
+
+class Zygote:
+    """The process that forks supervisors."""
+
+    def __init__(self, line: socket.socket) -> None:
+        self.line = line
+        self.supervisors: dict[int, None] = {}
+        size = int.from_bytes(line.recv(4, socket.MSG_WAITALL), "big")
+        programs = line.recv(size, socket.MSG_WAITALL).split(b"\0")
+        log, self.supervisor, self.sandbox = map(loaded, programs)
+        self.supervisor["Log"] = log["Log"]  # programs that are text cannot import each other
+
+    def serve(self) -> None:
+        """Serve requests until the node closes the socket."""
+        while True:
+            request, descriptors, _, _ = socket.recv_fds(self.line, 100, DESCRIPTORS_MAX)
+            if not request:
+                return
+            for descriptor in descriptors:
+                os.set_inheritable(descriptor, False)  # recv_fds ignores MSG_CMSG_CLOEXEC
+            verb, *words = request.decode().split()
+            if verb == "start":
+                answer = self.start(descriptors[0], descriptors[1:])
+                for descriptor in descriptors:
+                    os.close(descriptor)
+            else:
+                answer = self.end(verb, int(words[0]))
+            self.line.send(answer.encode())
+
+    def start(self, own: int, given: "list[int]") -> str:
+        """Fork a supervisor with this socket, and mounts for its task."""
+        parent = os.getpid()
+        try:
+            pid = os.fork()
+        except OSError as error:
+            return f"error {error.errno or 0}"
+        if pid == 0:
+            try:
+                os.dup2(own, self.line.detach())
+                os.close(own)
+                self.supervisor["main"](parent, self.sandbox, given)
+            finally:
+                os._exit(1)
+        self.supervisors[pid] = None
+        return f"pid {pid}"
+
+    def end(self, verb: str, pid: int) -> str:
+        if pid in self.supervisors:
+            if verb == "kill":
+                os.kill(pid, signal.SIGKILL)
+            else:
+                os.waitpid(pid, 0)
+                del self.supervisors[pid]
+        return "done"
+
+
+def loaded(program: bytes) -> "dict[str, Any]":
+    names: dict[str, Any] = {"__name__": "program"}
+    exec(program, names)
+    return names
+
+
+def main(parent: int) -> None:
+    # Supervisors and sandboxes import these when they need them; imported here, they are shared.
+    import ctypes
+    import fcntl  # noqa: F401
+    import json  # noqa: F401
+    import termios  # noqa: F401
+    import warnings  # noqa: F401
+
+    os.setsid()
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+    if os.getppid() != parent:
+        os._exit(1)
+    zygote = Zygote(socket.socket(fileno=0))
+    gc.collect()
+    gc.freeze()  # so that no collection touches, and thereby copies, what is shared
+    zygote.serve()
+
+
+if __name__ == "__main__":
+    main(int(sys.argv[1]))

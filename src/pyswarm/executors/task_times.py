@@ -1,0 +1,57 @@
+"""Records when this node's tasks were prepared, started and ended, by its own clock.
+
+An agent's status has no time, since managers stamp it; a query to the node itself needs one. The
+times are lost with the process: after a restart those of earlier tasks are unknown.
+"""
+
+from __future__ import annotations
+
+import attrs
+
+from pyswarm.agent import Operation, OperationDone, Started
+from pyswarm.env import Clock
+
+
+@attrs.define
+class TaskTimes:
+    """Times in seconds since the epoch; 0.0 if unknown or not yet reached."""
+
+    created_at: float = 0.0
+    started_at: float = 0.0
+    ended_at: float = 0.0
+    is_removed: bool = False
+    """Whether a client removed the task from the executor before the swarm did."""
+
+
+class TaskTimesTable:
+    """The times of one executor's tasks."""
+
+    def __init__(self, clock: Clock) -> None:
+        self.clock = clock
+        self._lives: dict[str, TaskTimes] = {}
+
+    def of(self, task_id: str) -> TaskTimes:
+        """Return a task's times; empty ones for an unknown task."""
+        return self._lives.get(task_id, TaskTimes())
+
+    def begun(self, task_id: str) -> None:
+        """Record that the task runs. START may take longer, until the task is healthy."""
+        life = self._lives.setdefault(task_id, TaskTimes())
+        life.started_at, life.ended_at = self.clock.realtime(), 0.0
+
+    def note(self, done: OperationDone) -> None:
+        """Record the end of an operation."""
+        if done.operation is Operation.REMOVE:
+            if done.error is None:
+                self._lives.pop(done.task_id, None)
+            return
+        life = self._lives.setdefault(done.task_id, TaskTimes())
+        now = self.clock.realtime()
+        if done.operation is Operation.PREPARE:
+            life.created_at = now
+        elif not life.ended_at and not isinstance(done.result, Started):
+            life.ended_at = now
+
+    def removed(self, task_id: str) -> None:
+        """Record that a client removed the task."""
+        self._lives.setdefault(task_id, TaskTimes()).is_removed = True

@@ -1,0 +1,109 @@
+"""Checks the rules that nodes derive from the changes of published ports and networks which they
+receive."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+import attrs
+
+from pyswarm.agent import NetworksChanged, TrafficChanged
+from pyswarm.dispatch.network_table import NetworkTable, plain
+from pyswarm.invariants.state import Violation
+from pyswarm.model import Node, PublishMode
+from pyswarm.network import NetworksView, TrafficView, data_plane, overlay_rules
+from pyswarm.network.overlay import Balance, Rule
+from pyswarm.network.topology import Subject
+from pyswarm.store import Store
+
+
+@attrs.define(eq=False)
+class _Told:
+    """What a node knows of ports and networks in one life, and its rules in force."""
+
+    life: int
+    traffic: TrafficView = attrs.field(factory=TrafficView)
+    networks: NetworksView = attrs.field(factory=NetworksView)
+    rules: dict[Subject, tuple[Rule, ...]] = attrs.field(factory=dict)
+
+
+class RulesOfNodes:
+    """Follows every node, and compares its rules with the store once everything has converged."""
+
+    def __init__(self) -> None:
+        self._told: dict[str, _Told] = {}
+
+    def learn(self, host: Any, effect: TrafficChanged | NetworksChanged) -> None:
+        """Apply a change that a node received."""
+        told = self._of(host)
+        if isinstance(effect, TrafficChanged):
+            told.traffic.learn(effect.news)
+        else:
+            touched = told.networks.learn(effect.news, full=effect.full)
+            told.rules.update(overlay_rules(told.networks, host.node_id, touched))
+
+    def _of(self, host: Any) -> _Told:
+        told = self._told.get(host.name)
+        if told is None or told.life != host.life:
+            told = self._told[host.name] = _Told(host.life)
+        return told
+
+    def unlike(self, store: Store, hosts: Iterable[Any]) -> Iterator[Violation]:
+        """Yield each difference between a node's rules and those that the store asks for."""
+        ports, table = _published(store), NetworkTable(store)
+        for host in hosts:
+            node = store.node(host.node_id)
+            if node is None:
+                continue
+            told = self._of(host)
+            forwards = {
+                (str(port.protocol), port.number): sorted([one.task_id for one in forward.targets])
+                for port, forward in data_plane(told.traffic).items()
+            }
+            if difference := _difference(forwards, ports):
+                yield Violation("published ports", f"{host.name} has {difference}")
+            yield from _unlike(told, table, node, store)
+
+
+def _difference(there: Mapping[Any, Any], wanted: Mapping[Any, Any]) -> str:
+    """Return the first difference; "" if there is none."""
+    for key in (*wanted, *there):
+        if there.get(key) != wanted.get(key):
+            return f"{there.get(key)} for {key}, not {wanted.get(key)}"
+    return ""
+
+
+def _published(store: Store) -> dict[tuple[str, int], list[str]]:
+    """Return each published port with the tasks that it leads to."""
+    return {
+        (str(port.protocol), port.published_port): sorted(
+            [task.id for task in store.tasks_of_service(service.id) if task.takes_traffic]
+        )
+        for service in store.services()
+        for port in (service.endpoint.ports if service.endpoint is not None else ())
+        if port.publish_mode is PublishMode.INGRESS
+    }
+
+
+def _unlike(told: _Told, table: NetworkTable, node: Node, store: Store) -> Iterator[Violation]:
+    anew = NetworksView()
+    anew.learn(table.full(node, store), full=True)
+    wanted = overlay_rules(anew, node.id)
+    rules = {subject: found for subject, found in told.rules.items() if found}
+    if difference := _difference(rules, {one: found for one, found in wanted.items() if found}):
+        yield Violation("networks", f"{node.hostname} has {difference}")
+    for (network_id, kind, id), found in rules.items():
+        balances = [one for one in found if isinstance(one, Balance)]
+        tasks = store.tasks_of_service(id) if kind == "service" else ()
+        serving = sorted(
+            [
+                plain(address)
+                for task in tasks
+                for one in task.networks
+                if task.takes_traffic and one.network_id == network_id
+                for address in one.addresses
+            ]
+        )
+        if balances and sorted(balances[0].targets) != serving:
+            yield Violation("virtual addresses", f"{balances[0]} has not the tasks at {serving}")

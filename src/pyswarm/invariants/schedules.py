@@ -1,0 +1,96 @@
+"""The rules for jobs that are due every minute: no minute has two runs, none is forgotten, and runs
+overlap only if the job allows it. The rules do not call the code that they check.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import attrs
+
+from pyswarm.invariants.state import Violation
+from pyswarm.model import Service, TaskState
+from pyswarm.store import Commit, Reader, Store
+
+LABEL = "pyswarm.schedule"
+OVERDUE_S = 5.0  # a run that is due begins with the next turn, or is counted as missed
+
+
+_CARRIED_OUT = ("schedule-due", "schedule-busy", "schedule-late")
+
+
+@attrs.define
+class _Job:
+    schedule: str
+    began: float  # the time from which the schedule holds
+    until: float  # the time up to which it was carried out
+    runs: int = 0
+    last: int = 0  # the last minute with a run
+    missed: int = 0  # how many runs had been missed when it began
+
+
+class ScheduledRuns:
+    """Counts the runs of each job, from the commits of a history."""
+
+    def __init__(self) -> None:
+        self._jobs: dict[str, _Job] = {}
+
+    def count(self, commit: Commit) -> Iterator[Violation]:
+        """Check the jobs that ``commit`` concerns. Call this for every commit."""
+        for service, code in _jobs_of(commit):
+            yield from self._changed(service, code)
+
+    def _changed(self, service: Service, code: str) -> Iterator[Violation]:
+        status = service.job_status
+        assert status is not None
+        until = status.scheduled_until
+        schedule = service.spec.labels[LABEL]
+        job = self._jobs.setdefault(service.id, _Job(schedule, until, until))
+        if code not in _CARRIED_OUT and until != job.until:
+            # The count restarts with another schedule, or if a request in its commit hides a run.
+            missed = status.missed if schedule == job.schedule else 0
+            job = _Job(schedule, until, until, last=job.last, missed=missed)
+            self._jobs[service.id] = job
+        job.until = until
+        minute = int(status.scheduled_until // 60)
+        if code == "schedule-due":
+            if minute <= job.last:
+                yield Violation("schedules", f"{service.spec.name} ran twice for minute {minute}")
+            job.runs, job.last = job.runs + 1, minute
+        due = minute - int(job.began // 60)
+        missed = status.missed - job.missed
+        if job.runs + missed != due:
+            said = f"{job.runs} runs and {missed} missed of {due}"
+            yield Violation("schedules", f"{service.spec.name}: {said}")
+
+    def overdue(self, store: Store, wall: float) -> list[str]:
+        """Return the jobs whose last minute neither had a run nor was counted as missed."""
+        found = []
+        for service in store.services():
+            status = service.job_status
+            if LABEL not in service.spec.labels or status is None:
+                continue
+            if int((wall - OVERDUE_S) // 60) > int(status.scheduled_until // 60):
+                found.append(f"{service.spec.name} is overdue")
+        return found
+
+
+def check_overlaps(view: Reader, commit: Commit) -> Iterator[Violation]:
+    """Check the tasks of the jobs that ``commit`` concerns, in a store that holds it."""
+    for service, _ in _jobs_of(commit):
+        if service.spec.labels.get(f"{LABEL}.overlap") == "allow":
+            continue
+        runs = dict.fromkeys(
+            task.job_iteration
+            for task in view.tasks_of_service(service.id)
+            if task.desired_state <= TaskState.COMPLETE and task.state <= TaskState.RUNNING
+        )
+        if len(runs) > 1:
+            yield Violation("schedules", f"{service.spec.name}: {len(runs)} runs at once")
+
+
+def _jobs_of(commit: Commit) -> Iterator[tuple[Service, str]]:
+    """Yield the jobs that changed, each with the code of the reason."""
+    for change in commit.changes:
+        if change.kind == "service" and change.new is not None and LABEL in change.new.spec.labels:
+            yield change.new, change.because.code

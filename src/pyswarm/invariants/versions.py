@@ -1,0 +1,39 @@
+"""Checks that nodes of the previous version can read what they receive."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from pyswarm.errors import FailedPrecondition
+from pyswarm.invariants.state import Violation
+from pyswarm.machine import Effect
+from pyswarm.model.formats import FORMAT, check_within
+from pyswarm.node import Published, SendTo
+
+
+class OldOnesCanRead:
+    """No node of an older version receives a field that it does not know, in a commit or a message:
+    it would refuse all of it."""
+
+    def __init__(self, host_at: Callable[[str], Any]) -> None:
+        self._host_at = host_at
+
+    def observe(self, now: float, host: Any, effect: Effect) -> Iterator[Violation]:
+        """Check what an old node reads."""
+        if isinstance(effect, SendTo):
+            reader = self._host_at(effect.addr)
+            values: tuple[Any, ...] = (effect.message,)
+        elif isinstance(effect, Published) and effect.commit is not None:
+            reader = host
+            values = tuple([one.new for one in effect.commit.changes if one.new is not None])
+        else:
+            return
+        if reader is None or reader.format >= FORMAT:
+            return
+        for value in values:
+            try:
+                check_within(value, reader.format)
+            except FailedPrecondition as error:
+                name = type(value).__name__
+                yield Violation("old versions", f"{reader.name} cannot read a {name}: {error}")

@@ -1,0 +1,522 @@
+"""HTTP/1.1 for local clients: h11 reads and writes the protocol, trio moves the bytes.
+
+One task per connection. A connection is a stream of bytes (``Stream``: receive and send), so the
+framing is tested in memory. Requests of one connection are answered in order, each whole answer
+with one send. Everything that a client controls is bounded: head, body, time, and the number of
+connections. A client above a limit gets an error and is disconnected.
+
+A function ``respond(method, target, headers, body)`` returns the answer: a whole :class:`Response`,
+or a :class:`Streaming` whose items are written as they come, until the client goes away. A stream
+may also take the connection over (``Upgrade: tcp``): then a client that has finished sending still
+receives, and its input is fed to the stream.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import aclosing
+from email.utils import formatdate
+from http import HTTPStatus
+from typing import Any, Protocol, TypeAlias
+
+import attrs
+import h11
+import trio
+
+from pyswarm.docker.api.errors import BUG, failure
+from pyswarm.docker.api.messages import Response, Streamed
+from pyswarm.ioutil.concurrency import ConcurrencyHint
+
+logger = logging.getLogger("pyswarm.api")
+
+HEAD_BYTES_MAX = 64 * 1024
+"""The size limit of a request's line and headers, give or take one chunk. Registry credentials are
+the largest header, a few kB."""
+
+BODY_BYTES_MAX = 4 * 1024 * 1024
+"""The size limit of one request's body: gRPC's, so Docker's for a spec; a secret has 683 kB at
+most."""
+
+BODIES_BYTES_MAX = 64 * 1024 * 1024
+"""The size limit of all bodies being read at a time, so that many slow clients cannot fill the
+memory."""
+
+HEAD_TIMEOUT_S = 10.0  # from a request's first byte to the end of its head
+BODY_TIMEOUT_S = 60.0  # for the body
+SEND_TIMEOUT_S = 60.0  # for a client to take an answer, or one item of a stream
+IDLE_TIMEOUT_S = 600.0  # between two requests of a connection
+IDLE_SLACK_S = 1.0
+"""How much sooner an idle connection may be closed: its deadline is not reset for every request."""
+
+LINGER_S = 1.0  # how long a refused client may go on sending; the data is discarded
+CONNECTIONS_MAX = 1024  # open connections; further ones wait to be accepted
+GONE_LOOK_S = 1.0  # between checks that a client which has finished sending is still there
+CHUNK_BYTES = 64 * 1024
+HEADS_MAX = 256  # cached heads of whole answers, kept for a second; and of requests
+REPEATED_HEAD_BYTES_MAX = 1024  # of a request's head that is cached: clients repeat short ones
+CREDENTIALS = frozenset(("authorization", "x-registry-auth", "x-registry-config"))
+"""Headers that keep a request's head out of the cache."""
+
+_UPGRADED = (
+    b"HTTP/1.1 101 UPGRADED\r\nContent-Type: %b\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n"
+)
+_TAKEN_OVER = b"HTTP/1.1 200 OK\r\nContent-Type: %b\r\n\r\n"
+"""Both heads are as Docker writes them; h11 would frame the bytes that follow."""
+
+_REASONS = {int(one): one.phrase.encode() for one in HTTPStatus}
+
+Headers: TypeAlias = Sequence[tuple[str, str]]
+
+
+class Stream(Protocol):
+    """A connection as bytes."""
+
+    async def receive_some(self, max_bytes: int) -> bytes:
+        """Return the next bytes; b"" at the end."""
+        ...
+
+    async def send_all(self, data: bytes) -> None: ...
+
+    def has_gone(self) -> bool:
+        """Return whether the other end neither sends nor reads any more."""
+        ...
+
+    async def aclose(self) -> None: ...
+
+
+@attrs.frozen
+class Streaming:
+    """An answer in parts: its head, and the items that are encoded into its body."""
+
+    head: Streamed
+    items: AsyncIterator[Any]
+    feed: Callable[[bytes], Awaitable[None]] | None = None
+    """Takes the client's input, b"" at its end, for a stream that took the connection over. Such a
+    client may read the answer as slowly as it likes."""
+
+
+Respond: TypeAlias = Callable[[str, str, Mapping[str, str], bytes], Awaitable[Response | Streaming]]
+
+
+@attrs.frozen
+class RequestHead:
+    """The head of a request: as handlers see it, and the length of its body."""
+
+    method: str
+    target: str
+    headers: Mapping[str, str]
+    body_bytes: int
+
+
+class TooLarge(Exception):
+    """Raised for a body above a limit, with the HTTP status for the answer."""
+
+    def __init__(self, status: int) -> None:
+        super().__init__(status)
+        self.status = status
+
+
+class Joins(Protocol):
+    """Takes over some requests, with their connections, before their bodies are read."""
+
+    def is_theirs(self, target: str) -> bool: ...
+
+    async def join(self, request: h11.Request, client: h11.Connection, stream: Stream) -> None: ...
+
+
+class HttpServer:
+    """The shared part of a server's connections. ``headers`` go with every answer."""
+
+    def __init__(
+        self,
+        respond: Respond,
+        headers: Headers = (),
+        *,
+        clock: Callable[[], float],
+        relay: Joins | None = None,
+    ) -> None:
+        self.respond = respond
+        self.relay = relay
+        self.headers = tuple((name.encode(), text.encode()) for name, text in headers)
+        self.bodies_bytes = 0
+        self.concurrency = ConcurrencyHint()
+        self._clock = clock
+        self._second = -1
+        self._heads: dict[tuple[Any, ...], bytes] = {}
+        self._requests: dict[bytes, RequestHead] = {}
+
+    def repeated(self, data: bytes) -> tuple[RequestHead, bytes] | None:
+        """Return the request in ``data`` if it is whole and h11 has parsed the same head before.
+        Clients send the same few heads again and again."""
+        start, blank, body = data.partition(b"\r\n\r\n")
+        head = self._requests.get(bytes(start)) if blank else None
+        if head is None or len(body) != head.body_bytes:
+            return None
+        return head, body
+
+    def remember(self, data: bytes, head: RequestHead) -> None:
+        """Cache the head of ``data``, one whole request on a connection that stays open, unless the
+        head is long or has credentials."""
+        start, blank, body = data.partition(b"\r\n\r\n")
+        is_whole = bool(blank) and len(body) == head.body_bytes  # not in chunks, nor in parts
+        is_plain = len(start) <= REPEATED_HEAD_BYTES_MAX and not CREDENTIALS & head.headers.keys()
+        if is_whole and is_plain and head.method not in ("HEAD", "CONNECT"):
+            if len(self._requests) >= HEADS_MAX:
+                self._requests.clear()
+            self._requests[bytes(start)] = head
+
+    def known_head(self, answer: Response, writer: h11.Connection) -> bytes:
+        """Return the head of a whole answer, as ``writer`` encodes it, for a connection that stays
+        open. Equal heads are encoded only once within a second."""
+        second = int(self._clock())
+        if self._second != second or len(self._heads) >= HEADS_MAX:
+            self._second = second
+            self._heads.clear()
+        key = (answer.status, answer.content_type, answer.headers, len(answer.body))
+        found = self._heads.get(key)
+        if found is None:
+            head = self.head(answer, len(answer.body))
+            found = self._heads[key] = written(writer, head)
+        return found
+
+    def kept_head(self, answer: Response) -> bytes | None:
+        """Return the same head if it was already encoded within this second."""
+        if self._second != int(self._clock()):
+            return None
+        key = (answer.status, answer.content_type, answer.headers, len(answer.body))
+        return self._heads.get(key)
+
+    def head(
+        self, answer: Response | Streamed, length: int | None, *, last: bool = False
+    ) -> h11.Response:
+        """Return the head of an answer, for h11 to encode."""
+        date = formatdate(int(self._clock()), usegmt=True).encode()
+        headers = [*self.headers, (b"Date", date)]
+        if answer.content_type:
+            headers.append((b"Content-Type", answer.content_type.encode()))
+        for name, text in answer.headers:
+            headers.append((name.encode(), text.encode("latin-1", "replace")))
+        if length is not None and answer.status != 204:
+            headers.append((b"Content-Length", b"%d" % length))
+        if last:
+            headers.append((b"Connection", b"close"))
+        reason = _REASONS.get(answer.status, b"")
+        return h11.Response(status_code=answer.status, headers=headers, reason=reason)
+
+    async def answer(
+        self, method: str, target: str, headers: Mapping[str, str], body: bytes
+    ) -> Response | Streaming:
+        """Return the handler's answer; an exception that is a bug is logged."""
+        try:
+            return await self.respond(method, target, headers, body)
+        except Exception:
+            logger.exception("%s %s", method, target.partition("?")[0])
+            return failure(500, BUG)
+
+    async def serve(self, stream: Stream) -> None:
+        """Serve one connection until its end."""
+        try:
+            await _Connection(self, stream).run()
+        except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
+            pass  # the client went away, or reads nothing
+        except Exception:
+            logger.exception("a connection was given up")  # it must not end the others
+        finally:
+            with trio.move_on_after(0, shield=True):
+                await stream.aclose()
+
+
+def written(writer: h11.Connection, event: Any) -> bytes:
+    """Encode an event as bytes."""
+    data: bytes | None = writer.send(event)
+    assert data is not None
+    return data
+
+
+class _Connection:
+    def __init__(self, server: HttpServer, stream: Stream) -> None:
+        self._server = server
+        self._stream = stream
+        self._begin(b"", is_closed=False)
+        self._scope = trio.CancelScope()
+        self._is_timed = False
+        self._idles_until = -math.inf
+        self._send_timeout_s = SEND_TIMEOUT_S
+        self._held = 0  # bytes of the body being read, as counted in the server's sum
+
+    async def run(self) -> None:
+        with self._scope:
+            self._take_time(trio.current_time())
+            try:
+                while await self._one():
+                    pass
+            finally:
+                self._release()
+
+    def _within(self, seconds: float) -> None:
+        """Close the connection unless the next step is finished within so many seconds."""
+        self._scope.deadline = trio.current_time() + seconds
+        self._is_timed = True
+
+    def _take_time(self, now: float) -> None:
+        """Set the idle deadline. It also covers handlers, none of which takes as long."""
+        until = now + IDLE_TIMEOUT_S
+        if self._is_timed or not 0 <= until - self._idles_until <= IDLE_SLACK_S:
+            self._scope.deadline = self._idles_until = until
+            self._is_timed = False
+
+    # -- one request
+
+    def _begin(self, ahead: bytes, *, is_closed: bool) -> None:
+        """Prepare for the next request. Each has its own ``h11.Connection``, which begins with the
+        bytes read ahead. So a cached answer can be sent without h11, which need not know that it is
+        complete."""
+        self._h11 = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
+        self._is_fed = bool(ahead)
+        self._unread = b""  # a request that h11 has not parsed
+        if ahead:
+            self._h11.receive_data(ahead)
+        if is_closed:
+            self._h11.receive_data(b"")
+
+    async def _one(self) -> bool:
+        """Read and answer a request; return whether another one may follow."""
+        try:
+            found = await self._request()
+        except h11.RemoteProtocolError as problem:
+            await self._refuse(problem.error_status_hint, str(problem))
+            return False
+        except TooLarge as problem:
+            await self._refuse(problem.status, "the request's body is too large")
+            return False
+        if found is None:
+            return False
+        head, body = found
+        if head.method == "CONNECT":
+            await self._refuse(400, "this is not a proxy")
+            return False
+        self._take_time(trio.current_time())
+        answer = await self._server.answer(head.method, head.target, head.headers, body)
+        self._release()
+        if self._unread:
+            if isinstance(answer, Response) and (start := self._server.kept_head(answer)):
+                self._unread = b""
+                await self._send_whole(start + answer.body)
+                return True
+            self._catch_up()
+        if isinstance(answer, Response):
+            await self._send(answer, has_body=head.method != "HEAD")
+        elif answer.head.takes_over:
+            await self._hand_over(answer, head.headers)
+            return False
+        elif not await self._send_stream(answer):
+            return False
+        if self._h11.their_state is not h11.DONE:
+            return False
+        ahead, is_closed = self._h11.trailing_data
+        self._begin(ahead, is_closed=is_closed)
+        return True
+
+    async def _request(self) -> tuple[RequestHead, bytes] | None:
+        """Return the next request and its body; None at the end of the connection."""
+        data = b""
+        if not self._is_fed:
+            data = await self._stream.receive_some(CHUNK_BYTES)
+            repeated = self._server.repeated(data)
+            if repeated is not None:
+                self._hold(len(repeated[1]), len(repeated[1]))
+                self._unread = data
+                return repeated
+            self._h11.receive_data(data)
+        request = await self._head()
+        if request is None:
+            return None
+        relay = self._server.relay
+        if relay is not None and relay.is_theirs(request.target.decode()):
+            self._scope.deadline = math.inf
+            await relay.join(request, self._h11, self._stream)
+            return None
+        body = await self._body()
+        headers = {
+            name.decode("ascii").lower(): text.decode("latin-1")
+            for name, text in request.headers.raw_items()
+        }
+        head = RequestHead(request.method.decode(), request.target.decode(), headers, len(body))
+        if self._h11.their_state is h11.DONE:
+            self._server.remember(data, head)
+        return head, body
+
+    def _catch_up(self) -> None:
+        """Let h11 parse the request after all, since it has to encode an answer that is not
+        cached."""
+        self._h11.receive_data(self._unread)
+        self._unread = b""
+        while type(self._h11.next_event()) is not h11.EndOfMessage:
+            pass
+
+    async def _head(self) -> h11.Request | None:
+        """Return the head of the request; None at the end of the connection."""
+        while True:
+            event = self._h11.next_event()
+            if type(event) is h11.Request:
+                return event
+            if event is not h11.NEED_DATA:
+                return None
+            if not self._is_timed:
+                self._within(HEAD_TIMEOUT_S)
+            await self._receive()
+
+    async def _body(self) -> bytes:
+        """Return the whole body of the request."""
+        parts: list[bytes] = []
+        size, is_waiting = 0, False
+        while True:
+            event = self._h11.next_event()
+            if type(event) is h11.EndOfMessage:
+                return parts[0] if len(parts) == 1 else b"".join(parts)
+            if type(event) is h11.Data:
+                size += len(event.data)
+                self._hold(len(event.data), size)
+                parts.append(bytes(event.data))
+                continue
+            if not is_waiting:
+                is_waiting = True
+                self._within(BODY_TIMEOUT_S)
+            if self._h11.they_are_waiting_for_100_continue:
+                go_on = h11.InformationalResponse(status_code=100, headers=[])
+                await self._stream.send_all(written(self._h11, go_on))
+            await self._receive()
+
+    def _hold(self, count: int, size: int) -> None:
+        """Count bytes that are held until the request is answered. Raises :class:`TooLarge`."""
+        if size > BODY_BYTES_MAX:
+            raise TooLarge(413)
+        if self._server.bodies_bytes + count > BODIES_BYTES_MAX:
+            raise TooLarge(503)
+        self._server.bodies_bytes += count
+        self._held += count
+
+    def _release(self) -> None:
+        self._server.bodies_bytes -= self._held
+        self._held = 0
+
+    async def _receive(self) -> None:
+        self._h11.receive_data(await self._stream.receive_some(CHUNK_BYTES))
+
+    # -- one answer
+
+    async def _send(self, answer: Response, *, has_body: bool = True, last: bool = False) -> None:
+        server, body = self._server, answer.body
+        if last or self._h11.their_state is not h11.DONE:
+            data = written(self._h11, server.head(answer, len(body), last=last))
+        else:
+            data = server.known_head(answer, self._h11)
+        if has_body:
+            data += body  # not framed: the head has the length
+        await self._send_whole(data)
+
+    async def _send_whole(self, data: bytes) -> None:
+        now = trio.current_time()
+        if len(data) > CHUNK_BYTES:  # the socket accepts less at once
+            self._within(SEND_TIMEOUT_S)
+        if self._server.concurrency.has(id(self), now):
+            await trio.lowlevel.checkpoint()  # answers of one round of the loop leave in the next
+        await self._stream.send_all(data)
+        self._take_time(trio.current_time() if self._is_timed else now)
+
+    async def _refuse(self, status: int, text: str) -> None:
+        """Answer a bad request with an error, before the connection ends."""
+        if self._h11.our_state in (h11.IDLE, h11.SEND_RESPONSE):
+            await self._send(failure(status, text), last=True)
+            # Closing a socket with unread bytes resets the connection, and the answer is lost.
+            self._within(LINGER_S)
+            while await self._stream.receive_some(CHUNK_BYTES):
+                pass
+
+    async def _send_stream(self, answer: Streaming) -> bool:
+        """Send a stream; return whether it was sent to its end."""
+        self._scope.deadline = self._idles_until = math.inf
+        async with aclosing(answer.items) as items:  # type: ignore[type-var]
+            head = self._server.head(answer.head, None)
+            await self._send_part(written(self._h11, head))
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._watch_client, nursery.cancel_scope)
+                await self._send_items(answer.head, items, is_raw=False)
+                nursery.cancel_scope.cancel()
+        self._take_time(trio.current_time())
+        return self._h11.our_state is h11.DONE
+
+    async def _hand_over(self, answer: Streaming, headers: Mapping[str, str]) -> None:
+        """Send a stream as plain bytes after the head: 101 for a client that asks for an upgrade,
+        and 200 for any other."""
+        self._scope.deadline = math.inf
+        async with aclosing(answer.items) as items:  # type: ignore[type-var]
+            upgrades = "tcp" in headers.get("upgrade", "").lower()
+            head = _UPGRADED if upgrades else _TAKEN_OVER
+            await self._send_part(head % answer.head.content_type.encode())
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._watch_listener, answer, nursery.cancel_scope)
+                if answer.feed is not None:
+                    self._send_timeout_s = math.inf
+                await self._send_items(answer.head, items, is_raw=True)
+                nursery.cancel_scope.cancel()
+
+    async def _send_items(self, head: Streamed, items: AsyncIterator[Any], *, is_raw: bool) -> None:
+        """Send all items, then the end of the body. If the source or the client fails, the end is
+        not sent, so that the client sees that the body is incomplete."""
+        try:
+            async for item in items:
+                if data := head.encode(item):
+                    if not is_raw:
+                        data = written(self._h11, h11.Data(data=data))
+                    await self._send_part(data)
+            if not is_raw:
+                await self._send_part(written(self._h11, h11.EndOfMessage()))
+        except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
+            pass
+        except Exception as problem:
+            logger.warning("a stream ended early: %s", problem)
+
+    async def _send_part(self, data: bytes) -> None:
+        with trio.fail_after(self._send_timeout_s):
+            await self._stream.send_all(data)
+
+    async def _watch_client(self, scope: trio.CancelScope) -> None:
+        """End the stream as soon as the client has gone."""
+        ahead = 0
+        try:
+            while ahead < HEAD_BYTES_MAX:
+                data = await self._stream.receive_some(CHUNK_BYTES)
+                self._h11.receive_data(data)
+                ahead += len(data)
+                if not data:
+                    break
+            else:
+                return  # a client that sends so much ahead is noticed when a write fails
+        except (trio.BrokenResourceError, trio.ClosedResourceError):
+            pass
+        scope.cancel()
+
+    async def _watch_listener(self, answer: Streaming, scope: trio.CancelScope) -> None:
+        """Pass the client's input to the stream, or discard it; then check that the client is still
+        there."""
+        feed = answer.feed or _drop
+        try:
+            if ahead := self._h11.trailing_data[0]:
+                await feed(ahead)
+            while data := await self._stream.receive_some(CHUNK_BYTES):
+                await feed(data)
+            await feed(b"")
+            while True:
+                if self._stream.has_gone():
+                    break
+                await trio.sleep(GONE_LOOK_S)
+        except (trio.BrokenResourceError, trio.ClosedResourceError):
+            pass
+        scope.cancel()
+
+
+async def _drop(data: bytes) -> None:
+    """Discard the data."""

@@ -1,0 +1,125 @@
+"""A running node's structured log events, and its metrics.
+
+Every event goes to the standard logger ``pyswarm.node``, with its name and fields in the message
+and as ``extra`` (``event``, ``node``, ``fields``), so the host's logging configuration applies. The
+list of events is in docs/logging.md. An :class:`Observer` gets the same events and may count or
+time them; the default one keeps plain numbers that ``cluster.status()`` shows.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from typing import Any, Protocol
+
+logger = logging.getLogger("pyswarm.node")
+
+_LEVELS = {
+    "debug": logging.DEBUG,
+    "info": logging.INFO,
+    "warning": logging.WARNING,
+    "error": logging.ERROR,
+    "critical": logging.CRITICAL,
+}
+
+
+class Observer(Protocol):
+    """Receives events for metrics or traces. Runs in the node's loop, so it must not wait."""
+
+    def event(self, name: str, fields: Mapping[str, Any]) -> None:
+        """Receive an event (the names are in docs/logging.md)."""
+        ...
+
+    def count(self, name: str, value: float = 1.0) -> None:
+        """Add ``value`` to a counter."""
+        ...
+
+    def observe(self, name: str, value: float) -> None:
+        """Record a measured value, in the unit that the name ends with (``_s``, ``_bytes``)."""
+        ...
+
+
+class SafeObserver:
+    """Protects the node from errors of the program's observer: they are logged, the first one with
+    its traceback, and the node goes on."""
+
+    def __init__(self, observer: Observer, node: str) -> None:
+        self._observer = observer
+        self._node = node
+        self._has_failed = False
+
+    def event(self, name: str, fields: Mapping[str, Any]) -> None:
+        self._tell("event", name, fields)
+
+    def count(self, name: str, value: float = 1.0) -> None:
+        self._tell("count", name, value)
+
+    def observe(self, name: str, value: float) -> None:
+        self._tell("observe", name, value)
+
+    def _tell(self, method: str, *told: object) -> None:
+        try:
+            getattr(self._observer, method)(*told)
+        except Exception as error:
+            level, exc = ("debug", None) if self._has_failed else ("error", error)
+            self._has_failed = True
+            fields = {"method": method, "error": repr(error), "exc": exc}
+            log_event(self._node, "observer.failed", level, fields)
+
+
+class Counters:
+    """The default observer: counters, and count and sum of measured values."""
+
+    def __init__(self) -> None:
+        self.values: dict[str, float] = {}
+
+    def event(self, name: str, fields: Mapping[str, Any]) -> None:
+        self.count(f"events.{name}")
+
+    def count(self, name: str, value: float = 1.0) -> None:
+        self.values[name] = self.values.get(name, 0.0) + value
+
+    def observe(self, name: str, value: float) -> None:
+        self.count(f"{name}.count")
+        self.count(f"{name}.sum", value)
+
+
+class JsonFormatter(logging.Formatter):
+    """Formats each record as one line with a JSON object, in which an event's fields keep their
+    names."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        """Return the line."""
+        event, fields = getattr(record, "event", ""), getattr(record, "fields", {})
+        told: dict[str, Any] = {
+            "time": datetime.fromtimestamp(record.created, UTC).isoformat(),
+            "level": record.levelname.lower(),
+            "logger": record.name,
+        }
+        if event:
+            told |= {"event": event, "node": getattr(record, "node", "")}
+            told |= {f"{key}_" if key in told else key: value for key, value in fields.items()}
+        else:
+            told["message"] = record.getMessage()
+        if record.exc_info:
+            told["exception"] = self.formatException(record.exc_info)
+        return json.dumps(told, default=str, ensure_ascii=False)
+
+
+def log_event(node: str, event: str, level: str, fields: Mapping[str, Any]) -> None:
+    """Write one event to the standard logger."""
+    number = _LEVELS[level]
+    if logger.isEnabledFor(number):
+        plain = {key: value for key, value in fields.items() if key != "exc"}
+        text = " ".join(f"{key}={value}" for key, value in plain.items())
+        logger.log(
+            number,
+            "%s node=%s %s",
+            event,
+            node,
+            text,
+            exc_info=fields.get("exc"),
+            extra={"event": event, "node": node, "fields": plain},
+        )

@@ -1,0 +1,33 @@
+"""What the system tells of processes: their descendants, what they use, and where they listen.
+
+Linux is asked through ``/proc``, which lists a process's children. Other systems are asked through
+psutil, which finds them among all processes of the host, as :func:`kill_rest` does everywhere.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from contextlib import suppress
+
+if sys.platform == "linux":
+    from pyswarm.ioutil import procfs as _table
+else:
+    from pyswarm.ioutil import psutil_table as _table
+
+children_of = _table.children_of
+below = _table.below
+is_alive = _table.is_alive
+listening = _table.listening
+usage_below = _table.usage_below
+host_cpu_seconds = _table.host_cpu_seconds
+
+
+def kill_rest(session: int, mark: str) -> None:
+    """Kill every process of a session but its leader, and each with ``mark`` (``NAME=value``) in
+    its environment, until none is left."""
+    while pids := _table.belonging(session, mark):
+        for pid in pids:
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)

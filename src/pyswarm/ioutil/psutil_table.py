@@ -1,0 +1,84 @@
+"""The process table of systems other than Linux, by psutil.
+
+Each function means the same as its namesake in :mod:`~pyswarm.ioutil.procfs`. A process
+that ends meanwhile, or that is another user's, is left out.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from contextlib import suppress
+
+import psutil
+
+from pyswarm.agent.executor import Usage
+
+
+def children_of(pid: int) -> list[int]:
+    """Return the direct children of a process."""
+    return [one.pid for one in _children(pid, recursive=False)]
+
+
+def below(pid: int) -> list[int]:
+    """Return all descendants of a process."""
+    return [one.pid for one in _children(pid, recursive=True)]
+
+
+def _children(pid: int, *, recursive: bool) -> list[psutil.Process]:
+    try:
+        return psutil.Process(pid).children(recursive)
+    except psutil.Error:
+        return []
+
+
+def is_alive(pid: int) -> bool:
+    """Return whether a process of this id runs; a zombie does not."""
+    try:
+        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
+    except psutil.Error:
+        return False
+
+
+def belonging(session: int, mark: str) -> list[int]:
+    """Return the running processes of a session but its leader, and those with ``mark`` in their
+    environment."""
+    name, _, value = mark.partition("=")
+    found = []
+    for pid in psutil.pids():
+        with suppress(psutil.Error, OSError):
+            if pid in (0, session) or not is_alive(pid):  # to `getsid`, 0 is the caller
+                continue
+            if os.getsid(pid) == session or psutil.Process(pid).environ().get(name) == value:
+                found.append(pid)
+    return found
+
+
+def host_cpu_seconds() -> float:
+    """Return the time of all processors of this host since its start, idle time included."""
+    return float(sum(psutil.cpu_times()))
+
+
+def usage_below(pid: int) -> Usage:
+    """Return CPU time, resident memory and number of the descendants. macOS does not tell the time
+    of ended children."""
+    seconds, size, count = 0.0, 0, 0
+    for process in _children(pid, recursive=True):
+        with suppress(psutil.Error), process.oneshot():
+            times, memory = process.cpu_times(), process.memory_info()
+            seconds += times.user + times.system + times.children_user + times.children_system
+            size += memory.rss
+            count += 1
+    return Usage(seconds, size, count)
+
+
+def listening(pids: Iterable[int], protocol: str) -> list[tuple[str, int]]:
+    """Return the addresses and ports at which these processes listen, by ``tcp`` or ``udp``."""
+    found: dict[tuple[str, int], None] = {}
+    for pid in pids:
+        with suppress(psutil.Error):  # the list of all sockets of the host would need root
+            for one in psutil.Process(pid).net_connections("tcp" if protocol == "tcp" else "udp"):
+                waits = one.status in (psutil.CONN_LISTEN, psutil.CONN_NONE)
+                if waits and one.laddr and not one.raddr:
+                    found[one.laddr.ip, one.laddr.port] = None
+    return list(found)

@@ -1,0 +1,93 @@
+"""Rules for the loopback addresses at which a node listens in place of overlay addresses.
+
+Tasks that share their host's network connect to loopback addresses
+(:mod:`pyswarm.network.loopback`). The node listens at those of a service's virtual IP, at each port
+that a task of the service uses, and at those of each task on another node. A task of this node
+listens at its own address itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+import attrs
+
+from pyswarm.model.session import NetworkMember
+from pyswarm.model.specs import PortConfig
+from pyswarm.model.states import PublishMode
+from pyswarm.network.loopback import loopback_of
+from pyswarm.network.plane import Forward, Port, Target
+from pyswarm.network.topology import NetworksView, NetworkView, Subject
+
+
+@attrs.frozen
+class Door:
+    """An address and port of this host at which the node listens for tasks."""
+
+    address: str
+    port: Port
+
+
+def doors(
+    view: NetworksView, node_id: str, subjects: Iterable[Subject] | None = None, zone: str = ""
+) -> dict[Subject, dict[Door, Forward]]:
+    """Return the rules for all subjects in ``view``, or for these alone; a subject without rules
+    has an empty dict.
+
+    A ``zone`` means that the node's tasks have network namespaces. Those tasks use doors at the
+    overlay addresses themselves, with ``zone`` appended. Other programs of the host reach the tasks
+    through doors at loopback addresses.
+    """
+    wanted = view.subjects() if subjects is None else subjects
+    return {one: _doors(view.networks.get(one[0]), node_id, one, zone) for one in wanted}
+
+
+def _doors(
+    view: NetworkView | None, node_id: str, subject: Subject, zone: str
+) -> dict[Door, Forward]:
+    _, kind, id = subject
+    if view is None:
+        return {}
+    if kind == "service" and (service := view.services.get(id)) is not None and service.address:
+        found = _rules(view, service.address, service.name, view.tasks_of(id))
+        return found | _inside(found, service.address, zone)
+    if kind == "member" and (member := view.members.get(id)) is not None and member.addresses:
+        is_here = member.node_id == node_id
+        is_own = is_here and not zone  # the task listens there itself
+        found = _rules(view, member.addresses[0], member.name, [member], forwarded_only=is_own)
+        return found if is_here else found | _inside(found, member.addresses[0], zone)
+    return {}
+
+
+def _inside(found: Mapping[Door, Forward], address: str, zone: str) -> dict[Door, Forward]:
+    """Return the same doors for tasks with network namespaces."""
+    return {Door(address + zone, door.port): rule for door, rule in found.items() if zone}
+
+
+def _rules(
+    view: NetworkView,
+    address: str,
+    name: str,
+    tasks: Sequence[NetworkMember],
+    *,
+    forwarded_only: bool = False,
+) -> dict[Door, Forward]:
+    found: dict[Port, list[Target]] = {}
+    for task in tasks:
+        for one in task.ports if task.takes_traffic else ():
+            if not forwarded_only or is_forwarded(one):
+                port = Port(str(one.protocol), one.target_port)
+                target = Target(task.id, task.node_id, task.addr, one.target_port)
+                found.setdefault(port, []).append(target)
+    local = loopback_of(view.network, address)
+    return {
+        Door(local, port): Forward(tasks[0].service_id, name, port.number, tuple(targets))
+        for port, targets in found.items()
+        if local
+    }
+
+
+def is_forwarded(port: PortConfig) -> bool:
+    """Return whether the task listens at another port than its target port: a free one that the
+    node assigned."""
+    return port.publish_mode is PublishMode.INGRESS

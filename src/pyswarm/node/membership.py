@@ -1,0 +1,203 @@
+"""The membership of the Raft group, which follows the nodes' desired roles.
+
+Users set a node's ``spec.desired_role``, Raft's configuration lists the members (each holds a
+*seat*), and ``node.role`` and ``node.manager`` show what has been reached. The leader brings the
+three together, one membership change at a time:
+
+- a node that should be a manager and has no seat gets one as a learner, and a vote once it has
+  caught up;
+- a member is removed if its node should be a worker, has left or was deleted (a leader transfers
+  leadership first);
+- ``node.role`` and ``node.manager`` follow the configuration, and the swarm's ``format`` is the
+  newest one that all present and future members can read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from functools import lru_cache
+
+from pyswarm.errors import FailedPrecondition
+from pyswarm.machine import Reason
+from pyswarm.model import ManagerStatus, Node, Role, replace
+from pyswarm.model.formats import FORMAT, format_of
+from pyswarm.model.requests import UpdateNode
+from pyswarm.model.session import ManagerAddress
+from pyswarm.raft import (
+    AddMember,
+    Configuration,
+    Member,
+    MembershipChange,
+    PromoteMember,
+    RemoveMember,
+    Replica,
+)
+from pyswarm.store import Change, Reader, Transaction
+
+
+def context(node_id: str, addr: str) -> bytes:
+    """Return a member's context in the configuration: its node id and its address."""
+    return f"{node_id} {addr}".encode()
+
+
+def holder(member: Member) -> ManagerAddress:
+    """Return the node that holds a seat."""
+    return _holder(member.context)
+
+
+@lru_cache(maxsize=64)  # needed for every message to a member; a swarm has few members
+def _holder(context: bytes) -> ManagerAddress:
+    node_id, _, addr = context.decode().partition(" ")
+    return ManagerAddress(node_id, addr)
+
+
+class RaftMembership:
+    """The leader's view of seats and desired roles: a cache over store and configuration."""
+
+    def __init__(self, view: Reader) -> None:
+        self._wanted: dict[str, None] = {}
+        self._seated: dict[str, None] = {}
+        self._still: Configuration | None = None
+        for node in view.nodes():
+            self._note(node.id, node)
+
+    def committed(self, changes: Iterable[Change]) -> None:
+        """Note nodes that joined, left, or have another desired role."""
+        for change in changes:
+            if change.kind == "node" and _concerns_seats(change.old, change.new):
+                self._still = None
+                self._note(change.id, change.new)
+
+    def _note(self, node_id: str, node: Node | None) -> None:
+        if node is not None and node.wants_seat:
+            self._wanted[node_id] = None
+        else:
+            self._wanted.pop(node_id, None)
+        if node is not None and (node.manager is not None or node.role is Role.MANAGER):
+            self._seated[node_id] = None
+        else:
+            self._seated.pop(node_id, None)
+
+    def is_still(self, configuration: Configuration) -> bool:
+        """Return True if the configuration is as desired, and nothing has changed since. This is
+        called in every turn, so it must be fast."""
+        return self._still is configuration
+
+    def changes(
+        self, view: Reader, configuration: Configuration, caught_up: Iterable[int]
+    ) -> Iterator[MembershipChange]:
+        """Yield the membership changes that are needed now, the most urgent first. Only one can be
+        proposed at a time, and the replica may refuse one that would cost the quorum; the caller
+        then tries the next. New voters come before removals."""
+        taken = {holder(member).node_id: member for member in configuration.members}
+        ready = tuple(caught_up)
+        found = False
+        for node_id in self._wanted:
+            node = view.node(node_id)
+            if node is not None and node_id not in taken:
+                found = True
+                yield AddMember(context(node_id, node.addr))
+        for node_id, member in taken.items():
+            if not member.voter and member.id in ready and node_id in self._wanted:
+                found = True
+                yield PromoteMember(member.id)
+        for node_id, member in taken.items():
+            if node_id not in self._wanted:
+                found = True
+                yield RemoveMember(member.id)
+        if not found and all(member.voter for member in configuration.members):
+            self._still = configuration
+
+    def behind(self, view: Reader, configuration: Configuration) -> bool:
+        """Return True if the node objects, or the swarm's ``format``, do not show the configuration
+        yet."""
+        seats = {holder(member).node_id: member.id for member in configuration.members}
+        for node_id, member_id in seats.items():
+            node = view.node(node_id)
+            status = node.manager if node is not None else None
+            if node is not None and (
+                status is None
+                or status.member_id != member_id
+                or status.epoch != configuration.epoch
+            ):
+                return True
+        is_newer = self._format(view, seats) > view.swarm.format
+        return is_newer or any(node_id not in seats for node_id in self._seated)
+
+    def _format(self, view: Reader, seats: Iterable[str]) -> int:
+        """Return the newest format that all present and future members read."""
+        nodes = (view.node(node_id) for node_id in (*seats, *self._wanted))
+        read = [format_of(node.description if node is not None else None) for node in nodes]
+        return min([FORMAT, *read])
+
+    def write(self, tx: Transaction, configuration: Configuration) -> None:
+        """Write the configuration into the node objects."""
+        seats = {holder(member).node_id: member for member in configuration.members}
+        self._dismiss(tx, configuration, seats)
+        if (common := self._format(tx, seats)) > tx.swarm.format:
+            tx.update(replace(tx.swarm, format=common), Reason("format", (common,)))
+        for node_id, member in seats.items():
+            node = tx.node(node_id)
+            if node is None:
+                continue
+            status = ManagerStatus(member.id, holder(member).addr, configuration.epoch)
+            if node.manager != status or node.role is not Role.MANAGER:
+                tx.update(
+                    replace(node, role=Role.MANAGER, manager=status), Reason("seat", (member.id,))
+                )
+        for node_id in self._seated:
+            node = tx.node(node_id)
+            if node is not None and node_id not in seats:
+                tx.update(replace(node, role=Role.WORKER, manager=None), Reason("no-seat"))
+
+    def _dismiss(
+        self, tx: Transaction, configuration: Configuration, seats: Mapping[str, Member]
+    ) -> None:
+        """If the cluster was recreated by force from one member, make the managers without a seat
+        workers, since they are considered lost. Such a cluster has nodes whose seat is of another
+        epoch."""
+        seated = [tx.node(node_id) for node_id in self._seated]
+        statuses = [node.manager for node in seated if node is not None and node.manager]
+        if all(status.epoch == configuration.epoch for status in statuses):
+            return
+        wanted = [node for node in tx.nodes() if node.spec.desired_role is Role.MANAGER]
+        for node in wanted:
+            if node.id not in seats:
+                spec = replace(node.spec, desired_role=Role.WORKER)
+                tx.update(replace(node, spec=spec, left_seat=False), Reason("new-cluster"))
+
+
+def check_demotion(view: Reader, body: object, replica: Replica) -> None:
+    """Refuse a demotion that would cost the quorum.
+
+    Only the leader's replica knows which members can be reached, and that may soon change. So the
+    check runs before the request is queued, and leaves no record. Raises ``FailedPrecondition``.
+    """
+    if not isinstance(body, UpdateNode) or body.spec.desired_role is Role.MANAGER:
+        return
+    node = view.node(body.node_id)
+    if node is None or node.manager is None or not node.wants_seat:
+        return  # a node that has left loses its seat anyway, once that costs no quorum
+    member_id, configuration = node.manager.member_id, replica.configuration
+    others = any(voter != member_id for voter in configuration.voters)
+    if others and not configuration.keeps_quorum_without(member_id, replica.active_members()):
+        raise FailedPrecondition(
+            "can't remove member from the raft: this would result in a loss of quorum",
+            hint="bring another manager back first, or demote one that is lost",
+        )
+
+
+def _concerns_seats(old: Node | None, new: Node | None) -> bool:
+    return (
+        old is None
+        or new is None
+        or old.wants_seat is not new.wants_seat
+        or old.role is not new.role
+        or old.manager != new.manager
+        or format_of(old.description) != format_of(new.description)
+    )
+
+
+def manager_addresses(configuration: Configuration) -> tuple[ManagerAddress, ...]:
+    """Return the addresses of the managers, in order of their seats."""
+    return tuple(holder(member) for member in configuration.members)

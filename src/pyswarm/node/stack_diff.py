@@ -1,0 +1,163 @@
+"""The differences that a deployment would make, computed on a fork of the store.
+
+The first task of a rolling update is replaced in the turn of the request itself;
+:mod:`pyswarm.node.whatif` predicts on which node. The others are replaced later, one after the
+other, on nodes that cannot be known yet, so they are only counted.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+import attrs
+
+from pyswarm.compose.stack import IMAGE
+from pyswarm.env import Rng
+from pyswarm.model import Service, Task
+from pyswarm.model.differences import Difference, differences
+from pyswarm.model.references import with_names, with_networks
+from pyswarm.model.requests import (
+    RemoveService,
+    Step,
+    Together,
+    UpdateConfig_,
+    UpdateSecret,
+    UpdateService,
+)
+from pyswarm.node.batch import about
+from pyswarm.node.whatif import WhatIf, what_if
+from pyswarm.orchestrator.task import Outdated, is_wanted
+from pyswarm.scheduler.policy import MakeScheduler
+from pyswarm.secretstore import version_of
+from pyswarm.store import Reader, Store
+
+
+@attrs.frozen
+class StackChange:
+    """The change of one network, secret, config or service, called ``name`` in the swarm.
+
+    ``starts`` and ``stops`` have the node of each task that starts or stops at once, ``later`` has
+    the present nodes of tasks that a rolling update replaces afterwards.
+    """
+
+    kind: str
+    name: str
+    action: str
+    """``create``, ``update`` or ``remove``."""
+    fields: tuple[Difference, ...] = ()
+    starts: tuple[str, ...] = ()
+    stops: tuple[str, ...] = ()
+    later: tuple[str, ...] = ()
+    waits: tuple[str, ...] = ()
+    """The reason for each task that would find no node."""
+
+    def lines(self, stack: str) -> Iterator[str]:
+        """Describe the change for people, one difference in a line."""
+        name = self.name.removeprefix(f"{stack}_")
+        title = name if self.kind == "service" else f"{self.kind} {name}"
+        if self.action == "create" and self.kind in ("secret", "config") and _is_later(self.name):
+            yield f"{title}: new content, as a version of its own"
+        elif self.action != "update":
+            yield f"{title}: {self.action}d"
+        for field in self.fields:
+            yield f"{title}: {field}"
+        for verb, nodes in (("stops", self.stops), ("starts", self.starts)):
+            for node, count in Counter(nodes).items():
+                tasks = "a task" if count == 1 else f"{count} tasks"
+                yield f"{title}: {tasks} {verb if count == 1 else verb[:-1]} on {node}"
+        if self.later:
+            where = ", ".join(dict.fromkeys(self.later))
+            yield f"{title}: {len(self.later)} more replaced after that, now on {where}"
+        for reason, count in Counter(self.waits).items():
+            yield f"{title}: {count} would find no node: {reason}"
+
+
+def _is_later(name: str) -> bool:
+    return version_of(name)[1] > 1
+
+
+@attrs.frozen
+class StackDiff:
+    """All changes of a deployment. The object is false if there are none."""
+
+    stack: str
+    changes: tuple[StackChange, ...] = ()
+    warnings: tuple[str, ...] = ()
+
+    def __bool__(self) -> bool:
+        return bool(self.changes)
+
+    def __str__(self) -> str:
+        lines = [line for change in self.changes for line in change.lines(self.stack)]
+        return "\n".join(lines) or f"{self.stack}: nothing would change"
+
+
+def changes_of(
+    store: Store,
+    steps: tuple[Step, ...],
+    now: float,
+    rng: Rng,
+    make_scheduler: MakeScheduler,
+    *,
+    is_own: bool = True,
+) -> tuple[StackChange, ...]:
+    """Return what ``steps`` would do to ``store``. Raises the errors that the request would raise.
+    ``is_own`` is explained in :func:`~pyswarm.node.whatif.what_if`."""
+    if not steps:
+        return ()
+    found = what_if(store, Together(steps), now, rng, make_scheduler, is_own=is_own)
+    services = {one.new.id: one.new for one in found.changes if one.kind == "service" and one.new}
+    return tuple([_change(store, step, found, services) for step in steps])
+
+
+def _change(store: Reader, step: Step, found: WhatIf, services: dict[str, Service]) -> StackChange:
+    said = about(store, step)
+    kind, name = said["kind"], said["name"]
+    action = type(step).__name__.removesuffix("_").lower().removesuffix(kind)
+    old: Any = store.by_name(kind, name)
+    fields: Iterable[Difference] = ()
+    if isinstance(step, UpdateService) and step.spec is not None:
+        fields = _without_echo(differences(_named(store, old.spec), _named(store, step.spec)))
+    elif isinstance(step, UpdateSecret | UpdateConfig_):
+        fields = differences(old.spec.labels, step.labels, "labels")
+    if kind != "service":
+        return StackChange(kind, name, action, tuple(fields))
+    stopped = [task for task in found.stopped if old is not None and task.service_id == old.id]
+    later: list[Task] = []
+    if isinstance(step, RemoveService):
+        stopped = [task for task in store.tasks_of_service(old.id) if is_wanted(task)]
+    elif old is not None and old.id in services:
+        gone = {task.id for task in stopped}
+        outdated = Outdated(services[old.id])
+        wanted = [task for task in store.tasks_of_service(old.id) if is_wanted(task)]
+        later = [task for task in wanted if task.id not in gone and outdated(task, store)]
+    return StackChange(
+        kind,
+        name,
+        action,
+        tuple(fields),
+        starts=tuple([one.node for one in found.placement.assignments if one.service == name]),
+        stops=tuple([_where(store, task) for task in stopped]),
+        later=tuple([_where(store, task) for task in later]),
+        waits=tuple([one.reason for one in found.unmet if one.service == name]),
+    )
+
+
+def _without_echo(fields: Iterable[Difference]) -> list[Difference]:
+    """Leave out the label with the image's name in the file, if the image itself differs."""
+    found = list(fields)
+    is_new_image = any(one.field == "image" for one in found)
+    return [one for one in found if not (is_new_image and one.field == f"labels {IMAGE}")]
+
+
+def _where(store: Reader, task: Task) -> str:
+    node = store.node(task.node_id)
+    return node.hostname or node.id if node is not None else "no node yet"
+
+
+def _named(store: Reader, spec: Any) -> Any:
+    """Return the spec with networks by name, and the present names of secrets and configs."""
+    spec = with_networks(spec, lambda id: store.name_of("network", id) or id)
+    return attrs.evolve(spec, task=with_names(spec.task, store.name_of))

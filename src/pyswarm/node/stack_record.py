@@ -1,0 +1,60 @@
+"""The record of a stack's last deployment: the steps that undo it.
+
+Each stack has one, a resource that clients do not list. Payloads stay encrypted in it. The next
+deployment replaces it, and it is deleted with the last service of the stack.
+"""
+
+from __future__ import annotations
+
+import attrs
+
+from pyswarm.env import Rng
+from pyswarm.machine import Reason
+from pyswarm.model import Resource, ResourceSpec, replace
+from pyswarm.model.labels import NAMESPACE
+from pyswarm.model.requests import Step, Together
+from pyswarm.model.wire import packed, unpacked
+from pyswarm.node.lookup import free_id
+from pyswarm.store import Reader, Transaction
+
+KIND = "pyswarm.stack"  # the kind of such resources
+
+
+@attrs.frozen
+class UndoPlan:
+    """The ``steps`` that undo a deployment, from a record with this ``version``."""
+
+    version: int
+    steps: tuple[Step, ...]
+
+
+def undo_plan(view: Reader, stack: str) -> UndoPlan | None:
+    """Return the record of the stack's last deployment; None if there is none."""
+    record: Resource | None = view.by_name("resource", f"{KIND}.{stack}")
+    if record is None:
+        return None
+    return UndoPlan(record.version, unpacked(Together, record.spec.payload).steps)
+
+
+def remember(tx: Transaction, stack: str, steps: tuple[Step, ...], rng: Rng) -> None:
+    """Replace a stack's record; without ``steps``, delete it."""
+    name = f"{KIND}.{stack}"
+    record: Resource | None = tx.by_name("resource", name)
+    because = Reason("remember-stack", (stack,))
+    if not steps:
+        if record is not None:
+            tx.delete("resource", record.id, because)
+        return
+    spec = ResourceSpec(name, KIND, packed(Together(steps)), {NAMESPACE: stack})
+    if record is None:
+        tx.create(Resource(free_id(tx, "resource", rng), spec), because)
+    else:
+        tx.update(replace(record, spec=spec), because)
+
+
+def forget_without_services(tx: Transaction, stack: str, rng: Rng) -> None:
+    """Delete the record of a stack that has no service any more."""
+    if tx.by_name("resource", f"{KIND}.{stack}") is None:
+        return
+    if not any(one.spec.labels.get(NAMESPACE) == stack for one in tx.services()):
+        remember(tx, stack, (), rng)

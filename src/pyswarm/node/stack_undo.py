@@ -1,0 +1,245 @@
+"""The rollback of a stack to its state before the last deployment.
+
+Services that the deployment created are removed. Services that it removed are created again, with
+their networks, secrets and configs. Services that it changed get back their earlier specs. A
+deployment leaves a record of these steps (:mod:`pyswarm.node.stack_record`). In them, objects to
+remove are identified by name, since they had no id when the record was made.
+
+If a service was changed since, other than in its number of replicas, only that change is undone,
+because a service keeps only its previous spec.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import partial
+from typing import Any
+
+import attrs
+
+from pyswarm.errors import FailedPrecondition
+from pyswarm.model import Replicated, Service, ServiceSpec
+from pyswarm.model.references import Reference, named, renamed, with_networks, with_references
+from pyswarm.model.requests import (
+    CreateConfig,
+    CreateNetwork,
+    CreateSecret,
+    CreateService,
+    RemoveConfig,
+    RemoveNetwork,
+    RemoveSecret,
+    RemoveService,
+    Step,
+    Together,
+    UpdateService,
+)
+from pyswarm.node.stack_record import UndoPlan, undo_plan
+from pyswarm.node.stacks import id_or_name, says_same, stack_name, used_by
+from pyswarm.secretstore import version_of
+from pyswarm.store import Reader
+
+KINDS: dict[type, str] = {RemoveNetwork: "network", RemoveSecret: "secret", RemoveConfig: "config"}
+REMOVALS: dict[type, Any] = {
+    CreateNetwork: RemoveNetwork,
+    CreateSecret: RemoveSecret,
+    CreateConfig: RemoveConfig,
+}
+
+
+# -- recording the steps
+
+
+def inverse(view: Reader, steps: Iterable[Step]) -> tuple[Step, ...]:
+    """Return the steps that undo ``steps``, which have not been applied to ``view`` yet. Changes of
+    labels are not undone, and removed old versions of secrets and configs are not restored."""
+    steps = tuple(steps)
+    gone = {one.id for one in steps if isinstance(one, RemoveSecret | RemoveConfig)}
+    return tuple(
+        back
+        for step in steps
+        if not (isinstance(step, RemoveSecret | RemoveConfig) and _is_old(view, step, gone))
+        for back in _inverse(view, step)
+    )
+
+
+def _is_old(view: Reader, step: RemoveSecret | RemoveConfig, gone: set[str]) -> bool:
+    """Return whether another version of the removed secret or config stays."""
+    kind = KINDS[step.__class__]
+    old = view.get(kind, step.id)
+    return old is not None and any(
+        one.id not in gone
+        and stack_name(one) == stack_name(old)
+        and version_of(one.spec.name)[0] == version_of(old.spec.name)[0]
+        for one in view.all(kind)
+    )
+
+
+def _inverse(view: Reader, step: Step) -> Iterator[Step]:
+    if isinstance(step, CreateService):
+        yield RemoveService(step.spec.name)
+    elif isinstance(step, UpdateService):
+        service = view.service(step.service_id)
+        if service is not None:
+            yield UpdateService(service.id, 0, _unlinked(view, service.spec))
+    elif isinstance(step, RemoveService):
+        service = view.service(step.service_id)
+        if service is not None:
+            yield CreateService(_unlinked(view, service.spec))
+    elif isinstance(step, RemoveNetwork):
+        if (network := view.network(step.id)) is not None:
+            yield CreateNetwork(network.spec)
+    elif isinstance(step, RemoveSecret):
+        if (secret := view.secret(step.id)) is not None:
+            yield CreateSecret(secret.spec, secret.payload, version_of=secret.version_of)
+    elif isinstance(step, RemoveConfig):
+        if (config := view.config(step.id)) is not None:
+            yield CreateConfig(config.spec, config.payload, version_of=config.version_of)
+    elif step.__class__ in REMOVALS:
+        made: Any = step
+        yield REMOVALS[step.__class__](made.spec.name)
+
+
+def _unlinked(view: Reader, spec: ServiceSpec) -> ServiceSpec:
+    """Return ``spec`` with its networks by name, because a recreated network has another id."""
+    return with_networks(spec, lambda id: view.name_of("network", id) or id)
+
+
+# -- rolling back
+
+
+def rollback_of(view: Reader, stack: str, *, is_own: bool = True) -> Together:
+    """Return the request that undoes the last change of a stack. A second rollback redoes the
+    change. Raises ``FailedPrecondition`` if there is nothing to undo.
+
+    In a swarm that pyswarm does not run itself (``is_own`` False), a deployment writes its services
+    one by one, so only a record tells which of them belong together."""
+    services = [one for one in view.services() if stack_name(one) == stack]
+    way = undo_plan(view, stack)
+    changed = _changed_since(services, way)
+    if len(changed) > 1 and not is_own:
+        names = ", ".join(one.spec.name for one in changed)
+        raise FailedPrecondition(
+            f"which services of stack {stack} were deployed together is not known here: {names}",
+            hint="roll them back one by one: service.rollback()",
+        )
+    last = max((one.spec_written for one in changed), default=0)
+    steps: tuple[Step, ...] = tuple(
+        UpdateService(one.id, one.version, rollback=True)
+        for one in changed
+        if one.spec_written == last
+    )
+    if steps or way is None:
+        request = Together(steps)
+    else:
+        steps = steps_back(view, way)
+        request = Together(steps, stack, inverse(view, steps))
+    if way is not None and not steps:
+        raise FailedPrecondition(f"stack {stack} is what it was before the last deployment already")
+    removed = [one for one in steps if isinstance(one, RemoveService)]
+    is_whole = len(removed) == len(services)
+    if not steps or (is_whole and not any(isinstance(one, CreateService) for one in steps)):
+        raise FailedPrecondition(
+            f"stack {stack} has nothing to go back to",
+            hint="its services were created by the last deployment: deploy other files, or remove",
+        )
+    return request
+
+
+def rest_of(view: Reader, request: Together) -> Together:
+    """Return the request that removes what ``request`` had to leave: the networks of removed
+    services, which their tasks still used."""
+    specs = [one.spec for one in request.back if isinstance(one, CreateService)]
+    used = used_by(view, ())
+    found = {
+        one.target: view.by_name("network", one.target) for s in specs for one in s.task.networks
+    }
+    steps = tuple(
+        RemoveNetwork(network.id)
+        for network in found.values()
+        if network and stack_name(network) == request.stack and network.id not in used
+    )
+    return Together(steps, request.stack, (*inverse(view, steps), *request.back))
+
+
+def _changed_since(services: Iterable[Service], way: UndoPlan | None) -> list[Service]:
+    """Return the services that were changed after the recorded deployment. The docker CLI writes
+    every service of its file, changed or not."""
+    since = way.version if way is not None else 0
+    before = {
+        one.service_id: one.spec
+        for one in (way.steps if way is not None else ())
+        if isinstance(one, UpdateService)
+    }
+    return [
+        one
+        for one in services
+        if one.spec_written > since and _is_changed(one) and not _is_back(one, before.get(one.id))
+    ]
+
+
+def _is_changed(service: Service) -> bool:
+    """Return whether the last write changed more than the number of replicas."""
+    old, new = service.previous_spec, service.spec
+    if old is None:
+        return False
+    if isinstance(old.mode, Replicated) and isinstance(new.mode, Replicated):
+        old = attrs.evolve(old, mode=new.mode)
+    return old != new
+
+
+def _is_back(service: Service, before: ServiceSpec | None) -> bool:
+    """Return whether the service has its spec from before the deployment again, after an automatic
+    rollback."""
+    if before is None:
+        return False
+    task = attrs.evolve(before.task, networks=service.spec.task.networks)  # names in the record
+    return service.spec == attrs.evolve(before, task=task)
+
+
+def steps_back(view: Reader, way: UndoPlan) -> tuple[Step, ...]:
+    """Return the steps of a rollback in a valid order, without those that would change nothing."""
+    made = [one for one in way.steps if one.__class__ in REMOVALS and not _exists(view, one)]
+    services = [change for one in way.steps for change in _service_step(view, one)]
+    steps: list[Step] = [*made, *services]
+    used = used_by(view, steps)
+    for one in way.steps:
+        if isinstance(one, RemoveNetwork | RemoveSecret | RemoveConfig):
+            found = view.by_name(KINDS[one.__class__], one.id)
+            if found is not None and found.id not in used:
+                steps.append(attrs.evolve(one, id=found.id))
+    return tuple(steps)
+
+
+def _exists(view: Reader, step: Any) -> bool:
+    return view.by_name(KINDS[REMOVALS[step.__class__]], step.spec.name) is not None
+
+
+def _service_step(view: Reader, step: Step) -> Iterator[Step]:
+    if isinstance(step, RemoveService):
+        service: Service | None = view.by_name("service", step.service_id)
+        if service is not None:
+            yield RemoveService(service.id)
+    elif isinstance(step, CreateService | UpdateService) and step.spec is not None:
+        spec = _linked(view, step.spec)
+        service = view.by_name("service", spec.name)
+        if service is None:
+            yield CreateService(spec)
+        elif says_same(spec, service.spec):
+            return
+        elif service.previous_spec is not None and says_same(spec, service.previous_spec):
+            yield UpdateService(service.id, service.version, rollback=True)
+        else:
+            yield UpdateService(service.id, service.version, spec)
+
+
+def _linked(view: Reader, spec: ServiceSpec) -> ServiceSpec:
+    """Return ``spec`` with the ids of networks, and without the ids of deleted secrets and configs:
+    the same request creates these again, under their names."""
+
+    def change(reference: Reference) -> Any:
+        kind, id, name, _ = named(reference)
+        there = view.name_of(kind, id)
+        return renamed(reference, id if there else "", there or name)
+
+    spec = with_networks(spec, partial(id_or_name, view))
+    return attrs.evolve(spec, task=with_references(spec.task, change))

@@ -1,0 +1,136 @@
+"""The addresses in use on each network that the managers administer.
+
+The managers administer networks that span nodes. Each node administers its own ``bridge``, ``host``
+and similar networks. A :class:`NetworkLeases` caches which object has which address of one network:
+services (virtual addresses), tasks, and the load balancer of each node. The store's objects say
+what is leased, and also where the search for a free address continues.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from pyswarm.errors import InvalidArgument
+from pyswarm.ipam import AddressesExhausted, AddressInUse, Subnet
+from pyswarm.model.objects import VXLAN_OPTION as VXLAN_OPTION, Network
+from pyswarm.orchestrator.recent import Age, Recent
+
+LOCAL_DRIVERS = ("bridge", "host", "macvlan", "ipvlan", "null", "none")
+"""Drivers of node-local networks: the managers allocate no addresses there."""
+
+
+def is_managed(network: Network) -> bool:
+    """Return whether the managers allocate this network's addresses."""
+    return network.spec.driver not in LOCAL_DRIVERS and not network.spec.config_from
+
+
+class NetworkLeases:
+    """The leases of one network. A holder is named by the kind and id of its object."""
+
+    __slots__ = ("_families", "_held", "_recent", "id")
+
+    def __init__(self, network: Network) -> None:
+        self.id = network.id
+        self._families: dict[bool, list[Subnet]] = {}  # False: IPv4, True: IPv6
+        for config in sorted(network.ipam, key=lambda config: ":" in config.subnet):
+            subnet = Subnet(config.subnet, config.gateway or None, config.range or None)
+            self._families.setdefault(":" in config.subnet, []).append(subnet)
+        self._held: dict[str, tuple[str, ...]] = {}
+        self._recent: Recent[tuple[str, ...]] = Recent()
+
+    def restore(self, holder: str, age: Age, addresses: Sequence[str], *, leased: bool) -> None:
+        """Record the addresses of an object in the store; without a lease if its task has ended."""
+        if not addresses:
+            return
+        self._recent.set(holder, age, tuple(addresses))
+        if leased and holder not in self._held:
+            for address in addresses:
+                self._subnet_of(address).allocate(address)
+            self._held[holder] = tuple(addresses)
+
+    @property
+    def used(self) -> int:
+        """The number of addresses that are not free, reserved ones among them."""
+        return sum(subnet.used for subnets in self._families.values() for subnet in subnets)
+
+    def holds(self, holder: str) -> bool:
+        return holder in self._held
+
+    def allocate(
+        self, holder: str, age: Age, wanted: Sequence[str] = (), *, first_only: bool = False
+    ) -> tuple[str, ...]:
+        """Lease one address of each address family, and return them with their prefix lengths.
+
+        ``wanted`` asks for particular addresses; ``first_only`` leases one address in all.
+
+        Raises:
+            AddressesExhausted, AddressInUse, AddressOutOfRange: nothing was leased.
+        """
+        assert holder not in self._held, f"{holder} has an address of {self.id} already"
+        found: list[str] = []
+        try:
+            for family, subnets in self._families.items():
+                names = [text for text in wanted if (":" in text) is family]
+                found.append(self._allocate_one(subnets, names))
+                if first_only:
+                    break
+        except (AddressesExhausted, AddressInUse, InvalidArgument):
+            for address in found:
+                self._subnet_of(address).release(address)
+            raise
+        self._held[holder] = tuple(found)
+        self._recent.set(holder, age, self._held[holder])
+        return self._held[holder]
+
+    def release(self, holder: str) -> bool:
+        """Free the holder's addresses, while its object still exists. True if it had any."""
+        addresses = self._held.pop(holder, ())
+        for address in addresses:
+            self._subnet_of(address).release(address)
+        return bool(addresses)
+
+    def forget(self, holder: str) -> bool:
+        """Free the holder's addresses and forget the holder. True if it had any."""
+        self._recent.drop(holder)
+        return self.release(holder)
+
+    def _allocate_one(self, subnets: list[Subnet], names: Sequence[str]) -> str:
+        if names:
+            subnet = self._subnet_of(names[0])
+            return subnet.with_prefix(subnet.allocate(names[0]))
+        _search_from(subnets, self._recent.last() or ())
+        for subnet in subnets[:-1]:
+            try:
+                return subnet.with_prefix(subnet.allocate())
+            except AddressesExhausted:
+                continue
+        return subnets[-1].with_prefix(subnets[-1].allocate())
+
+    def _subnet_of(self, address: str) -> Subnet:
+        every = [subnet for subnets in self._families.values() for subnet in subnets]
+        for subnet in every:
+            if _contains(subnet, address):
+                return subnet
+        return every[0]  # which raises the error that names the address
+
+
+def _search_from(subnets: Sequence[Subnet], last: Sequence[str]) -> None:
+    """Continue the search in each subnet after the last address allocated there."""
+    family = ":" in subnets[0].cidr
+    last = [address for address in last if (":" in address) is family]
+    if last and len(subnets) == 1:
+        subnets[0].search_after(last[0])
+        return
+    for subnet in subnets:
+        subnet.search_after(subnet.cidr.partition("/")[0])
+        for address in last:
+            if _contains(subnet, address):
+                subnet.search_after(address)
+
+
+def _contains(subnet: Subnet, address: str) -> bool:
+    try:
+        _ = address in subnet
+    except InvalidArgument:
+        return False
+    return True

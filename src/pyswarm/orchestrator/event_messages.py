@@ -1,0 +1,175 @@
+"""Sentences for people about changes of services, tasks and nodes.
+
+The web page, the commands and the demonstration take their sentences from here. A task's error is
+kept in Docker's words, which Docker's clients show and which people search for; :func:`plainly`
+says the same to someone who does not know them, and :func:`hindrance` prefers the node's note.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from pyswarm.machine import Reason
+from pyswarm.model import Node, Replicated, Service, Task, TaskState
+from pyswarm.model.backoff import retry_note
+from pyswarm.model.objects import UNHEALTHY_REASON
+from pyswarm.model.states import Availability, Role
+from pyswarm.model.step_notes import split
+from pyswarm.orchestrator.reasons import sentence
+
+EXIT = re.compile(r"task: non-zero exit \((-?\d+)\)(?:: )?(.*)", re.DOTALL)
+NOT_FOUND = re.compile(
+    r'exec: "([^"]+)": (?:stat .*: no such file or directory|executable file not found in \$PATH)'
+)
+ENDED_EARLY = re.compile(r" due to failure or early termination of task \S+")
+KNOWN_EXITS = {
+    134: " (it aborted itself)",
+    137: " (killed, perhaps for lack of memory)",
+    139: " (it crashed by a wrong access to memory)",
+    143: " (it was asked to end)",
+}
+"""What the codes of programs that a signal ended usually mean."""
+STARTS = {
+    "starting container failed: ": "the program could not be started: ",
+    "node restarted": "its node restarted",
+}
+
+STATES = {
+    TaskState.NEW: "waits for a node",
+    TaskState.PENDING: "waits for a node",
+    TaskState.ASSIGNED: "was given to {0}",
+    TaskState.ACCEPTED: "was given to {0}",
+    TaskState.PREPARING: "is being prepared on {0}",
+    TaskState.READY: "is about to start on {0}",
+    TaskState.STARTING: "is starting on {0}",
+    TaskState.RUNNING: "runs on {0}",
+    TaskState.COMPLETE: "has finished on {0}",
+    TaskState.SHUTDOWN: "has stopped on {0}",
+    TaskState.FAILED: "failed on {0}",
+    TaskState.REJECTED: "could not start on {0}",
+    TaskState.REMOVE: "is being removed from {0}",
+    TaskState.ORPHANED: "was given up, as {0} has been down for long",
+}
+"""What a task in each state does; ``{0}`` is its node."""
+
+STEPS = (TaskState.ACCEPTED, TaskState.PREPARING, TaskState.READY, TaskState.STARTING)
+"""Transient states on the way to RUNNING, of which people are not told."""
+
+
+def plainly(error: str) -> str:
+    """Return the error of a task, or the message of an update, in plain words.
+
+    A text without known words stays as it is.
+    """
+    if match := EXIT.fullmatch(error):
+        code, reason = match.groups()
+        if reason == UNHEALTHY_REASON:
+            return "its health check failed, so it was ended"
+        note = f": {reason}" if reason else KNOWN_EXITS.get(int(code), "")
+        return f"the program ended with exit code {code}{note}"
+    if match := NOT_FOUND.search(error):
+        return f"its program {match[1]} was not found"
+    for start, words in STARTS.items():
+        if error.startswith(start):
+            return words + error.removeprefix(start)
+    return ENDED_EARLY.sub(", since a task failed", error)
+
+
+def hindrance(task: Task) -> str:
+    """Describe why a task failed, or what it waits for; "" if it does neither."""
+    note = split(task.message)[1]
+    if task.state is TaskState.STARTING and not task.err:
+        return note or ("waits for its health check" if _is_checked(task) else "")
+    if note and task.err.endswith(UNHEALTHY_REASON):
+        return note
+    return plainly(task.err)
+
+
+def _is_checked(task: Task) -> bool:
+    """Return whether the service gives the task a health check; its image may have one too."""
+    container = task.spec.container
+    check = container.healthcheck if container is not None else None
+    return check is not None and check.test[:1] not in ((), ("NONE",))
+
+
+def label(task: Task, nodes: Mapping[str, str]) -> str:
+    """Return the short name of a task: ``web.3``, or ``web.node-2`` in a global service.
+
+    ``nodes`` has the host names by id.
+    """
+    return f"{task.service_name}.{task.slot or nodes.get(task.node_id, task.node_id)}"
+
+
+def doing(task: Task, nodes: Mapping[str, str]) -> str:
+    """Describe what a task does now, or how it ended: ``runs on node-2``."""
+    return STATES[task.state].format(nodes.get(task.node_id, task.node_id) or "a node")
+
+
+def told(old: Any, new: Any, because: Reason, nodes: Mapping[str, str]) -> str:
+    """Say what a change of an object means; "" if it is no news to a person.
+
+    ``old`` is None for a new object, ``new`` for a removed one.
+    """
+    match new if new is not None else old:
+        case Task():
+            return _of_task(old, new, because, nodes) if new is not None else ""
+        case Service():
+            return _of_service(old, new)
+        case Node():
+            return _of_node(old, new)
+    return ""
+
+
+def _of_task(old: Task | None, new: Task, because: Reason, nodes: Mapping[str, str]) -> str:
+    name = label(new, nodes)
+    if old is None and because.code == "retry":
+        return f"{name} {retry_note(new)}"
+    if old is not None and old.state is new.state and old.err == new.err:
+        if not old.desired_state <= TaskState.RUNNING < new.desired_state:
+            return ""
+        if new.state > TaskState.RUNNING:
+            return ""
+        named = Reason(because.code, tuple(nodes.get(str(one), one) for one in because.args))
+        return f"{name} is being stopped: {sentence(named)}"
+    if new.state in STEPS or (new.state <= TaskState.PENDING and not new.err):
+        return ""
+    if old is None and because.code == "restart" and new.node_id:
+        return f"{name} will start again on {nodes.get(new.node_id, new.node_id)}"
+    error = f": {hindrance(new)}" if new.err else ""
+    return f"{name} {doing(new, nodes)}{error}"
+
+
+def _of_service(old: Service | None, new: Service | None) -> str:
+    if new is None:
+        return f"{old.spec.name} was removed" if old is not None else ""
+    name = new.spec.name
+    if old is None:
+        return f"{name} was created"
+    if old.update_status != new.update_status and new.update_status is not None:
+        return f"{name}: {plainly(new.update_status.message)}"
+    if old.spec == new.spec:
+        return ""
+    before, after = old.spec.mode, new.spec.mode
+    if before != after and isinstance(before, Replicated) and isinstance(after, Replicated):
+        return f"{name} was scaled from {before.replicas} to {after.replicas} replicas"
+    return f"{name} was changed"
+
+
+def _of_node(old: Node | None, new: Node | None) -> str:
+    if new is None:
+        return f"{old.hostname or old.id} was removed" if old is not None else ""
+    name = new.hostname or new.id
+    if old is None or old.state is not new.state:
+        return f"{name} is {new.state}{f' ({new.message})' if new.message else ''}"
+    if old.spec.availability is not new.spec.availability:
+        takes = {
+            Availability.ACTIVE: "takes tasks again",
+            Availability.PAUSE: "takes no new tasks",
+            Availability.DRAIN: "was drained: its tasks go elsewhere",
+        }
+        return f"{name} {takes[new.spec.availability]}"
+    if old.role is not new.role:
+        return f"{name} is now a {'manager' if new.role is Role.MANAGER else 'worker'}"
+    return ""

@@ -1,0 +1,22 @@
+"""A replicated state machine for any application; see :class:`~.node.RaftNode`.
+
+Read in this order: ``statemachine`` (what an application provides), ``node``, ``lifecycle`` (how it
+is run), ``bootstrap`` (how it starts); ``handshake``, ``peers`` and ``addresses`` (the other
+members), ``transport`` below them; ``snapshots``, ``outcomes`` (what callers are told), ``clock``
+and ``metrics``.
+"""
+
+from __future__ import annotations
+
+from pyswarm.raft import DiskLost
+from pyswarm.raft.pipeline import RETRY_SECONDS as DISK_RETRY_SECONDS
+from pyswarm.raftnode.lifecycle import run_raft
+from pyswarm.raftnode.node import PROPOSE_SECONDS, SNAPSHOT_ENTRIES, RaftNode
+from pyswarm.raftnode.outcomes import RETRY_SECONDS
+from pyswarm.raftnode.statemachine import SlicedStateMachine, StateMachine
+from pyswarm.raftnode.transport import MemoryTransport, TcpTransport
+
+__all__ = [
+    "DISK_RETRY_SECONDS", "PROPOSE_SECONDS", "RETRY_SECONDS", "SNAPSHOT_ENTRIES", "DiskLost",
+    "MemoryTransport", "RaftNode", "SlicedStateMachine", "StateMachine", "TcpTransport", "run_raft",
+]  # fmt: skip

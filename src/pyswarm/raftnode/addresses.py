@@ -1,0 +1,160 @@
+"""The addresses of the members of a :class:`~pyswarm.raftnode.RaftNode` group."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from ipaddress import ip_address
+from logging import getLogger
+
+from pyswarm.errors import InvalidArgument
+from pyswarm.ioutil.addresses import is_here
+from pyswarm.raft import AddMember, MemberID, MembershipChange, UpdateMember
+from pyswarm.raft.configuration import Configuration
+
+logger = getLogger("pyswarm.raft")
+
+ADDRESSES_MAX = 64  # peers whose own statements of their addresses are remembered
+
+
+def is_anywhere(address: str) -> bool:
+    """Return whether ``address`` is a wildcard (``0.0.0.0:7001``, ``[::]:7001``): a member can
+    listen there, but a host that connects there reaches itself."""
+    try:
+        return ip_address(address.rpartition(":")[0].strip("[]")).is_unspecified
+    except ValueError:
+        return False
+
+
+def check_places(places: Mapping[str, str]) -> None:
+    """Check ``places`` (member → address) for wildcard addresses. Each host looks for such a member
+    on itself, which works only while all members are on one host. So this logs a warning, and
+    raises ``InvalidArgument`` if another member is evidently on another host."""
+    vague = next((who for who, address in places.items() if is_anywhere(address)), None)
+    if vague is None or len(places) == 1:
+        return
+    where = f"{vague} is listed at {places[vague]}, which means every host itself"
+    for who, address in places.items():
+        if is_elsewhere(address):
+            raise InvalidArgument(
+                f"raft: {vague} cannot be reached from {address} ({who}): {where}",
+                hint="name the address at which the others reach it, among the founders or by "
+                "UpdateMember; TcpTransport may listen at another one",
+            )
+    logger.warning("%s: all members must stay on this host", where)
+
+
+def is_elsewhere(address: str) -> bool:
+    """Return whether ``address`` has the IP address of another host. Names are not looked up."""
+    host = address.rpartition(":")[0].strip("[]")
+    try:
+        ip_address(host)
+    except ValueError:
+        return False
+    return not is_here(address)
+
+
+def check_change(change: MembershipChange, configuration: Configuration) -> None:
+    """Check the address that ``change`` gives a member as its context. Raises ``InvalidArgument``
+    if it has none, and checks the members after the change as :func:`check_places` does."""
+    if not isinstance(change, AddMember | UpdateMember):
+        return
+    try:
+        address = change.context.decode()
+    except UnicodeDecodeError:
+        address = ""
+    if not address:
+        raise InvalidArgument(
+            "raft: a member's context is its address", hint='AddMember(b"host:port")'
+        )
+    changed = change.id if isinstance(change, UpdateMember) else None
+    places = {
+        f"member {member.id}": member.context.decode(errors="replace")
+        for member in configuration.members
+        if member.id != changed
+    }
+    check_places(places | {f"member {changed}" if changed else "the new member": address})
+
+
+class Addresses:
+    """The members' addresses, from the log. Peers that the log does not name (a newcomer's leader,
+    removed members that still ask) state their own.
+
+    At its start, a member may be given another address for a peer than the log has. It tries both:
+    the group may have moved, or the program may still name the founders' first addresses. The peer
+    is where it says it is.
+    """
+
+    __slots__ = ("_configuration", "_given", "_left", "_listed", "_told")
+
+    def __init__(self, founders: Mapping[MemberID, str]) -> None:
+        self._given = dict(founders)
+        self._told = dict(founders)
+        self._left: dict[MemberID, str] = {}
+        """The address in the log of each peer that has moved to its given address."""
+        self._configuration: Configuration | None = None
+        self._listed: dict[MemberID | None, str] = {}
+        """The addresses in ``_configuration``, cached: every message needs one, and they rarely
+        change."""
+
+    def __len__(self) -> int:
+        return len(self._told)
+
+    def of(self, id: MemberID | None, configuration: Configuration) -> str | None:
+        """Return the address of ``id``; None if it is not known."""
+        if configuration is not self._configuration:
+            self._configuration = configuration
+            self._listed = {
+                member.id: self._place(member.id, member.context.decode(errors="replace"))
+                for member in configuration.members
+                if member.context
+            }
+        return self._listed.get(id) or (None if id is None else self._told.get(id))
+
+    def _place(self, id: MemberID, written: str) -> str:
+        return self._given[id] if self._left.get(id) == written else written
+
+    def other(self, id: MemberID | None, address: str) -> str | None:
+        """Return another address to try if ``id`` does not answer at ``address``."""
+        given = None if id is None else self._given.get(id)
+        return given if given != address else None
+
+    def own(self, id: MemberID, configuration: Configuration, listens: str) -> str:
+        """Return the address that a member with a wildcard address tells the others: the one in the
+        log, or the given one if it has moved there."""
+        listed = self.of(id, configuration) or listens
+        given = self.other(id, listed)
+        port = listens.rpartition(":")[2]
+        if given is None or (listed.rpartition(":")[2] == port and is_here(listed)):
+            return listed
+        return given
+
+    def moved(self, own: MemberID, at: str, configuration: Configuration) -> list[UpdateMember]:
+        """Return the changes that record the members' new addresses in the log. This member,
+        ``own``, is reached ``at``."""
+        news = []
+        for member in configuration.members:
+            written, given = member.context.decode(errors="replace"), self._given.get(member.id)
+            has_left = self._left.get(member.id) == written or (member.id == own and at == given)
+            if given is not None and given != written and has_left:
+                news.append(UpdateMember(member.id, given.encode()))
+        return news
+
+    def confirm(self, id: MemberID, address: str, configuration: Configuration) -> None:
+        """Record that the peer ``id`` was heard, and gives ``address`` as its own."""
+        listed = self.of(id, configuration)
+        if id not in self._listed or listed is None or listed == address:
+            return
+        if address == self._given.get(id):
+            self._left[id], self._listed[id] = listed, address
+        elif address == self._left.get(id):
+            self._listed[id] = self._left.pop(id)
+
+    def note(self, id: MemberID, address: object) -> None:
+        """Note the address that a peer gives for itself. Raises ``InvalidArgument``."""
+        if not isinstance(address, str):
+            raise InvalidArgument("a member's address must be a text: host:port")
+        if self._told.get(id) == address:
+            return
+        self._told[id] = address
+        if len(self._told) > ADDRESSES_MAX:
+            del self._told[next(iter(self._told))]

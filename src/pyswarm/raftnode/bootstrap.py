@@ -1,0 +1,117 @@
+"""The start of a :class:`~pyswarm.raftnode.RaftNode`: with nothing, or from its disk.
+
+A group that has lost its majority for good continues from one member's disk, as a group of one. The
+entry that records this is on disk before that member sends anything: see ``raft/disaster.py`` for
+what is kept, and why.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import attrs
+
+from pyswarm.env import Rng, system_entropy
+from pyswarm.errors import InvalidArgument
+from pyswarm.ioutil.waiter import Waiter
+from pyswarm.raft import (
+    Configuration,
+    HardState,
+    Member,
+    MemberID,
+    RaftConfig,
+    Replica,
+    force_new_cluster,
+    new_epoch,
+)
+from pyswarm.raftnode.addresses import check_places, is_anywhere
+from pyswarm.raftnode.statemachine import AnyStateMachine, MachineFailed, restore
+from pyswarm.storage.protocol import Batch, LogStorage, Recovered
+
+
+@attrs.frozen
+class InitialState:
+    """A member that has not sent anything yet."""
+
+    replica: Replica
+    notes: tuple[str, ...]
+    unwritten: Batch | None = None
+    """Must be on disk before the replica is driven."""
+
+
+def begin(
+    machine: AnyStateMachine,
+    storage: LogStorage,
+    config: RaftConfig,
+    rng: Rng,
+    *,
+    founders: Mapping[MemberID, str],
+    epoch: int,
+    forced_at: str | None,
+) -> InitialState:
+    """Read the disk (blocking) and make the replica. With ``forced_at``, the address of this
+    member, it is the only member of a new group.
+
+    Raises what ``LogStorage.load`` raises, and ``FailedPrecondition`` if there is nothing to make a
+    new group of.
+    """
+    found = storage.load()
+    unwritten = None
+    if forced_at is not None:
+        found, unwritten = alone(config.id, found, forced_at)
+    if found.is_empty:
+        return InitialState(newcomer(config, rng, founders, epoch), found.notes)
+    if found.snapshot is not None:
+        try:
+            for _ in restore(machine, found.snapshot.chunks):
+                pass  # nobody waits for this member yet
+        except MachineFailed as failure:
+            assert failure.__cause__ is not None
+            failure.__cause__.add_note(failure.message)
+            raise failure.__cause__ from None
+    replica = Replica(
+        config,
+        rng,
+        hard_state=found.hard_state,
+        snapshot=found.snapshot,
+        entries=found.entries,
+        counts_starts=True,
+    )
+    return InitialState(replica, found.notes, unwritten)
+
+
+def newcomer(config: RaftConfig, rng: Rng, founders: Mapping[MemberID, str], epoch: int) -> Replica:
+    """Return the replica of a founder, or of a joining member, which knows only the group's epoch.
+    Raises ``InvalidArgument``."""
+    if not founders:
+        return Replica(config, rng, hard_state=HardState(epoch=epoch), counts_starts=True)
+    if config.id not in founders:
+        raise InvalidArgument(f"raft: member {config.id} is not among the founders")
+    check_places({f"member {id}": address for id, address in founders.items()})
+    members = tuple(Member(id, True, founders[id].encode()) for id in sorted(founders))
+    configuration = Configuration(members, max(founders) + 1, epoch)
+    return Replica(config, rng, bootstrap=configuration, counts_starts=True)
+
+
+def alone(id: MemberID, found: Recovered, address: str) -> tuple[Recovered, Batch]:
+    """Return what the disk holds once this member is a group of its own, and the batch that makes
+    it so."""
+    forced = force_new_cluster(
+        id,
+        found.hard_state,
+        found.snapshot,
+        found.entries,
+        epoch=new_epoch(found.hard_state.epoch, system_entropy),
+        context=None if is_anywhere(address) else address.encode(),
+    )
+    entries = (*found.entries, *forced.entries)
+    after = attrs.evolve(found, hard_state=forced.hard_state, entries=entries)
+    return after, Batch(forced.hard_state, forced.entries)
+
+
+async def written(storage: LogStorage, batch: Batch) -> BaseException | None:
+    """Write ``batch``; return the error, or None once it is on disk."""
+    waiter = Waiter()
+    storage.submit(batch, waiter.answer)
+    error: BaseException | None = await waiter.wait()
+    return error

@@ -1,0 +1,69 @@
+"""Forwards a follower's proposals to the leader, which answers with their index and term."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from pyswarm.errors import SwarmError, from_wire
+from pyswarm.ioutil.waiter import Waiter
+from pyswarm.raft import Entry, Replica
+from pyswarm.raftnode.outcomes import displaced
+from pyswarm.raftnode.peers import Frame, Peers
+
+RECENT_RESULTS = 4096
+"""Results of applied entries that are kept for proposals whose index is not known here yet."""
+
+
+class Forwarder:
+    """Both ends of forwarded proposals on one member."""
+
+    def __init__(self, replica: Replica, peers: Peers) -> None:
+        self._replica, self._peers = replica, peers
+        self.waiting: dict[int, Waiter] = {}  # by request
+        self._number = 0
+        self._recent: dict[int, tuple[int, Any, BaseException | None]] = {}  # by index
+
+    async def forward(
+        self, address: str, command: bytes, committed: Callable[[int, int], Awaitable[Any]]
+    ) -> Any:
+        """Return the result of a command. ``committed(index, term)`` waits for it, unless it came
+        before the leader's answer. Raises the leader's refusal, and what ``apply`` raised."""
+        number = self._number = self._number + 1
+        waiter = self.waiting[number] = Waiter()
+        try:
+            self._peers.send(address, Frame.FORWARD, (number, command), to=self._replica.leader)
+            index, term = await waiter.wait()
+            result = self._recent.get(index)
+        finally:
+            del self.waiting[number]
+            if not self.waiting:
+                self._recent.clear()
+        if result is None:
+            return await committed(index, term)
+        applied_term, value, error = result
+        if applied_term != term:
+            raise displaced()
+        if error is not None:
+            raise error
+        return value
+
+    def remember(self, entry: Entry, value: Any, error: BaseException | None) -> None:
+        """Keep the result of ``entry``: it may be a proposal that this member forwarded, and the
+        leader's answer is still on its way."""
+        self._recent[entry.index] = (entry.term, value, error)
+        if len(self._recent) > RECENT_RESULTS:
+            del self._recent[next(iter(self._recent))]
+
+    def on_forward(self, address: str, number: int, command: bytes) -> None:
+        try:
+            index = self._replica.propose(command)
+        except SwarmError as error:
+            self._peers.send(address, Frame.ANSWER, (number, None, error.to_wire()))
+        else:
+            self._peers.send(address, Frame.ANSWER, (number, (index, self._replica.term), None))
+
+    def on_answer(self, number: int, place: tuple[int, int] | None, error: Any) -> None:
+        waiter = self.waiting.get(number)
+        if waiter is not None:
+            waiter.answer(place, None if error is None else from_wire(error))

@@ -1,0 +1,575 @@
+"""A replicated state machine for any application: Raft, a log on disk, and a transport, on trio.
+
+    class Counter:
+        value = 0
+        def apply(self, command: bytes) -> int:
+            self.value += int(command)
+            return self.value
+        def snapshot(self) -> bytes: return b"%d" % self.value
+        def restore(self, data: bytes) -> None: self.value = int(data)
+
+    async with run_raft(RaftNode(Counter(), storage, transport, id=1, founders=addresses)) as node:
+        print(await node.propose(b"5"))
+
+Every member calls ``apply`` with the same commands in the same order, and the result must depend on
+them alone. ``propose`` returns (or raises) what ``apply`` did on the proposing member.
+
+Any member takes proposals: a follower forwards them to the leader, learns index and term, and
+answers once it has applied that entry itself. If the leader is lost in between, ``propose`` raises
+``Unavailable`` with ``outcome="unknown"``: the command may still be applied.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from math import inf
+from typing import Any
+
+import attrs
+import msgpack
+import trio
+
+from pyswarm.env import Rng, system_entropy
+from pyswarm.errors import InvalidArgument, SwarmError, Unavailable
+from pyswarm.ioutil.waiter import IdleHook, Waiter, Wakeup, checked_timeout
+from pyswarm.raft import (
+    TICK_SECONDS,
+    AddMember,
+    DiskLost,
+    Entry,
+    EntryKind,
+    MemberID,
+    MembershipChange,
+    Pipeline,
+    PromoteMember,
+    RaftConfig,
+    Ready,
+)
+from pyswarm.raft.configuration import decode_configuration
+from pyswarm.raft.log import NORMAL
+from pyswarm.raft.status import Status
+from pyswarm.raft.wire import from_form
+from pyswarm.raftnode.addresses import Addresses, check_change
+from pyswarm.raftnode.bootstrap import begin, written
+from pyswarm.raftnode.clock import TickClock
+from pyswarm.raftnode.forwarder import Forwarder
+from pyswarm.raftnode.metrics import RaftMetrics
+from pyswarm.raftnode.outcomes import (
+    RETRY_SECONDS,
+    displaced,
+    expire,
+    lost,
+    stopped,
+    tell_readers,
+    within,
+)
+from pyswarm.raftnode.peers import LONE_WAITERS, MESSAGE, PUMP_ENTRIES, Frame, Peers
+from pyswarm.raftnode.snapshots import Snapshots
+from pyswarm.raftnode.statemachine import AnyStateMachine, MachineFailed, check_machine
+from pyswarm.raftnode.transport import PolledTransport, RaftTransport
+from pyswarm.storage.errors import DiskFull, WriteFailed
+from pyswarm.storage.protocol import Batch, LogStorage, PolledStorage, Timed
+
+SNAPSHOT_ENTRIES = 10_000
+"""Entries applied between two snapshots."""
+PROPOSE_SECONDS = 10.0
+"""The default timeout of a proposal."""
+
+
+class RaftNode:
+    """One member, run by :func:`run_raft`.
+
+    ``founders`` (id → address, the same on all) starts a group if the storage is empty. A member
+    that joins later has none, but the id that ``change(AddMember(...))`` gave it, and the group's
+    ``epoch``. ``force_new_cluster`` starts a new group from this member's storage, when a majority
+    is lost for good. Raises what the storage's ``load`` raises, and ``FailedPrecondition`` if there
+    is nothing to start a group from.
+    """
+
+    def __init__(
+        self,
+        machine: AnyStateMachine,
+        storage: LogStorage,
+        transport: RaftTransport,
+        *,
+        id: MemberID,
+        founders: Mapping[MemberID, str] | None = None,
+        epoch: int = 0,
+        config: RaftConfig | None = None,
+        tick_seconds: float = TICK_SECONDS,
+        snapshot_entries: int = SNAPSHOT_ENTRIES,
+        rng: Rng | None = None,
+        force_new_cluster: bool = False,
+    ) -> None:
+        check_machine(machine)
+        self.machine = machine
+        self.storage = storage
+        self.transport = transport
+        self.failure: DiskFull | WriteFailed | DiskLost | MachineFailed | None = None
+        """The error that stopped this member."""
+        beginning = begin(
+            machine,
+            storage,
+            attrs.evolve(config, id=id) if config is not None else RaftConfig(id=id),
+            rng or Rng(system_entropy(16)),
+            founders=founders or {},
+            epoch=epoch,
+            forced_at=transport.address if force_new_cluster else None,
+        )
+        replica = self.replica = beginning.replica
+        self.notes = beginning.notes
+        """Repairs of the disk's files when this member started."""
+        self._unwritten = beginning.unwritten
+        self._addresses = Addresses(founders or {})
+        replica.keeps_news = True
+        self._peers = Peers(replica, transport, self._addresses, storage)
+        self._wakeup = Wakeup()
+        self._problem: Exception | None = None  # `drive` raises it
+        self._is_driven = self._is_pumping = False
+        self._proposed = 0  # since the last pump
+        self._answered = 0  # proposals among the last entries applied
+        self._clock = TickClock(self.replica, tick_seconds)
+        self._pipeline = Pipeline(replica)
+        self._polled = storage if isinstance(storage, PolledStorage) else None
+        self._polled_peers = transport if isinstance(transport, PolledTransport) else None
+        self._waiting: dict[int, Waiter] = {}  # by index
+        self._forwarder = Forwarder(replica, self._peers)
+        self._reading: dict[int, Waiter] = {}
+        self._number = 0
+        self._led_by: MemberID | None = None
+        self._applied = self.replica.applied_index
+        self._late: deque[Ready] = deque()  # a leader's snapshot, and what waits for it
+        self._snapshots = Snapshots(
+            machine, replica, storage, snapshot_entries, self._wakeup.notify
+        )
+        self._proposals = 0  # for metrics
+        self._stopped = trio.Event()
+
+    # -- for callers
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this member leads and has all entries committed before its term."""
+        return self.replica.is_leader_ready and not self._late
+
+    @property
+    def leader(self) -> MemberID | None:
+        """The leader, if this member knows it."""
+        return self.replica.leader
+
+    @property
+    def refused(self) -> Mapping[str, SwarmError]:
+        """The reasons for refusing peers, by address: ``IncompatiblePeer``, ``DiskLost``."""
+        return self._peers.refused
+
+    def status(self) -> Status:
+        """Return term, role, commit, applied, followers and their lag."""
+        return attrs.evolve(self.replica.status(), applied_index=self._applied)
+
+    def metrics(self) -> RaftMetrics:
+        """Return the status, and counts since this member started."""
+        timed = self.storage if isinstance(self.storage, Timed) else None
+        return RaftMetrics(
+            self.status(),
+            timed.sync_times.histogram() if timed else None,
+            self._proposals,
+            self._snapshots.taken,
+            self._snapshots.installed,
+        )
+
+    async def propose(self, command: bytes, *, timeout: float = PROPOSE_SECONDS) -> Any:
+        """Apply ``command`` on all members; return the result of ``apply`` here.
+
+        Raises what ``apply`` raised, ``Unavailable`` (``outcome`` tells whether it may be applied),
+        ``ResourceExhausted``, and ``InvalidArgument`` if ``command`` is not bytes.
+        """
+        clock, replica = self._clock, self.replica
+        if not self._proposed:  # else another caller of this round has done so
+            clock.refresh()
+        deadline = clock.now + (timeout if timeout is PROPOSE_SECONDS else checked_timeout(timeout))
+        try:  # the leader's fast path; errors take the slow one
+            return await self._expect(replica.propose(command), replica.term, deadline).wait()
+        except Unavailable as error:
+            if error.outcome == "unknown":
+                raise
+        return await self._within(timeout, partial(self._propose_once, command))
+
+    async def change(self, change: MembershipChange, *, timeout: float = PROPOSE_SECONDS) -> Any:
+        """Change the membership, on the leader; return the ``Configuration`` once it is committed.
+
+        A learner that is to vote is given ``timeout`` seconds to catch up with the log. Raises
+        ``Unavailable`` (on another member, after ``timeout``: ``details["leader"]`` names the
+        leader) and what ``Replica.propose_membership`` raises.
+        """
+        check_change(change, self.replica.configuration)
+        with trio.move_on_after(checked_timeout(timeout)):
+            while type(change) is PromoteMember and self._is_behind(change.id):  # noqa: ASYNC110
+                await trio.sleep(RETRY_SECONDS)
+
+        async def once(change: MembershipChange) -> Any:
+            index = self.replica.propose_membership(change)
+            return await self._committed(index, self.replica.term)
+
+        if type(change) is AddMember and self.is_leader:  # newcomers learn addresses from the log
+            for moved in self._peers.moved():
+                await self._within(timeout, partial(once, moved))
+        return await self._within(timeout, partial(once, change))
+
+    def _is_behind(self, id: MemberID) -> bool:
+        """Return whether a learner lags, as far as the leader knows."""
+        learning = self.is_leader and id in self.replica.configuration.learners
+        return learning and id not in self.replica.caught_up()
+
+    async def promote(self, id: MemberID, *, timeout: float = PROPOSE_SECONDS) -> Any:
+        """Make a learner a voter, by ``change(PromoteMember(id))``. That completes its joining."""
+        return await self.change(PromoteMember(id), timeout=timeout)
+
+    async def read(self, *, timeout: float = PROPOSE_SECONDS) -> None:
+        """Wait until this member's state includes everything committed before the call: a read of
+        the machine then is linearizable. Raises ``Unavailable``."""
+        await self._within(timeout, self._read_once)
+
+    async def transfer_leadership(self, to: MemberID | None = None) -> None:
+        """Transfer leadership. Raises what ``Replica.transfer_leadership`` raises."""
+        self.replica.transfer_leadership(to)
+        self._wakeup.notify()
+        await trio.lowlevel.checkpoint()
+
+    async def _within(self, timeout: float, once: Callable[[], Any]) -> Any:
+        return await within(timeout, once, self._stopped, lambda: stopped(self.failure))
+
+    async def _propose_once(self, command: bytes) -> Any:
+        leader = self.replica.leader
+        if leader == self.replica.id:
+            return await self._committed(self.replica.propose(command), self.replica.term)
+        address = self._addresses.of(leader, self.replica.configuration)
+        if address is None:
+            raise Unavailable("raft: there is no leader")
+        self._wakeup.notify()  # the next pump sends the frame
+        return await self._forwarder.forward(address, command, self._committed)
+
+    async def _committed(self, index: int, term: int) -> Any:
+        """Wait for the result of applying the entry at ``index`` and ``term`` here."""
+        if index <= self._applied:
+            raise lost()
+        return await self._expect(index, term, inf).wait()
+
+    def _expect(self, index: int, term: int, deadline: float) -> Waiter:
+        """Return the waiter for that result. An abandoned waiter stays until its entry is
+        applied."""
+        if not self._is_driven and self._stopped.is_set():
+            raise stopped(self.failure, outcome="unknown")
+        waiter = self._waiting[index] = Waiter(term, deadline)
+        self._proposed += 1
+        if self._proposed >= PUMP_ENTRIES or (self._answered <= 1 and len(self._waiting) == 1):
+            self._pump()
+            if self._polled_peers is not None and self._is_driven and not self._pipeline.waiting:
+                self._polled_peers.poll()  # near followers have answered while this member wrote
+        elif not self._wakeup.is_pending:
+            self._wakeup.notify()
+        return waiter
+
+    async def _read_once(self) -> None:
+        if self._stopped.is_set():
+            raise stopped(self.failure)
+        number = self._number = self._number + 1
+        waiter = self._reading[number] = Waiter()
+        try:
+            self._clock.refresh()
+            self.replica.read_index(number)
+            self._wakeup.notify()
+            await waiter.wait()
+        finally:
+            self._reading.pop(number, None)
+
+    @trio.lowlevel.enable_ki_protection
+    def receive(self, frames: Sequence[bytes]) -> None:
+        """Handle frames that arrived together; malformed ones are dropped."""
+        self._clock.refresh()
+        for frame in frames:
+            self._take(frame)
+        if self._pipeline.waiting:
+            self._poll_disk()
+        if self.replica.is_idle and not self._peers.has_unsent:
+            return  # another follower's answer sufficed
+        if len(self._waiting) <= LONE_WAITERS:
+            self._pump()
+        else:
+            self._wakeup.notify()
+
+    def _take(self, frame: bytes) -> None:
+        try:
+            address, kind, content = msgpack.unpackb(frame, use_list=False)
+            if (speaker := self._peers.speaker(address, kind, content)) is None:
+                return
+            if kind == MESSAGE:
+                message = from_form(content)
+                if message.from_ == speaker:
+                    self._addresses.note(message.from_, address)
+                    self.replica.step(message)
+            elif kind == Frame.FORWARD:
+                self._forwarder.on_forward(address, *content)
+            elif kind == Frame.ANSWER:
+                self._forwarder.on_answer(*content)
+        except DiskLost as lost:
+            self._fail(lost)
+        except (InvalidArgument, ValueError, TypeError, msgpack.UnpackException):
+            return
+
+    def _fail(self, failure: DiskLost | MachineFailed) -> None:
+        """Stop this member: its disk has lost promises, or its state machine failed."""
+        self.failure, self._pipeline = failure, Pipeline(self.replica)
+        self._stop()
+
+    # -- driving the replica
+
+    async def drive(self) -> None:
+        """Run the replica with ticks and inputs, until cancelled or removed."""
+        if self._unwritten is not None:
+            error = await written(self.storage, self._unwritten)
+            if error is not None:
+                self.failure = error if isinstance(error, DiskFull | WriteFailed) else None
+                self.end()
+                raise error
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._tick)
+            self._is_driven = self._wakeup.is_pending = True
+            lull = IdleHook(lambda: self.replica.has_news, self._wakeup.wake)
+            trio.lowlevel.add_instrument(lull)
+            try:
+                await self._heed()
+            finally:
+                self._is_driven = False
+                trio.lowlevel.remove_instrument(lull)
+            nursery.cancel_scope.cancel()
+        self.end()  # removed, or without its disk, it answers no more callers
+        if (problem := self.failure or self._problem) is not None:
+            raise problem
+
+    async def _heed(self) -> None:
+        while not self._stopped.is_set():
+            if self._wakeup.is_pending:
+                self._pump()
+            if self._late or self._snapshots.is_at_work:
+                await trio.lowlevel.cancel_shielded_checkpoint()  # other tasks run first
+                try:
+                    self._catch_up()
+                except Exception as problem:
+                    self._break(problem)
+                continue
+            await self._wakeup.wait()
+            if self.replica.has_news and not self._wakeup.is_pending:  # the loop would sleep
+                self.replica.keeps_news = False
+                self._pump()
+                self.replica.keeps_news = True
+
+    async def _tick(self) -> None:
+        self._clock.start()
+        while True:
+            await self._clock.nap(watchful=self._is_watchful())
+            now = self._clock.now
+            self._poll_disk()
+            expire(self._waiting, now)
+            for ready in self._pipeline.due(now):
+                self._write(ready)
+            self._pump()
+
+    def _is_watchful(self) -> bool:
+        """Return whether a deadline is pending."""
+        return bool(self._waiting) or self._pipeline.retry_at is not None
+
+    @trio.lowlevel.enable_ki_protection
+    def _pump(self) -> None:
+        """Carry out the replica's instructions in the task that changed something, since waking
+        another one takes longer. So ``drive`` raises the state machine's exceptions, not the
+        caller."""
+        if not self._is_driven:
+            return
+        self._wakeup.is_pending = False
+        try:
+            self._pump_all()
+        except Exception as problem:
+            self._break(problem)
+
+    def _break(self, problem: Exception) -> None:
+        if isinstance(problem, DiskLost | MachineFailed):
+            self._fail(problem)
+        else:
+            self._problem = self._problem or problem
+            self._stop()
+
+    def _stop(self) -> None:
+        self._is_driven = False
+        self._stopped.set()
+        self._wakeup.wake()
+
+    def _pump_all(self) -> None:
+        replica, self._proposed = self.replica, 0
+        if not replica.is_idle:
+            self._is_pumping = True
+            try:
+                while not replica.is_idle and (ready := replica.ready()) is not None:
+                    self._do(ready)
+            finally:
+                self._is_pumping = False
+            if not self._late:
+                self._snapshots.take_if_due(self._applied)
+            if self._late or self._snapshots.is_at_work:
+                self._wakeup.wake()
+        if self._peers.has_unsent:
+            self._peers.flush()
+        before, self._led_by = self._led_by, replica.leader
+        if before != self._led_by and before is not None:
+            self._lose_waiters(before == replica.id)
+        self._clock.hurry(watchful=self._is_watchful())
+
+    def _do(self, ready: Ready) -> None:
+        """Send to the followers first: their work takes longest. Then answer callers here, then
+        write to the disk, which may block the loop. What nobody waits for, such as a follower's
+        state machine, comes after the acknowledgement."""
+        if ready.messages:
+            self._peers.post(ready.messages)
+        if ready.lost_disks:
+            self._peers.note_losses(ready.lost_disks)
+        if self._pipeline.is_clear(ready):
+            if ready.messages_after_sync:
+                self._peers.post(ready.messages_after_sync)
+            self.replica.advance(ready)
+            self._carry_out(ready)
+        elif not self._pipeline.take(ready):
+            if ready.messages_after_sync:
+                self._poll_disk()
+            self._keep_promises(0)
+            self._carry_out(ready)
+        elif self._waiting or self._reading:
+            self._carry_out(ready)
+            self._write(ready)
+        else:
+            self._write(ready)
+            self._carry_out(ready)
+        if ready.removed:
+            self._stop()
+
+    def _write(self, ready: Ready) -> None:
+        batch = Batch(ready.hard_state, ready.entries, ready.snapshot)
+        if self._polled is not None:
+            if ready.messages_after_sync or ready.hard_state or self.replica.awaits_disk:
+                self._polled.notifies = True
+            elif self._pipeline.waiting[0] is ready:  # no earlier write is pending
+                self._polled.notifies = False
+        self.storage.submit(batch, partial(self._written, ready), prompt=True)
+
+    def _poll_disk(self) -> None:
+        """Take in what the disk has answered since the last call. A pump must follow."""
+        if self._polled is not None and self._pipeline.waiting:
+            if self.replica.awaits_disk:
+                self._polled.notifies = True
+            before, self._is_pumping = self._is_pumping, True
+            try:
+                self._polled.poll()
+            finally:
+                self._is_pumping = before
+
+    def _written(self, ready: Ready, error: BaseException | None) -> None:
+        pipeline = self._pipeline
+        if isinstance(error, WriteFailed):
+            self.failure = error  # only a restart can tell what is on the disk
+            self._stop()
+        if error is not None:
+            pipeline.refused(trio.current_time())
+        else:
+            self._keep_promises(ready.number)
+            if pipeline.is_refused:
+                for held in pipeline.recovered():
+                    self._write(held)
+        if self._is_pumping:
+            return  # the pump under way handles the rest
+        if pipeline.waiting:
+            self._wakeup.notify()
+        else:
+            self._pump()  # no other answer is due, so there is nothing to combine
+
+    def _keep_promises(self, number: int) -> None:
+        """Send what had to wait for the disk (votes, acknowledgements), for Readys up to
+        ``number``, before anything else."""
+        safe = self._pipeline.safe(number)
+        for ready in safe:
+            if ready.messages_after_sync:
+                self._peers.post(ready.messages_after_sync)
+        for ready in safe:
+            self.replica.advance(ready)
+
+    def _catch_up(self) -> None:
+        """Do the next slice of a snapshot, or carry out the next Ready that waited for a leader's
+        one."""
+        late, snapshots = self._late, self._snapshots
+        if late and (snapshot := late[0].restore) is not None:
+            snapshots.restore(snapshot)
+            late[0] = attrs.evolve(late[0], restore=None)
+        elif not snapshots.is_at_work:
+            self._carry_out_now(late.popleft())
+        elif (index := snapshots.step()) is not None:
+            self._applied = index
+            for covered in [one for one in self._waiting if one <= index]:
+                self._waiting.pop(covered).answer(None, lost())
+
+    def _carry_out(self, ready: Ready) -> None:
+        if self._late or ready.restore is not None:
+            self._late.append(ready)
+        elif ready.committed or self._reading:
+            self._carry_out_now(ready)
+
+    def _carry_out_now(self, ready: Ready) -> None:
+        if ready.committed:
+            self._apply(ready.committed)
+        if self._reading:
+            tell_readers(self._reading, ready)
+
+    def _apply(self, entries: tuple[Entry, ...]) -> None:
+        waiting, size, answered = self._waiting, 0, 0
+        apply = self.machine.apply
+        for entry in entries:
+            index, term, kind, data = entry
+            size += len(data)
+            value = error = None
+            if kind is NORMAL:
+                try:
+                    value = apply(data)
+                except Exception as refusal:
+                    error = refusal
+            elif kind == EntryKind.MEMBERSHIP:
+                value = decode_configuration(data)
+            waiter = waiting.pop(index, None)
+            if waiter is None:
+                if self._forwarder.waiting:
+                    self._forwarder.remember(entry, value, error)
+            elif waiter.term == term:
+                answered += 1
+                waiter.answer(value, error)
+            else:
+                waiter.answer(None, displaced())
+        self._applied = index
+        self._answered = answered
+        self._proposals += answered
+        self._snapshots.applied(len(entries), size)
+
+    def _lose_waiters(self, was_leader: bool) -> None:
+        """Fail the proposals that a change of leaders may have lost: forwarded ones without an
+        index, and all if this member was the leader. Others are answered when their entry is
+        applied."""
+        for waiter in self._forwarder.waiting.values():
+            waiter.answer(None, lost())
+        if was_leader:
+            waiting, self._waiting = self._waiting, {}
+            for waiter in waiting.values():
+                waiter.answer(None, lost())
+
+    def end(self) -> None:
+        """Fail all waiting callers: the member has stopped."""
+        self._is_driven = False
+        self._stopped.set()
+        for waiters in (self._waiting, self._forwarder.waiting, self._reading):
+            for waiter in waiters.values():
+                waiter.answer(None, stopped(self.failure, outcome="unknown"))

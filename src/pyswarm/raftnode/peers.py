@@ -1,0 +1,195 @@
+"""The frames that a :class:`~pyswarm.raftnode.RaftNode` sends to its peers, and when.
+
+Every message costs its sender and its receiver time. So *news*, heartbeats that only tell of a
+commit, wait a moment: a caller that was just answered often proposes again, and that append tells
+the followers too. If nobody proposes, the news are sent by themselves. They do not wait for another
+follower's reply: that follower may be far away, or lost, and a read or a forwarded proposal needs
+the news.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from enum import IntEnum
+from types import MappingProxyType
+from typing import Any
+
+import msgpack
+import trio
+
+from pyswarm.errors import SwarmError
+from pyswarm.raft import DiskLost, Entry, MemberID, Replica, UpdateMember
+from pyswarm.raft.message import AppendEntries, Message
+from pyswarm.raft.wire import to_form
+from pyswarm.raftnode.addresses import Addresses, is_anywhere
+from pyswarm.raftnode.handshake import Handshake, Handshakes
+from pyswarm.raftnode.transport import RaftTransport
+from pyswarm.storage.protocol import HasStorageId, LogStorage
+
+LONE_WAITERS = 4
+"""With at most so many proposals under way, peers are answered at once. With more, it pays to wait
+one round of the loop and answer all their messages together."""
+
+PUMP_ENTRIES = 128
+"""After so many proposals they are sent, even while more are being made, so that with very many
+callers the followers and the disks can begin with the first ones."""
+
+SHARED_ENTRIES_MIN = 8  # fewer entries are packed faster than they are shared
+
+
+class Frame(IntEnum):
+    """The kind of a frame."""
+
+    MESSAGE = 0
+    """A replica's message."""
+    FORWARD = 1
+    """A proposal, to the leader."""
+    ANSWER = 2
+    """The outcome of a forwarded proposal."""
+    HANDSHAKE = 3
+    """The sender's version, id and disk: see :mod:`~pyswarm.raftnode.handshake`."""
+    REFUSAL = 4
+    """Tells a member with another disk than before that it is refused."""
+
+
+MESSAGE, _HANDSHAKE, _REFUSAL = int(Frame.MESSAGE), int(Frame.HANDSHAKE), int(Frame.REFUSAL)
+"""Plain integers, which are quick to find and to compare, for each frame."""
+
+
+class Peers:
+    """The connections of one member to its peers."""
+
+    __slots__ = (
+        "_address",
+        "_addresses",
+        "_handshakes",
+        "has_unsent",
+        "_pack",
+        "_replica",
+        "_transport",
+    )
+
+    def __init__(
+        self, replica: Replica, transport: RaftTransport, addresses: Addresses, storage: LogStorage
+    ) -> None:
+        self._replica = replica
+        disk = storage.instance if isinstance(storage, HasStorageId) else b""
+        self._handshakes = Handshakes(replica.id, disk)
+        self._transport = transport
+        self._addresses = addresses
+        self._address = transport.address
+        self._pack: Callable[[object], bytes] = msgpack.Packer().pack
+        self.has_unsent = False
+
+    def send(self, address: str, kind: int, content: Any, *, to: MemberID | None = None) -> None:
+        """Queue one frame for the next ``flush``, or until the peer's handshake. ``to`` is the
+        member there, which may know itself by another address."""
+        met = self._handshakes.met
+        if address in met or (to is not None and to in met.values()):
+            self.has_unsent = True
+            self._transport.send(address, self._pack((self._address, kind, content)))
+        else:
+            self._find_itself()
+            self._handshakes.hold(address, self._pack((self._address, kind, content)))
+            self._request_handshake(address)
+            if other := self._addresses.other(to, address):
+                self._request_handshake(other)
+
+    def _request_handshake(self, address: str) -> None:
+        if self._handshakes.should_ask(address, trio.current_time()):
+            self._introduce(address, Frame.HANDSHAKE, self._handshakes.handshake(asks=True))
+
+    def _introduce(self, address: str, kind: Frame, content: Any) -> None:
+        self._find_itself()
+        self.has_unsent = True
+        self._transport.send(address, self._pack((self._address, kind, content)))
+
+    def _find_itself(self) -> None:
+        """Set the address at which peers reach this member, as far as it is known by now."""
+        self._address = self._transport.address
+        if is_anywhere(self._address):  # a wildcard: each peer would reach itself
+            replica = self._replica
+            self._address = self._addresses.own(replica.id, replica.configuration, self._address)
+
+    def note_losses(self, ids: tuple[MemberID, ...]) -> None:
+        """Refuse members whose disks are older copies. Raises ``DiskLost`` if this member is
+        one."""
+        for id in ids:
+            lost = DiskLost(id, is_copy=True)
+            if id == self._replica.id:
+                raise lost
+            if address := self._addresses.of(id, self._replica.configuration):
+                self._handshakes.refuse(address, lost)
+
+    def moved(self) -> list[UpdateMember]:
+        """Return the changes that record new addresses of members in the log."""
+        replica = self._replica
+        return self._addresses.moved(replica.id, self._address, replica.configuration)
+
+    @property
+    def refused(self) -> Mapping[str, SwarmError]:
+        """The reasons for refusing peers, by address."""
+        return MappingProxyType(self._handshakes.refused)
+
+    def speaker(self, address: str, kind: object, content: Any) -> MemberID | None:
+        """Return the member that sent this frame; None for a handshake, and before the peer's
+        handshake. Raises ``DiskLost`` if the peer refuses this member's disk, and
+        ``InvalidArgument``."""
+        id = self._handshakes.met.get(address)
+        if kind == _HANDSHAKE:
+            self._take_handshake(address, content)
+        elif kind == _REFUSAL:
+            if self._handshakes.is_ours(content):
+                raise DiskLost(self._replica.id)
+        elif id is not None:
+            return id
+        elif type(address) is str and address not in self._handshakes.refused:
+            self._request_handshake(address)
+        return None
+
+    def _take_handshake(self, address: str, handshake: Handshake) -> None:
+        """Answer a peer's handshake if it asks, then send what waits for it, or refuse it."""
+        handshakes = self._handshakes
+        try:
+            is_heard = handshakes.take(address, handshake)
+        except DiskLost:
+            self._introduce(address, Frame.REFUSAL, handshake[3])
+            return
+        if handshake[1]:
+            self._introduce(address, Frame.HANDSHAKE, handshakes.handshake(asks=False))
+        if is_heard:
+            self._addresses.confirm(handshake[2], address, self._replica.configuration)
+            self.has_unsent = True
+            for frame in handshakes.release(address):
+                self._transport.send(address, frame)
+
+    def post(self, messages: tuple[Message, ...]) -> None:
+        """Send a replica's messages."""
+        transport, configuration = self._transport, self._replica.configuration
+        shared: tuple[Entry, ...] = ()  # most followers get the same entries: they are packed once
+        packed = b""
+        for message in messages:
+            address = self._addresses.of(message.to, configuration)
+            if address not in self._handshakes.met:
+                if address is not None:
+                    self.send(address, MESSAGE, to_form(message), to=message.to)
+            elif type(message) is AppendEntries and len(message.entries) >= SHARED_ENTRIES_MIN:
+                if message.entries != shared:
+                    shared, packed = message.entries, self._pack(message.entries)
+                transport.send(address, self._pack_around(message, packed))
+            else:
+                transport.send(address, self._pack((self._address, MESSAGE, to_form(message))))
+        self.has_unsent = False
+        transport.flush()
+
+    def _pack_around(self, message: AppendEntries, entries: bytes) -> bytes:
+        """Return the frame of an append whose entries are packed already."""
+        *head, _, commit = to_form(message)
+        start = self._pack((self._address, MESSAGE, (*head, None, None)))[:-2]  # None is one byte
+        return b"".join((start, entries, self._pack(commit)))
+
+    def flush(self) -> None:
+        """Send all queued frames."""
+        if self.has_unsent:
+            self.has_unsent = False
+            self._transport.flush()

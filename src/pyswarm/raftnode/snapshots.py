@@ -1,0 +1,137 @@
+"""The snapshots of one member of a :class:`~pyswarm.raftnode.RaftNode` group.
+
+A snapshot is taken only after the log has grown by the size of the last one (Raft dissertation,
+5.1.3), so that the cost of a commit does not grow with the state. Each member takes it at a time of
+its own, so that the disks of a majority are always free for commits.
+
+The state machine makes or restores a snapshot one slice at a time; then the disk writes it in
+slices of its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator
+
+from pyswarm.errors import InvalidArgument
+from pyswarm.raft import Replica, Snapshot
+from pyswarm.raftnode.statemachine import AnyStateMachine, restore, take
+from pyswarm.storage.protocol import LogStorage
+
+ENTRY_BYTES = 128
+"""The memory that an entry takes besides its command."""
+
+
+class Snapshots:
+    """One member's snapshots since its start: one every ``every`` entries, or later. ``news`` is
+    called when the replica has compacted its log to one."""
+
+    __slots__ = (
+        "_due_at",
+        "_every",
+        "_grown",
+        "_is_saving",
+        "_machine",
+        "_news",
+        "_phase",
+        "_replica",
+        "_restoring",
+        "_size",
+        "_storage",
+        "_taking",
+        "installed",
+        "taken",
+    )
+
+    def __init__(
+        self,
+        machine: AnyStateMachine,
+        replica: Replica,
+        storage: LogStorage,
+        every: int,
+        news: Callable[[], None],
+    ) -> None:
+        if every < 1:
+            raise InvalidArgument(f"snapshot_entries must be at least 1, not {every}")
+        self._machine = machine
+        self._replica = replica
+        self._storage = storage
+        self._every = every
+        self._news = news
+        self._phase = replica.id * every * 2 // 5
+        self._due_at = 0
+        self._now_at(replica.applied_index)
+        self._size = self._grown = 0
+        self._taking: tuple[int, Generator[None, None, tuple[bytes, ...]]] | None = None
+        self._is_saving = False
+        self._restoring: tuple[int, Iterator[None]] | None = None
+        self.taken = 0
+        self.installed = 0
+        """Received from a leader."""
+
+    @property
+    def is_at_work(self) -> bool:
+        """Whether there is a slice for :meth:`step`."""
+        return self._taking is not None or self._restoring is not None
+
+    def applied(self, entries: int, size: int) -> None:
+        """Count applied entries, with commands of ``size`` bytes together."""
+        self._grown += size + ENTRY_BYTES * entries
+
+    def take_if_due(self, index: int) -> None:
+        """Start a snapshot if it is due. Everything up to ``index`` is applied, and no more."""
+        if self._grown >= self._size and index >= self._due_at and not self.is_busy:
+            self._grown = 0
+            self._taking = (index, take(self._machine))
+            self._take_on(*self._taking)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a snapshot is being taken, saved or restored."""
+        return self._is_saving or self.is_at_work
+
+    def _now_at(self, index: int) -> None:
+        """Record a snapshot at ``index``. The next one is due when it is this member's turn
+        again."""
+        due_at = index + self._every - (index + self._phase) % self._every
+        self._due_at = max(self._due_at, due_at)
+
+    def restore(self, snapshot: Snapshot) -> None:
+        """Start to restore a leader's ``snapshot``; one that is being taken is abandoned."""
+        self._taking = None
+        self._restoring = (snapshot.index, restore(self._machine, snapshot.chunks))
+
+    def step(self) -> int | None:
+        """Do the next slice. Return the snapshot's index after the last slice of a leader's one,
+        else None. Raises what the machine raises."""
+        if self._restoring is not None:
+            index, slices = self._restoring
+            if next(slices, self) is not self:
+                return None
+            self._restoring = None
+            self._now_at(index)
+            self.installed += 1
+            return index
+        if self._taking is not None:
+            self._take_on(*self._taking)
+        return None
+
+    def _take_on(self, index: int, slices: Generator[None, None, tuple[bytes, ...]]) -> None:
+        try:
+            next(slices)
+        except StopIteration as end:
+            self._taking = None
+            self._save(self._replica.snapshot_at(index, end.value))
+
+    def _save(self, snapshot: Snapshot) -> None:
+        self._is_saving = True
+        self._size = snapshot.size
+
+        def saved(error: BaseException | None) -> None:
+            self._is_saving = False
+            self._now_at(snapshot.index)
+            if error is None:
+                self.taken += 1
+                self._replica.compact(snapshot)
+                self._news()
+
+        self._storage.save_snapshot(snapshot, saved)

@@ -1,0 +1,142 @@
+"""The application's part of a :class:`~pyswarm.raftnode.RaftNode`: its state machine.
+
+During a call of the state machine, the loop answers no peer. So a state that takes longer than a
+heartbeat to encode or to restore is handled in slices (:class:`SlicedStateMachine`). A snapshot
+tells which kind it is, so a machine that became sliced can still read its older snapshots.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from inspect import iscoroutinefunction
+from typing import Any, Protocol, TypeAlias, runtime_checkable
+
+from pyswarm.errors import FailedPrecondition, InvalidArgument
+from pyswarm.raft import SlicePacker, split_chunks, unpack_slices
+
+SLICED = b"pyswarm: slices, format 1"
+"""The whole first chunk of a snapshot in slices. No other snapshot begins like this: its first
+chunk is full, or the whole state."""
+
+
+class StateMachine(Protocol):
+    """The replicated state. Each member has one; after the same commands, all are equal."""
+
+    def apply(self, command: bytes, /) -> Any:
+        """Apply one command, and return its result."""
+        ...
+
+    def snapshot(self) -> bytes:
+        """Return the whole state."""
+        ...
+
+    def restore(self, data: bytes, /) -> None:
+        """Replace the state by one that ``snapshot`` returned."""
+        ...
+
+
+@runtime_checkable
+class SlicedStateMachine(Protocol):
+    """A state machine of any size. A slice should take some milliseconds: peers are answered, and
+    commands applied, between one and the next."""
+
+    def apply(self, command: bytes, /) -> Any:
+        """Apply one command, and return its result."""
+        ...
+
+    def snapshot_slices(self) -> Iterable[bytes]:
+        """Yield the whole state as of the first slice, whatever is applied before the other slices
+        are taken: a generator must first copy what it iterates over."""
+        ...
+
+    def restore_slices(self, slices: Iterator[bytes], /) -> Iterator[None]:
+        """Replace the state by what ``snapshot_slices`` gave, yielding after each slice. No command
+        is applied meanwhile. The generator may never be finished: then this member has stopped."""
+        ...
+
+
+AnyStateMachine: TypeAlias = StateMachine | SlicedStateMachine
+
+
+class MachineFailed(FailedPrecondition):
+    """A state machine's method raised (see ``__cause__``), or returned an unsuitable value."""
+
+    def __init__(self, machine: object, method: str, what: str) -> None:
+        name = f"{type(machine).__name__}.{method}()"
+        super().__init__(
+            f"raft: {name} {what}",
+            hint="nothing is lost: mend the method, and start this member from its disk again",
+            details={"method": method},
+        )
+
+    def group(self) -> ExceptionGroup[Exception]:
+        """Return the cause in a group that names the method, for ``except*`` and for readers."""
+        assert isinstance(self.__cause__, Exception)
+        group = ExceptionGroup(self.message, [self.__cause__])
+        group.add_note(self.hint)
+        return group
+
+
+@contextmanager
+def blaming(machine: object, method: str) -> Iterator[None]:
+    """Raise ``MachineFailed`` for any exception of the state machine."""
+    try:
+        yield
+    except MachineFailed:
+        raise
+    except Exception as error:
+        what = f"raised {type(error).__name__}: {error}"
+        raise MachineFailed(machine, method, what) from error
+
+
+def check_machine(machine: object) -> None:
+    """Raise ``InvalidArgument`` if a method is async: nothing may run between two commands."""
+    for method in ("apply", "snapshot", "restore", "snapshot_slices", "restore_slices"):
+        if iscoroutinefunction(getattr(machine, method, None)):
+            raise InvalidArgument(
+                f"raft: {type(machine).__name__}.{method}() is async",
+                hint="write it with `def`: it is called between two turns of the loop",
+            )
+
+
+def checked(machine: object, method: str, data: object) -> bytes:
+    """Return ``data``, which ``method`` returned, as bytes. Raises ``MachineFailed`` for another
+    type."""
+    if isinstance(data, bytes | bytearray | memoryview):
+        return bytes(data)
+    given = "None" if data is None else type(data).__name__  # the state itself must not be logged
+    what = f"gave {given}, not bytes"
+    raise MachineFailed(machine, method, what) from TypeError(what)
+
+
+def take(machine: AnyStateMachine) -> Generator[None, None, tuple[bytes, ...]]:
+    """Take a snapshot of the state as of the first ``next``, slice by slice; return its chunks.
+    Raises ``MachineFailed``."""
+    if not isinstance(machine, SlicedStateMachine):
+        with blaming(machine, "snapshot"):
+            data = machine.snapshot()
+        return split_chunks(checked(machine, "snapshot", data))
+    packer = SlicePacker()
+    with blaming(machine, "snapshot_slices"):
+        for data in machine.snapshot_slices():
+            packer.add(checked(machine, "snapshot_slices", data))
+            yield
+    return (SLICED, *packer.chunks())
+
+
+def restore(machine: AnyStateMachine, chunks: Sequence[bytes]) -> Iterator[None]:
+    """Replace the state of ``machine`` by the snapshot in ``chunks``, a slice for each ``next``.
+
+    Raises ``InvalidArgument`` if the machine cannot read that kind, and ``MachineFailed``.
+    """
+    if chunks and chunks[0] == SLICED:
+        if not isinstance(machine, SlicedStateMachine):
+            raise InvalidArgument("the snapshot is in slices: the machine needs restore_slices()")
+        with blaming(machine, "restore_slices"):
+            yield from machine.restore_slices(unpack_slices(chunks[1:]))
+    elif hasattr(machine, "restore"):
+        with blaming(machine, "restore"):
+            machine.restore(b"".join(chunks))
+    else:
+        raise InvalidArgument("the snapshot is in one piece: the machine needs restore()")

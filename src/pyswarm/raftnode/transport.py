@@ -1,0 +1,356 @@
+"""Transports between the members of a :class:`~pyswarm.raftnode.RaftNode` group.
+
+A transport sends frames to addresses. Frames may be lost, and sending never waits.
+:class:`MemoryTransport` connects members of one process, :class:`TcpTransport` processes, with TLS
+if it gets contexts. The latter trusts everybody who can connect, so across machines use contexts
+that verify both sides.
+
+Frames leave at ``flush``: all frames of one round for a peer share one TLS write and one system
+call, in the caller's task. The commit of a single proposal takes four such hops, and a hop through
+other tasks and trio's own TLS stream costs more than a sync of the disk.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import select
+import ssl
+from collections.abc import Callable, Sequence
+from struct import Struct
+from typing import Protocol, runtime_checkable
+
+import trio
+
+from pyswarm.errors import InvalidArgument
+from pyswarm.ioutil.channel import Channel
+from pyswarm.raft.wire import MESSAGE_BYTES_MAX
+from pyswarm.raftnode.addresses import is_anywhere
+
+Receive = Callable[[Sequence[bytes]], None]  # takes the frames that arrived together. Never raises.
+
+QUEUE_BYTES_MAX = 2 * MESSAGE_BYTES_MAX
+"""The maximum of bytes that wait for one peer: a window of appends. Further frames are dropped."""
+FRAME_BYTES_MAX = MESSAGE_BYTES_MAX + 4096
+_LENGTH = Struct(">I")
+_LENGTH_BYTES = _LENGTH.size
+RECONNECT_SECONDS = 0.1
+CONNECT_TIMEOUT_SECONDS = 2.0
+LINKS_MAX = 256
+"""Peers to send to. They report their own addresses: claiming many must not fill the memory."""
+INCOMING_MAX = 256
+"""Connections accepted at once: each member has one, so the rest are strangers or leftovers."""
+
+
+class RaftTransport(Protocol):
+    """Carries frames between addresses."""
+
+    @property
+    def address(self) -> str:
+        """The member's address for its peers."""
+        ...
+
+    def send(self, address: str, frame: bytes) -> None:
+        """Try to deliver ``frame``, at the next ``flush`` or before. Never waits, never raises."""
+        ...
+
+    def flush(self) -> None:
+        """Send all frames since the last flush. Never waits, never raises."""
+        ...
+
+    async def run(
+        self, receive: Receive, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> None:
+        """Pass arriving frames to ``receive``, until cancelled."""
+        ...
+
+
+@runtime_checkable
+class PolledTransport(Protocol):
+    """A transport that can be asked for frames before its own task finds them."""
+
+    def poll(self) -> None:
+        """Pass the frames that have arrived to ``receive``. Never waits, never raises."""
+        ...
+
+
+class MemoryTransport:
+    """Connects members of one process: those with the same ``hub`` (a dict)."""
+
+    def __init__(self, hub: dict[str, Receive], address: str) -> None:
+        self._hub = hub
+        self._address = address
+
+    @property
+    def address(self) -> str:
+        """The member's name in the hub."""
+        return self._address
+
+    def send(self, address: str, frame: bytes) -> None:
+        """See :class:`RaftTransport`."""
+        receive = self._hub.get(address)
+        if receive is not None and self._address in self._hub:
+            trio.lowlevel.current_trio_token().run_sync_soon(receive, (frame,))
+
+    def flush(self) -> None:
+        """Do nothing: frames were sent at once."""
+
+    async def run(
+        self, receive: Receive, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> None:
+        """See :class:`RaftTransport`."""
+        self._hub[self._address] = receive
+        task_status.started()
+        try:
+            await trio.sleep_forever()
+        finally:
+            del self._hub[self._address]
+
+
+class PeerQueue:
+    """The frames that wait for one peer, and the connection to it, if any."""
+
+    __slots__ = ("channel", "frames", "stuck", "waiting_bytes")
+
+    def __init__(self) -> None:
+        self.frames: list[bytes] = []  # each with its length before it
+        self.waiting_bytes = 0
+        self.channel: Channel | None = None
+        """None without a connection, and while it takes no more."""
+        self.stuck = trio.Event()
+        """Wakes the link's task: the peer takes no more, or the connection has failed."""
+
+    def add(self, frame: bytes) -> None:
+        if self.waiting_bytes + len(frame) > QUEUE_BYTES_MAX and self.frames:
+            return  # lost: Raft repeats what matters
+        self.frames += (_LENGTH.pack(len(frame)), frame)
+        self.waiting_bytes += len(frame)
+
+    def seal(self) -> bool:
+        """Encrypt what waits for :meth:`push`. Return False if nothing can be sent now."""
+        if self.channel is None or not self.frames:
+            return False
+        self.channel.queue(b"".join(self.frames))
+        self.frames, self.waiting_bytes = [], 0
+        return True
+
+    def push(self) -> None:
+        """Send what is sealed; the link's task sends what the kernel does not take."""
+        if self.channel is not None and not self.channel.push():
+            self.channel = None
+            self.stuck.set()
+
+    def drop(self) -> None:
+        """Drop all waiting frames."""
+        self.frames.clear()
+        self.waiting_bytes = 0
+
+    async def feed(self, channel: Channel) -> None:
+        """Send to a slow peer, until the connection fails."""
+        try:
+            while True:
+                self.channel = channel
+                if self.seal():
+                    self.push()
+                await self.stuck.wait()
+                await channel.drain()
+                self.stuck = trio.Event()
+        finally:
+            self.channel = None
+            self.stuck = trio.Event()
+
+
+class TcpTransport:
+    """Sends frames over TCP, with one connection for each direction. A frame is sent as its length
+    (4 bytes) and its content."""
+
+    def __init__(
+        self,
+        address: str,
+        *,
+        server_tls: ssl.SSLContext | None = None,
+        client_tls: ssl.SSLContext | None = None,
+        server_hostname: str | None = None,
+        advertise: str | None = None,
+    ) -> None:
+        """Listen on ``address``. Peers are told ``advertise`` if it is given: for a member behind a
+        NAT, or one that listens on ``0.0.0.0`` while the others do not know its address already."""
+        assert (server_tls is None) == (client_tls is None), "TLS both ways, or not at all"
+        self._host, self._port = split_address(address)
+        if advertise is not None:
+            split_address(advertise)
+            if is_anywhere(advertise):
+                raise InvalidArgument(f"{advertise} names no host that others could reach")
+        self._address = advertise or address
+        self._server_tls = server_tls
+        self._client_tls = client_tls
+        self._server_hostname = server_hostname
+        self._links: dict[str, PeerQueue] = {}
+        self._incoming: dict[int, tuple[Channel, Callable[[bytes], None]]] = {}  # by descriptor
+        self._readable = select.poll() if hasattr(select, "poll") else None
+        self._nursery: trio.Nursery | None = None
+
+    @property
+    def address(self) -> str:
+        """``host:port``, for peers. A member that listens at all addresses, without ``advertise``,
+        learns its address from the first peer that connects."""
+        return self._address
+
+    def _learn_address(self, stream: trio.SocketStream) -> None:
+        if is_anywhere(self._address):
+            host = stream.socket.getsockname()[0].removeprefix("::ffff:")
+            self._address = f"[{host}]:{self._port}" if ":" in host else f"{host}:{self._port}"
+
+    def send(self, address: str, frame: bytes) -> None:
+        """See :class:`RaftTransport`."""
+        link = self._links.get(address) or self._new_link(address)
+        if link is not None:
+            link.add(frame)
+
+    def _new_link(self, address: str) -> PeerQueue | None:
+        """Return the link to ``address``; None if it is invalid, or there are too many."""
+        try:
+            place = split_address(address)
+        except InvalidArgument:
+            return None
+        if self._nursery is None or len(self._links) >= LINKS_MAX:
+            return None
+        link = self._links[address] = PeerQueue()
+        self._nursery.start_soon(self._deliver, address, place, link)
+        return link
+
+    def flush(self) -> None:
+        """See :class:`RaftTransport`."""
+        # A send may give this core to a process that it wakes, after which the caches are cold. So
+        # the sends follow each other.
+        sealed = []
+        for link in self._links.values():
+            if link.frames and link.seal():
+                sealed.append(link)
+        for link in sealed:
+            link.push()
+
+    def poll(self) -> None:
+        """See :class:`PolledTransport`."""
+        for fd, _ in self._readable.poll(0) if self._readable is not None else ():
+            channel, take = self._incoming[fd]
+            try:
+                if data := channel.receive_now():
+                    take(data)
+            except (OSError, InvalidArgument):
+                channel.give_up()
+
+    async def _listen(self, channel: Channel, take: Callable[[bytes], None]) -> None:
+        """Pass on what arrives, by this task or by :meth:`poll`, until the connection ends."""
+        fd = channel.sock.fileno()
+        self._incoming[fd] = channel, take
+        if self._readable is not None:
+            self._readable.register(fd, select.POLLIN)
+        try:
+            await channel.pass_on(take)
+        finally:
+            del self._incoming[fd]
+            if self._readable is not None:
+                self._readable.unregister(fd)
+
+    async def run(
+        self, receive: Receive, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> None:
+        """See :class:`RaftTransport`. Raises ``OSError`` if the address cannot be listened on."""
+        limit = trio.CapacityLimiter(INCOMING_MAX)
+
+        async def serve(stream: trio.SocketStream) -> None:
+            try:
+                limit.acquire_nowait()
+            except trio.WouldBlock:
+                return
+            try:
+                await self._serve(stream, receive)
+            finally:
+                limit.release()
+
+        async with trio.open_nursery() as nursery:
+            self._nursery = nursery
+            try:
+                listeners = await trio.open_tcp_listeners(self._port, host=self._host)
+                nursery.start_soon(trio.serve_listeners, serve, listeners)
+                task_status.started()
+                await trio.sleep_forever()
+            finally:
+                self._nursery = None
+                self._links.clear()
+
+    async def _serve(self, stream: trio.SocketStream, receive: Receive) -> None:
+        """Serve one incoming connection, until it ends or sends something that is not a frame."""
+        buffer = bytearray()
+
+        def take(chunk: bytes) -> None:
+            size = len(chunk) - _LENGTH_BYTES
+            if not buffer and size > 0 and _LENGTH.unpack_from(chunk)[0] == size:
+                receive((chunk[_LENGTH_BYTES:],))  # one whole frame, as most chunks are
+                return
+            buffer.extend(chunk)
+            if frames := take_frames(buffer):
+                receive(frames)
+
+        with contextlib.suppress(OSError, trio.TooSlowError, InvalidArgument):
+            self._learn_address(stream)
+            with Channel(stream, self._server_tls, server=True) as channel:
+                with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
+                    await channel.handshake()
+                await self._listen(channel, take)
+
+    async def _deliver(self, address: str, place: tuple[str, int], link: PeerQueue) -> None:
+        """Connect, and reconnect while frames wait; frames of a failed connection are lost."""
+        host, port = place
+        name = self._server_hostname or host
+        while link.frames:
+            try:
+                with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
+                    stream = await trio.open_tcp_stream(host, port)
+                    channel = Channel(stream, self._client_tls, server_hostname=name)
+                    await channel.handshake()
+            except (OSError, trio.TooSlowError):
+                link.drop()
+                await trio.sleep(RECONNECT_SECONDS)
+                continue
+            with channel:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(until_closed, channel, nursery.cancel_scope)
+                    with contextlib.suppress(OSError):
+                        await link.feed(channel)
+                    nursery.cancel_scope.cancel()
+        if self._links.get(address) is link:
+            del self._links[address]
+
+
+async def until_closed(channel: Channel, scope: trio.CancelScope) -> None:
+    """Wait until the peer closes the connection; it sends nothing else on it."""
+    with contextlib.suppress(OSError):
+        while await channel.receive():
+            pass
+    scope.cancel()
+
+
+def split_address(address: str) -> tuple[str, int]:
+    """Split ``host:port`` into its host and port. Raises ``InvalidArgument``."""
+    host, colon, port = address.rpartition(":")
+    if not (host and colon and port.isascii() and port.isdigit() and int(port) < 65536):
+        raise InvalidArgument(f"{address!r} is not host:port")
+    return host.strip("[]"), int(port)
+
+
+def take_frames(buffer: bytearray) -> list[bytes]:
+    """Take the complete frames from the head of ``buffer``. Raises ``InvalidArgument``."""
+    frames: list[bytes] = []
+    offset, size = 0, len(buffer)
+    while size - offset >= _LENGTH_BYTES:
+        (length,) = _LENGTH.unpack_from(buffer, offset)
+        if length > FRAME_BYTES_MAX:
+            raise InvalidArgument(f"a frame of {length} bytes")
+        end = offset + _LENGTH_BYTES + length
+        if end > size:
+            break
+        frames.append(bytes(buffer[offset + _LENGTH_BYTES : end]))
+        offset = end
+    del buffer[:offset]
+    return frames

@@ -1,0 +1,498 @@
+"""Creates nodes that found a swarm, join one, or restart from their directory.
+
+Everything that must not be reproducible (keys, tokens, the node's random seed) comes from the
+system's entropy here; the machine gets it as values.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import attrs
+import trio
+
+from pyswarm.agent import Executor
+from pyswarm.ca import JoinToken, RootCA
+from pyswarm.ca.authority import first_state
+from pyswarm.dataplane.overlay import carries_networks
+from pyswarm.dataplane.overlay.keys import key_pair, lacks_wireguard
+from pyswarm.dataplane.rootless import obstacle
+from pyswarm.env import Rng, system_entropy
+from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
+from pyswarm.executors.ownership import check_free
+from pyswarm.ids import new_id
+from pyswarm.ioutil.clock import SystemClock
+from pyswarm.ioutil.observe import Observer
+from pyswarm.ipam.pool import check_pools
+from pyswarm.model import Availability, Identity, NodeDescription, Role, Swarm, SwarmSpec
+from pyswarm.model.defaults import DATA_PATH_PORT
+from pyswarm.model.formats import FORMAT, introduced
+from pyswarm.model.session import NO_OVERLAY_LABEL, OVERLAY_LABEL, TUNNEL_LABEL, ManagerAddress
+from pyswarm.model.strings import trimmed
+from pyswarm.node import NodeConfig, NodeMachine, RecoveredLog
+from pyswarm.node.machine import NEVER_FOUNDED
+from pyswarm.node.messages import JoinReply, JoinRequest
+from pyswarm.node.record import RECORD, NodeRecord
+from pyswarm.raft import RaftConfig
+from pyswarm.runtime.fips import check_fips, founded_by
+from pyswarm.runtime.location import (
+    Location,
+    check_addresses,
+    check_not_moved,
+    data_path_address,
+    find_place,
+    first_credentials,
+    join_by_certificate,
+    preferred_address,
+)
+from pyswarm.runtime.network import MemoryNetwork, Network
+from pyswarm.runtime.node_disk import Disk, RecoveredState, open_disk
+from pyswarm.runtime.recovery import Resuming, check_not_backup, make_new_cluster
+from pyswarm.runtime.tls import TlsNetwork
+from pyswarm.scheduler import Scheduler
+from pyswarm.scheduler.policy import MakeScheduler, scheduler_maker
+from pyswarm.secretstore import UnlockKey, new_sealing_key
+from pyswarm.storage import FileDirectory, MemoryDirectory
+from pyswarm.storage.files import checked_path
+
+StateDir = str | os.PathLike[str] | MemoryDirectory
+"""Where a node's state is kept: a directory, or one in memory that outlives the node."""
+
+SEED_BYTES = 16
+
+JOIN_TIMEOUT_S = 20.0  # the timeout of joining: Docker's own limit
+JOIN_ANSWER_S = 3.0  # how long one manager may take to answer before the next one is asked
+JOIN_PAUSE_S = 0.2  # between two rounds through all managers
+ALREADY_PART = (
+    "This node is already part of a swarm. Leave it first, or open its state directory "
+    "(Cluster.open) to go on."
+)
+
+
+class NoNodeHere(FailedPrecondition):
+    """The state directory holds no node: no swarm was founded or joined there."""
+
+
+@attrs.frozen(kw_only=True)
+class Settings:
+    """The settings of every node, checked before anything runs."""
+
+    state_dir: StateDir | None = None
+    network: Network = attrs.field(factory=MemoryNetwork)
+    executor: Executor | None = None
+    make_executor: Callable[[], Executor] | None = None
+    """Makes the executor once the node is sure to start; an alternative to ``executor``."""
+    advertise_addr: str | None = None
+    listen_addr: str | None = None
+    data_path_addr: str | None = None
+    availability: Availability = Availability.ACTIVE
+    name: str | None = None
+    labels: Mapping[str, str] = attrs.field(factory=dict)
+    own_thread: bool = False
+    tune_gc: bool = False
+    observer: Observer | None = None
+    raft: RaftConfig | None = None
+    make_scheduler: MakeScheduler = Scheduler
+
+    def __attrs_post_init__(self) -> None:
+        if self.name is not None and not self.name:
+            raise InvalidArgument("a node's name must not be empty")
+        if not isinstance(self.state_dir, MemoryDirectory | None):
+            checked_path(self.state_dir, "state_dir")
+        if self.advertise_addr is not None and not self.advertise_addr:
+            raise InvalidArgument("the advertised address must not be empty")
+        check_addresses(self.network, self.listen_addr, self.advertise_addr)
+        if self.data_path_addr is not None:
+            data_path_address(self.data_path_addr)
+        NodeDescription(hostname=self.name or "", engine_labels=self.labels)
+        if self.executor is not None:
+            if isinstance(self.executor, type) or not isinstance(self.executor, Executor):
+                raise InvalidArgument(
+                    f"not an executor: {self.executor!r}", hint="see pyswarm.agent.Executor"
+                )
+            check_free(self.executor)
+
+
+OPTIONS = (
+    *("state_dir", "network", "executor", "advertise_addr", "listen_addr", "data_path_addr"),
+    *("availability", "name", "labels", "own_thread", "tune_gc", "observer", "raft"),
+    *("strategy", "filters"),
+)
+"""The keyword arguments that all ways to start a node have in common."""
+
+
+def settings(options: Mapping[str, Any]) -> Settings:
+    """Return the settings for the keyword arguments of ``Cluster``; None means the default."""
+    given = {
+        key: value if key == "state_dir" else trimmed(value)
+        for key, value in options.items()
+        if value is not None
+    }
+    if "listen_addr" in given:
+        given.setdefault("network", TlsNetwork())
+    placing = {key: given.pop(key) for key in ("strategy", "filters") if key in given}
+    if placing:
+        given["make_scheduler"] = scheduler_maker(**placing)
+    word = given.get("availability")
+    if isinstance(word, str):
+        if word not in map(str, Availability):
+            raise InvalidArgument(f'invalid Availability: "{word}"')
+        given["availability"] = Availability[word.upper()]
+    return Settings(**given)
+
+
+@attrs.frozen
+class Prepared:
+    """A node that is ready to run."""
+
+    machine: NodeMachine
+    disk: Disk
+    executor: Executor
+    network: Network
+
+
+Prepare = Callable[[], Awaitable[Prepared]]  # run in the loop that the node will run in
+
+
+def default_executor(settings: Settings) -> Executor:
+    """Return the default executor: processes on Linux, async functions elsewhere."""
+    if settings.make_executor is not None:
+        return settings.make_executor()
+    if sys.platform.startswith("linux"):
+        from pyswarm.executors import ProcessExecutor
+
+        state_dir = settings.state_dir
+        own = isinstance(state_dir, (str, os.PathLike))
+        return ProcessExecutor(Path(state_dir) / "tasks" if own else None)  # type: ignore[arg-type]
+    from pyswarm.executors import CallableExecutor
+
+    return CallableExecutor()
+
+
+def described(settings: Settings, executor: Executor) -> NodeDescription:
+    """Return the executor's description of the node, with the name and labels from the settings."""
+    found = executor.describe()
+    own = {}
+    if isinstance(settings.network, TlsNetwork):
+        lacks = obstacle(executor)
+        own = {NO_OVERLAY_LABEL: lacks} if lacks else {}
+        if carries_networks(executor):
+            own[OVERLAY_LABEL] = "kernel"
+            if not lacks_wireguard():
+                _, own[TUNNEL_LABEL] = key_pair(executor)
+    return attrs.evolve(
+        found,
+        hostname=settings.name or found.hostname,
+        engine_labels={**found.engine_labels, **settings.labels, **own},
+        data_path_addr=data_path_address(settings.data_path_addr or ""),
+    )
+
+
+def _place(settings: Settings, preferred: str | None = None) -> Location:
+    """Find the node's place in the network: the requested one, or a free one."""
+    return find_place(settings.network, settings.listen_addr, settings.advertise_addr, preferred)
+
+
+def _seed() -> int:
+    return int.from_bytes(system_entropy(SEED_BYTES), "big")
+
+
+# -- founding
+
+
+def init_swarm(settings: Settings, swarm: Swarm) -> Prepare:
+    """Create a new swarm with this node as its first manager."""
+
+    async def prepare() -> Prepared:
+        disk, remembered = open_disk(settings.state_dir, unlock_key=_first_key(settings, swarm))
+        async with _closing(disk) as closing:
+            if remembered.is_unfounded:
+                await disk.forget()
+            else:
+                _check_new(remembered)
+            executor = settings.executor or default_executor(settings)
+            description = described(settings, executor)
+            swarm_here = founded_by(swarm, description)
+            identity = Identity(new_id(Rng(_seed())), Role.MANAGER, swarm.id)
+            place = closing.place = _place(settings)
+            place.prove(disk, await first_credentials(place, swarm, identity))
+            return _prepared(
+                *(settings, disk, place, executor, description, identity),
+                bootstrap=swarm_here,
+                availability=settings.availability,
+                log=RecoveredLog(1),
+            )
+
+    return prepare
+
+
+def _first_key(settings: Settings, swarm: Swarm) -> UnlockKey | None:
+    """Return the unlock key that wraps the keys of a new directory from the start; None without
+    autolock."""
+    state_dir = settings.state_dir
+    is_new = not isinstance(state_dir, (str, os.PathLike)) or not FileDirectory.is_locked(state_dir)
+    return UnlockKey(swarm.unlock_key) if swarm.unlock_key and is_new else None
+
+
+def new_swarm(
+    *,
+    default_addr_pools: Sequence[str],
+    subnet_size: int,
+    autolock: bool = False,
+    spec: SwarmSpec = SwarmSpec(),
+    data_path_port: int = DATA_PATH_PORT,
+    root_ca: RootCA | None = None,
+) -> Swarm:
+    """Return the swarm object of a new swarm, with fresh keys.
+
+    ``autolock`` turns autolock on even if ``spec`` does not. Without a ``root_ca``, a new root is
+    created. Raises ``InvalidPool``.
+    """
+    if isinstance(default_addr_pools, str):
+        raise InvalidArgument("default_addr_pools must be a list of CIDRs")
+    pools = trimmed(tuple(default_addr_pools))
+    check_pools(pools, subnet_size)
+    spec = attrs.evolve(spec, autolock=autolock or spec.autolock)
+    root = root_ca or RootCA.create(SystemClock().realtime())
+    return Swarm(
+        id=new_id(Rng(_seed())),
+        root_ca=first_state(root),
+        spec=spec,
+        sealing_keys=(new_sealing_key(),),
+        unlock_key=UnlockKey.generate().key if spec.autolock else b"",
+        default_addr_pools=pools,
+        subnet_size=subnet_size,
+        data_path_port=data_path_port,
+        format=FORMAT,
+    )
+
+
+def _check_new(remembered: RecoveredState) -> None:
+    if remembered.record is not None:
+        raise FailedPrecondition(ALREADY_PART)
+
+
+def _prepared(
+    settings: Settings,
+    disk: Disk,
+    place: Location,
+    executor: Executor,
+    description: NodeDescription,
+    identity: Identity,
+    **more: Any,
+) -> Prepared:
+    config = NodeConfig(
+        identity=identity,
+        addr=place.addr,
+        description=place.described(description),
+        seed=_seed(),
+        raft=settings.raft,
+        make_scheduler=settings.make_scheduler,
+        **more,
+    )
+    machine = NodeMachine(config, SystemClock().monotonic())
+    disk.belongs_to(identity)
+    disk.save(RECORD, machine.record().to_bytes())
+    return Prepared(machine, disk, executor, place.network)
+
+
+class _closing:
+    """Closes the disk and releases the address if preparing fails."""
+
+    def __init__(self, disk: Disk) -> None:
+        self._disk = disk
+        self.place: Location | None = None
+
+    async def __aenter__(self) -> _closing:
+        return self
+
+    async def __aexit__(self, kind: object, *_: object) -> None:
+        if kind is not None:
+            if self.place is not None:
+                self.place.close()
+            await self._disk.aclose()
+
+
+# -- joining
+
+
+def remotes(addrs: str | Sequence[str], options: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the addresses of the managers to ask, checked. Raises ``InvalidArgument``."""
+    listed = trimmed((addrs,) if isinstance(addrs, str) else tuple(addrs))
+    if not listed or not all(isinstance(addr, str) and addr for addr in listed):
+        raise InvalidArgument("joining needs the address of a manager")
+    if options.get("network") is None and options.get("listen_addr") is None:
+        raise InvalidArgument(
+            "joining needs the network that the swarm's managers are in",
+            hint="TlsNetwork() for managers of other processes; nodes of one process are all given "
+            "the same MemoryNetwork()",
+        )
+    return listed
+
+
+def checked_token(text: str) -> str:
+    """Return the join token, checked. Raises ``InvalidJoinToken``."""
+    return str(JoinToken.parse(text))
+
+
+def join(settings: Settings, remotes: Sequence[str], token: str) -> Prepare:
+    """Join the swarm at one of ``remotes``; the token decides the role."""
+
+    async def prepare() -> Prepared:
+        disk, remembered = open_disk(settings.state_dir)
+        async with _closing(disk) as closing:
+            _check_new(remembered)
+            executor = settings.executor or default_executor(settings)
+            description = described(settings, executor)
+            check_fips(token, description)
+            request = JoinRequest(
+                request_id=new_id(Rng(_seed())),
+                token=token,
+                addr="",
+                description=introduced(description),
+                availability=settings.availability,
+            )
+            if isinstance(settings.network, TlsNetwork):
+                place, reply, proof = await join_by_certificate(
+                    settings.network,
+                    settings.listen_addr,
+                    settings.advertise_addr,
+                    remotes,
+                    request,
+                )
+                closing.place = place
+                place.prove(disk, proof)
+            else:
+                place = _place(settings)
+                request = attrs.evolve(request, addr=place.addr)
+                reply = await ask_to_join(settings.network, place.addr, remotes, request)
+            # A future manager is a worker until it is a member of the Raft group.
+            identity = Identity(reply.node_id, Role.WORKER, reply.swarm_id)
+            return _prepared(
+                *(settings, disk, place, executor, description, identity),
+                availability=settings.availability,
+                managers=reply.managers or tuple(ManagerAddress("", one) for one in remotes),
+            )
+
+    return prepare
+
+
+async def ask_to_join(
+    network: Network, addr: str, remotes: Sequence[str], request: JoinRequest
+) -> JoinReply:
+    """Show the token to one manager after another until one answers.
+
+    Raises the manager's refusal, or ``Unavailable`` if none answered. Each attempt has the same
+    request id, so a repeated one finds the node that the first one created.
+    """
+    send, answers = trio.open_memory_channel[JoinReply](16)
+    home = trio.lowlevel.current_trio_token()
+
+    def post(message: JoinReply) -> None:
+        try:
+            send.send_nowait(message)
+        except (trio.WouldBlock, trio.BrokenResourceError):
+            pass  # nobody waits for further answers
+
+    def receive(_: object, __: str, message: object) -> None:
+        if isinstance(message, JoinReply) and message.request_id == request.request_id:
+            home.run_sync_soon(post, message)
+
+    endpoint = network.attach(addr, lambda: None, receive)
+    last: SwarmError = Unavailable(f"no manager answers at {', '.join(remotes)}")
+    try:
+        with trio.move_on_after(JOIN_TIMEOUT_S):
+            while True:
+                for remote in remotes:
+                    if not endpoint.send(remote, request):
+                        continue
+                    with trio.move_on_after(JOIN_ANSWER_S):
+                        reply = await answers.receive()
+                        if reply.error is None:
+                            return reply
+                        if not isinstance(reply.error, Unavailable):
+                            raise reply.error
+                        last = reply.error
+                await trio.sleep(JOIN_PAUSE_S)
+    finally:
+        endpoint.close()
+    raise last
+
+
+# -- starting again
+
+
+def reopen(settings: Settings, how: Resuming) -> Prepare:
+    """Restart the node of the state directory."""
+
+    async def prepare() -> Prepared:
+        assert settings.state_dir is not None
+        check_not_backup(settings.state_dir)
+        if isinstance(settings.state_dir, (str, os.PathLike)):  # open_disk would create it
+            check_node(settings.state_dir, not FileDirectory.is_blank(settings.state_dir))
+        disk, remembered = open_disk(settings.state_dir, unlock_key=how.unlock_key)
+        async with _closing(disk) as closing:
+            check_node(settings.state_dir, remembered.record is not None)
+            assert remembered.record is not None
+            if remembered.is_unfounded:
+                raise NoNodeHere(NEVER_FOUNDED, hint="Cluster.init founds it anew")
+            place = closing.place = _place(settings, _preferred(settings, remembered.record))
+            place.prove_again(disk, remembered.record.identity)
+            if how.force_new_cluster:
+                remembered = await make_new_cluster(disk, remembered, place.addr)
+            return _reopened(settings, disk, remembered, place)
+
+    return prepare
+
+
+def check_node(state_dir: StateDir, is_there: bool) -> None:
+    """Raise ``NoNodeHere`` if the directory holds no node."""
+    if not is_there:
+        raise NoNodeHere(
+            f"{state_dir} holds no node",
+            hint="Cluster.init founds a swarm, Cluster.join makes a node part of one",
+        )
+
+
+def reopen_or_found(settings: Settings, swarm: Swarm, how: Resuming) -> Prepare:
+    """Restart the node of the state directory, or found a new swarm if it holds none."""
+
+    async def prepare() -> Prepared:
+        check_not_backup(settings.state_dir)
+        disk, remembered = open_disk(settings.state_dir, unlock_key=how.unlock_key)
+        if remembered.record is None or remembered.is_unfounded:
+            await disk.aclose()
+            return await init_swarm(settings, swarm)()
+        async with _closing(disk) as closing:
+            place = closing.place = _place(settings, _preferred(settings, remembered.record))
+            place.prove_again(disk, remembered.record.identity)
+            return _reopened(settings, disk, remembered, place)
+
+    return prepare
+
+
+def _preferred(settings: Settings, record: NodeRecord) -> str:
+    if settings.advertise_addr is not None:
+        return record.addr
+    return preferred_address(settings.network, record, settings.listen_addr)
+
+
+def _reopened(
+    settings: Settings, disk: Disk, remembered: RecoveredState, place: Location
+) -> Prepared:
+    record = remembered.record
+    assert record is not None
+    if record.member_id:
+        check_not_moved(place, record.addr)
+    executor = settings.executor or default_executor(settings)
+    return _prepared(
+        *(settings, disk, place, executor, described(settings, executor), record.identity),
+        incarnation=record.incarnation + 1,
+        managers=record.managers,
+        log=remembered.log,
+        saved_tasks=remembered.tasks,
+    )

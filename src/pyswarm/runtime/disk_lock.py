@@ -1,0 +1,93 @@
+"""Autolock on disk: wraps the directory's keys with the swarm's unlock key.
+
+The machine names the key (``WrapKeys``), and a newer effect replaces an older one. While the disk
+is full, wrapping is retried. A node that stops makes a last try: a user who sees a new unlock key
+may stop the node at once, and must then need that key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+
+import trio
+
+from pyswarm.errors import SwarmError
+from pyswarm.node import Observed, WrapKeys
+from pyswarm.runtime.node_disk import Disk
+from pyswarm.secretstore import UnlockKey
+from pyswarm.storage import DiskFull
+
+RETRY_S = 1.0  # the pause between two tries on a full disk
+LAST_TRY_S = 5.0  # the timeout of the last try, which writes one small file
+
+
+class KeyWrapper:
+    """Wraps one node's keys, in the background of its loop."""
+
+    def __init__(
+        self, disk: Disk, answer: Callable[[bool], None], observe: Callable[[Observed], None]
+    ) -> None:
+        self._disk = disk
+        self._answer = answer
+        self._observe = observe
+        self._wanted: WrapKeys | None = None
+        self._news = trio.Event()
+        self._settled = trio.Event()
+        self._settled.set()
+
+    def want(self, effect: WrapKeys) -> None:
+        """Wrap the keys with the key of ``effect`` from now on; never waits."""
+        self._wanted = effect
+        self._news.set()
+        if self._settled.is_set():
+            self._settled = trio.Event()
+
+    async def settled(self) -> None:
+        """Wait until the latest key is on disk."""
+        await self._settled.wait()
+
+    @asynccontextmanager
+    async def running(self, is_clean: Callable[[], bool]) -> AsyncIterator[None]:
+        """Wrap keys for the duration of the block; at its end finish, if the node stops cleanly."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._run)
+            try:
+                yield
+            finally:
+                nursery.cancel_scope.cancel()
+                if is_clean():
+                    with trio.CancelScope(shield=True), trio.move_on_after(LAST_TRY_S):
+                        await self._wrap()
+
+    async def _run(self) -> None:
+        while True:
+            await self._news.wait()
+            self._news = trio.Event()
+            if not await self._wrap():
+                await trio.sleep(RETRY_S)
+                self._news.set()
+
+    async def _wrap(self) -> bool:
+        """Wrap the keys; return False if that must be retried."""
+        effect = self._wanted
+        if effect is None:
+            return True
+        key = UnlockKey(effect.unlock_key) if effect.unlock_key else None
+        try:
+            needs_snapshot = await self._disk.wrap_keys(key, effect.version)
+        except DiskFull as error:
+            self._say(error, "warning")
+            return False
+        except SwarmError as error:
+            self._say(error, "error")  # a retry would fail too; the next start tries again
+            needs_snapshot = False
+        if self._wanted is not effect:
+            return await self._wrap()
+        self._wanted = None
+        self._settled.set()
+        self._answer(needs_snapshot)
+        return True
+
+    def _say(self, error: SwarmError, level: str) -> None:
+        self._observe(Observed("keys.failed", {"error": str(error)}, level))

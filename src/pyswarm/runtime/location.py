@@ -1,0 +1,309 @@
+"""A node's place in its network: its address and, over TLS, its certificate.
+
+A :class:`Location` reserves an address before the node runs. Over TLS it also has the node's
+certificate, which the node keeps in its own state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import attrs
+import trio
+
+from pyswarm.agent import LogLine
+from pyswarm.ca import JoinToken
+from pyswarm.errors import FailedPrecondition, InvalidArgument
+from pyswarm.ioutil import addresses
+from pyswarm.ioutil.clock import SystemClock
+from pyswarm.ioutil.observe import log_event
+from pyswarm.model import Identity, NodeDescription, Swarm
+from pyswarm.node.messages import JoinReply, JoinRequest
+from pyswarm.node.record import NodeRecord
+from pyswarm.runtime.log_broker import LogQuery, LogsCancel, LogsRequest, LogsResponse
+from pyswarm.runtime.network import Network
+from pyswarm.runtime.node import RunningNode
+from pyswarm.runtime.node_disk import Disk
+from pyswarm.runtime.tls import Credentials, NodeNetwork, TlsNetwork, joining, wire
+from pyswarm.runtime.tls.external import issue
+from pyswarm.runtime.usage import UsageRequest, UsageResponse
+
+NO_CERTIFICATE = "this node has no certificate: its swarm lived in memory"
+
+
+@attrs.frozen
+class Location:
+    """A node's place in a network."""
+
+    network: Network
+    addr: str
+
+    def prove(self, disk: Disk, credentials: Credentials | None) -> None:
+        """Use these credentials from now on, also after a restart."""
+        if isinstance(self.network, NodeNetwork):
+            assert credentials is not None
+            self.network.credentials = credentials
+            disk.certificates.put(credentials)
+
+    def prove_again(self, disk: Disk, identity: Identity) -> None:
+        """Load the credentials from the node's disk. Raises ``CertificateExpired``,
+        ``ForeignCertificate``, and ``FailedPrecondition`` if there are none.
+        """
+        if isinstance(self.network, NodeNetwork):
+            credentials = disk.certificates.load()
+            if credentials is None:
+                raise FailedPrecondition(NO_CERTIFICATE, hint="join the swarm with a token")
+            check_not_expired(credentials)
+            credentials.check_own(identity, SystemClock().realtime())
+            self.network.credentials = credentials
+
+    def described(self, description: NodeDescription) -> NodeDescription:
+        """Return ``description`` with the roots that the node trusts and the issuer of its
+        certificate."""
+        if not isinstance(self.network, NodeNetwork) or self.network.credentials is None:
+            return description
+        return attrs.evolve(description, tls=self.network.credentials.tls)
+
+    def close(self) -> None:
+        """Release the address, because no node started."""
+        if isinstance(self.network, NodeNetwork):
+            self.network.close()
+
+
+class CertificateExpired(FailedPrecondition):
+    """The node's certificate expired while it was stopped, so every peer would refuse it."""
+
+
+def check_not_expired(credentials: Credentials) -> None:
+    """Raise ``CertificateExpired``, with Docker's sentence."""
+    if SystemClock().realtime() > credentials.certificate.not_after:
+        raise CertificateExpired(
+            "Swarm certificates have expired. To replace them, leave the swarm and join again.",
+            hint="remove the state directory, and join with a token",
+        )
+
+
+def check_addresses(network: Network, listen: str | None, advertise: str | None) -> None:
+    """Raise ``InvalidArgument`` for addresses that are invalid on any host."""
+    if not isinstance(network, TlsNetwork):
+        if listen is not None:
+            raise InvalidArgument(
+                "a listening address needs a network with sockets", hint="network=TlsNetwork()"
+            )
+        return
+    found = addresses.listen_address(listen)
+    if advertise is not None:
+        addresses.advertise_address(advertise, attrs.evolve(found, port=found.port or 1))
+
+
+def data_path_address(text: str) -> str:
+    """Return the address of the node's networks as an IP. Raises ``InvalidArgument``."""
+    return addresses.data_path_address(text) if text else ""
+
+
+MOVED_HINT = (
+    "let it advertise {} again; or demote it, let it leave and join anew; the only manager begins "
+    "anew by force_new_cluster, and keeps what it has"
+)
+
+
+class ManagerMoved(FailedPrecondition):
+    """A manager was started at another address than its log records."""
+
+
+def check_not_moved(place: Location, known_addr: str) -> None:
+    """Raise ``ManagerMoved`` unless a manager is where the others look for it. Workers may return
+    at any address: their next session announces it.
+    """
+    if isinstance(place.network, NodeNetwork) and place.addr != known_addr:
+        raise ManagerMoved(
+            f"the swarm knows this manager at {known_addr}, and it would be at {place.addr} now",
+            hint=MOVED_HINT.format(known_addr),
+        )
+
+
+def preferred_address(network: Network, record: NodeRecord, listen: str | None) -> str:
+    """Return the former address of a node that restarts without an advertised one.
+
+    A worker takes the host's new address; a manager keeps the one in its log (it may be behind a
+    NAT), and the error says what to do if that is wrong.
+    """
+    if not isinstance(network, TlsNetwork) or addresses.is_here(record.addr):
+        return record.addr
+    if listen is not None and not addresses.listen_address(listen).is_any:
+        return record.addr  # the listening address says where
+    if not record.member_id:
+        return addresses.moved_address(record.addr)
+    log_event(
+        record.identity.node_id,
+        "address.foreign",
+        "warning",
+        {
+            "addr": record.addr,
+            "hint": "this host does not have the address that the swarm knows its manager by: fine "
+            "behind a NAT; " + MOVED_HINT.format(record.addr),
+        },
+    )
+    return record.addr
+
+
+def find_place(
+    network: Network, listen: str | None, advertise: str | None, preferred: str | None = None
+) -> Location:
+    """Return the requested place, else the node's former one (``preferred``), else any free one."""
+    if isinstance(network, TlsNetwork):
+        own = network.for_node(listen, advertise, preferred)
+        return Location(own, own.advertised)
+    endpoint = network.attach(advertise or preferred, lambda: None, lambda *_: None)
+    endpoint.close()
+    return Location(network, endpoint.addr)
+
+
+async def first_credentials(
+    place: Location, swarm: Swarm, identity: Identity
+) -> Credentials | None:
+    """Return the founder's credentials. It signs them itself, unless the authority is external."""
+    if not isinstance(place.network, NodeNetwork):
+        return None
+    key, csr = joining.new_request()
+    chain = await issue(
+        swarm.root_ca,
+        csr,
+        identity,
+        now=SystemClock().realtime(),
+        expiry_s=swarm.spec.ca.node_cert_expiry,
+        external=place.network.external_ca,
+    )
+    return Credentials(key, chain, swarm.root_ca.cert)
+
+
+async def join_by_certificate(
+    network: TlsNetwork,
+    listen: str | None,
+    advertise: str | None,
+    remotes: Sequence[str],
+    request: JoinRequest,
+) -> tuple[Location, JoinReply, Credentials]:
+    """Pin the root, take a place, and join. Raises the manager's refusal, ``FingerprintMismatch``
+    and ``Unavailable``.
+    """
+    for remote in remotes:
+        addresses.split(remote)
+    root, local_host = await joining.pinned_root(remotes, JoinToken.parse(request.token))
+    if advertise is None and addresses.listen_address(listen).is_any:
+        advertise = local_host  # this host's address on the way to the managers
+    place = find_place(network, listen, advertise)
+    try:
+        key, csr = joining.new_request()
+        request = attrs.evolve(request, addr=place.addr, csr=csr)
+        reply, credentials = await joining.join(remotes, root, request, key)
+    except BaseException:
+        place.close()
+        raise
+    return place, reply, credentials
+
+
+def refusals(
+    say: Callable[[str, str, dict[str, Any]], None],
+) -> Callable[[str, dict[str, Any]], None]:
+    """Return a function that reports refused messages: malformed ones of a member as a warning,
+    once for each new error, all others at debug level."""
+    known: dict[str, str] = {}
+
+    def refused(reason: str, fields: dict[str, Any]) -> None:
+        node, error = fields.get("node", ""), fields.get("error", "")
+        is_news = reason == "garbage" and bool(node) and known.get(node) != error
+        if is_news:
+            known[node] = error
+        say("peer.refused", "warning" if is_news else "debug", {"reason": reason, **fields})
+
+    return refused
+
+
+def start_certificates(
+    network: Network, node: RunningNode, disk: Disk, nursery: trio.Nursery
+) -> None:
+    """Issue certificates to others (as a manager), and renew the node's own one."""
+    if not isinstance(network, NodeNetwork):
+        return
+    from pyswarm.runtime.tls.registrar import Registrar, Renewer
+
+    endpoint = network.endpoint
+    assert endpoint is not None
+
+    def say(event: str, level: str, fields: dict[str, Any]) -> None:
+        log_event(node.machine.config.description.hostname, event, level, fields)
+        node.observer.event(event, fields)
+
+    def late(fields: dict[str, Any]) -> None:
+        say("certificate.late", "warning", fields)
+
+    endpoint.on_refused = refusals(say)
+    registrar = Registrar(node, endpoint, nursery)
+    nursery.start_soon(Renewer(node, endpoint, registrar, disk.certificates, late).run)
+
+
+# -- the wire form of the log broker's messages
+
+_STREAMS = ("stdout", "stderr")
+
+
+def _encode_response(given: LogsResponse) -> Any:
+    lines = [(line.stream, line.time, line.data) for line in given.lines]
+    return (given.stream, given.question, lines, given.ended, given.error)
+
+
+def _decode_response(content: Any) -> LogsResponse:
+    stream, question, lines, ended, error = content
+    check = wire.check_plain
+    if error is not None:
+        check(error, dict)
+        check(error.get("details"), dict)
+    return LogsResponse(
+        check(stream, int),
+        check(question, int),
+        tuple([_decode_line(*line) for line in lines]),
+        check(ended, bool),
+        error,
+    )
+
+
+def _decode_line(stream: Any, time: Any, data: Any) -> LogLine:
+    if stream not in _STREAMS:
+        raise InvalidArgument("a line of an unknown stream")
+    return LogLine(stream, wire.check_plain(time, float, int), wire.check_plain(data, bytes))
+
+
+def _decode_request(content: Any) -> LogsRequest:
+    stream, question, task_id, since, follow, tail, stdout, stderr = content
+    check = wire.check_plain
+    query = LogQuery(
+        check(task_id, str),
+        check(since, float, int),
+        check(follow, bool),
+        None if tail is None else check(tail, int),
+        check(stdout, bool),
+        check(stderr, bool),
+    )
+    return LogsRequest(check(stream, int), check(question, int), query)
+
+
+wire.register(
+    40,
+    LogsRequest,
+    wire.Sender.MANAGER,
+    encode=lambda asked: (asked.stream, asked.question, *attrs.astuple(asked.query)),
+    decode=_decode_request,
+)
+wire.register(41, LogsCancel, wire.Sender.MANAGER)
+wire.register(
+    42,
+    LogsResponse,
+    wire.Sender.MEMBER,
+    lane=wire.Lane.BULK,
+    encode=_encode_response,
+    decode=_decode_response,
+)
+wire.register(43, UsageRequest, wire.Sender.MANAGER)
+wire.register(44, UsageResponse, wire.Sender.MEMBER)

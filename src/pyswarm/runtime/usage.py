@@ -1,0 +1,126 @@
+"""Brings the resource use of tasks (CPU, memory) from their nodes to a manager.
+
+A manager asks each node once for all tasks that it is interested in. A node that does not answer in
+time is left out, until the next request. Only runtimes exchange these messages.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+
+import attrs
+import trio
+
+from pyswarm.errors import SwarmError
+from pyswarm.model import NodeState, Task
+from pyswarm.model.formats import format_of
+from pyswarm.model.value import value
+from pyswarm.runtime.log_broker import Broker
+from pyswarm.runtime.node import RunningNode
+
+ANSWER_S = 3.0  # how long a node is waited for: it reads a few files, or asks its engine
+KNOWN_SINCE = 2  # the format of the first version that answers
+
+
+@value
+@attrs.frozen(weakref_slot=False)
+class TaskUsage:
+    """The resources that a task uses: CPU seconds since its start, resident bytes, processes."""
+
+    task_id: str
+    cpu_seconds: float = 0.0
+    memory_bytes: int = 0
+    processes: int = 0
+
+
+@value
+@attrs.frozen(weakref_slot=False)
+class UsageRequest:
+    """A manager asks for these tasks. ``number`` is in the answer, too."""
+
+    number: int
+    tasks: tuple[str, ...] = ()
+
+
+@value
+@attrs.frozen(weakref_slot=False)
+class UsageResponse:
+    """A node's answer, without the tasks that do not run."""
+
+    number: int
+    found: tuple[TaskUsage, ...] = ()
+
+
+@attrs.define
+class _Question:
+    node_id: str
+    answered: trio.Event = attrs.field(factory=trio.Event)
+    found: tuple[TaskUsage, ...] = ()
+
+
+class UsageBroker(Broker):
+    """Measures the tasks of this node, and asks other nodes for theirs."""
+
+    questions = (UsageRequest,)
+    answers = UsageResponse
+
+    def __init__(self, node: RunningNode, nursery: trio.Nursery) -> None:
+        super().__init__(node, nursery)
+        self._asked: dict[int, _Question] = {}
+
+    async def of(self, tasks: Iterable[Task]) -> list[TaskUsage]:
+        """Measure these tasks, as far as their nodes answer."""
+        by_node: dict[str, list[str]] = {}
+        for task in tasks:
+            by_node.setdefault(task.node_id, []).append(task.id)
+        found: list[TaskUsage] = []
+
+        async def ask(node_id: str, ids: tuple[str, ...]) -> None:
+            found.extend(await self._ask(node_id, ids))
+
+        async with trio.open_nursery() as nursery:
+            for node_id, ids in by_node.items():
+                nursery.start_soon(ask, node_id, tuple(ids))
+        return sorted(found, key=lambda one: one.task_id)
+
+    async def _ask(self, node_id: str, ids: tuple[str, ...]) -> tuple[TaskUsage, ...]:
+        if node_id == self._node.machine.node_id:
+            return await self._measured(ids)
+        node = self._node.store.node(node_id)
+        if node is None or node.state is NodeState.DOWN:
+            return ()
+        if format_of(node.description) < KNOWN_SINCE:
+            return ()
+        number, question = next(self._numbers), _Question(node_id)
+        self._asked[number] = question
+        try:
+            if self._node.send(node.addr, UsageRequest(number, ids), node_id):
+                with trio.move_on_after(ANSWER_S):
+                    await question.answered.wait()
+        finally:
+            del self._asked[number]
+        return question.found
+
+    async def _measured(self, ids: Iterable[str]) -> tuple[TaskUsage, ...]:
+        found = []
+        for task_id in ids:
+            with suppress(SwarmError):  # it has ended
+                used = await self._node.bridge.executor.stats(task_id)
+                part = (used.cpu_seconds, used.memory_bytes, used.processes)
+                found.append(TaskUsage(task_id, *part))
+        return tuple(found)
+
+    def _take(self, sender: str, addr: str, message: UsageRequest | UsageResponse) -> None:
+        if isinstance(message, UsageRequest):
+            if not self._nursery.cancel_scope.cancel_called:
+                self._nursery.start_soon(self._answer, addr, message)
+            return
+        question = self._asked.get(message.number)
+        if question is not None and question.node_id == sender:
+            question.found = message.found
+            question.answered.set()
+
+    async def _answer(self, addr: str, asked: UsageRequest) -> None:
+        with trio.move_on_after(ANSWER_S):
+            self._node.send(addr, UsageResponse(asked.number, await self._measured(asked.tasks)))

@@ -1,0 +1,278 @@
+"""Turns a stack into the one request that creates or updates it.
+
+Opening payloads to compare them and asking registries for digests take time and happen here;
+:mod:`pyswarm.node.stacks` decides what follows from them. If the swarm changed meanwhile, the
+deployment starts over.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
+from typing import Any, Literal, get_args
+
+import attrs
+import trio
+
+from pyswarm.compose import Stack, check_stack, load_stack
+from pyswarm.docker.registry.dockerconfig import docker_credentials
+from pyswarm.document.reader import SIZE_MAX
+from pyswarm.errors import InvalidArgument, NotFound
+from pyswarm.ioutil.errorgroups import plain_errors
+from pyswarm.model import ServiceSpec
+from pyswarm.model.differences import Difference
+from pyswarm.model.images import ImageReference
+from pyswarm.model.references import with_container
+from pyswarm.model.requests import Step, Together
+from pyswarm.node.batch import PAYLOADS_BYTES_MAX
+from pyswarm.node.control import payload_size
+from pyswarm.node.lookup import find
+from pyswarm.node.stack_rules import RULES, check_content
+from pyswarm.node.stack_undo import inverse
+from pyswarm.node.stacks import (
+    PAYLOAD_KINDS,
+    SERVICE_STEPS,
+    Chosen,
+    Payload,
+    kept_networks,
+    next_name,
+    referring,
+    steps_to,
+    versions,
+)
+from pyswarm.sdk.member import ComparesSecrets, Member
+from pyswarm.sdk.pinning import pin_image
+from pyswarm.secretstore import Kind
+from pyswarm.store import Reader
+
+REGISTRY_QUESTIONS_MAX = 8  # images that registries are asked about at once
+ONE_FILE = (str, os.PathLike)
+Files = str | os.PathLike[str] | Sequence[str | os.PathLike[str]] | Stack
+"""A stack file, or several, of which the later ones override the earlier ones; or the stack that
+was read from them before."""
+
+
+async def read_stack(name: str, files: Files, env: Mapping[str, str] | None) -> Stack:
+    """Read the stack. ``env`` defaults to the process's. Raises ``InvalidArgument``."""
+    if isinstance(files, Stack):
+        if files.name != name:
+            raise InvalidArgument(f"the stack was read as {files.name!r}, not as {name!r}")
+        check_stack(files, RULES)
+        return files
+    paths = [os.fspath(one) for one in ([files] if isinstance(files, ONE_FILE) else files)]
+    variables = dict(os.environ if env is None else env)
+    return await trio.to_thread.run_sync(_load, name, paths, variables)
+
+
+def _load(name: str, paths: list[str], env: Mapping[str, str]) -> Stack:
+    folder = os.path.abspath(os.path.dirname(paths[0]) if paths else "")
+
+    def read(path: str) -> bytes:
+        with open(path, "rb") as file:
+            return file.read(SIZE_MAX + 1)  # one byte more than allowed
+
+    return load_stack(name, paths, env=env, read=read, folder=folder, rules=RULES)
+
+
+@attrs.frozen
+class Draft:
+    """A request for a stack, and the warnings about it. ``back`` are the steps that undo it."""
+
+    stack: str
+    steps: tuple[Step, ...]
+    back: tuple[Step, ...] = ()
+    warnings: tuple[str, ...] = ()
+
+    @property
+    def request(self) -> Together:
+        """All steps as one request. Without a change of services, the stack's last undo steps are
+        kept."""
+        if not any(isinstance(step, SERVICE_STEPS) for step in self.steps):
+            return Together(self.steps)
+        request = Together(self.steps, self.stack, self.back)
+        is_small = payload_size(request) <= PAYLOADS_BYTES_MAX
+        return request if is_small else Together(self.steps, self.stack)
+
+
+ResolveImage = Literal["always", "changed", "never"]
+"""When a registry is asked which image a tag stands for: at each deployment, if the file names
+another image than before, or not at all."""
+
+
+async def with_credentials(stack: Stack) -> Stack:
+    """Return ``stack`` with the docker CLI's registry credentials of this user, for the services
+    whose registries need them."""
+    images = {
+        name: spec.task.container.image
+        for name, spec in stack.services.items()
+        if spec.task.container is not None
+    }
+    found, warnings = await docker_credentials(images.values(), os.environ)
+    services = {}
+    for name, spec in stack.services.items():
+        image = images.get(name, "")
+        auth = found.get(ImageReference.parse(image).domain, "") if image else ""
+        services[name] = with_auth(spec, auth) if auth else spec
+    return attrs.evolve(stack, services=services, warnings=(*stack.warnings, *warnings))
+
+
+def with_auth(spec: ServiceSpec, auth: str) -> ServiceSpec:
+    """Return ``spec`` with these registry credentials."""
+    return with_container(spec, registry_auth=auth) if spec.task.container is not None else spec
+
+
+def _keeping_auth(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
+    """Return ``spec`` with the credentials that the service has, if none are given."""
+    given, known = spec.task.container, current.task.container
+    if given is None or known is None or given.registry_auth:
+        return spec
+    return with_auth(spec, known.registry_auth) if known.registry_auth else spec
+
+
+async def drafted(
+    member: Member, stack: Stack, *, prune: bool, resolve_image: ResolveImage = "changed"
+) -> Draft:
+    """Return the steps from the swarm's present state to ``stack``. Raises ``NotFound`` for missing
+    external objects, ``InvalidArgument`` for invalid payloads.
+    """
+    if resolve_image not in get_args(ResolveImage):
+        raise InvalidArgument(f"resolve_image must be always, changed or never: {resolve_image!r}")
+    chosen = await _choose(member, stack)
+    warnings = [*stack.warnings, *_unordered(member, stack)]
+
+    def look(view: Reader) -> list[tuple[ServiceSpec, ServiceSpec | None]]:
+        _check_external(view, stack)
+        found = []
+        for name, spec in stack.services.items():
+            current = view.by_name("service", name)
+            wanted = referring(view, spec, chosen)
+            if current is not None:
+                wanted = _keeping_auth(wanted, current.spec)
+            found.append((wanted, current.spec if current else None))
+        return found
+
+    ready: dict[str, ServiceSpec] = {}
+    found = await member.read(look)
+    places = trio.CapacityLimiter(REGISTRY_QUESTIONS_MAX)
+
+    async def prepare(spec: ServiceSpec, current: ServiceSpec | None) -> None:
+        async with places:
+            ready[spec.name], said = await pin_image(
+                member,
+                spec,
+                current=current,
+                anew=resolve_image == "always",
+                asks=resolve_image != "never",
+            )
+            warnings.extend(said)
+
+    with plain_errors():
+        async with trio.open_nursery() as nursery:
+            for spec, current in found:
+                nursery.start_soon(prepare, spec, current)
+    services = {name: ready[name] for name in stack.services}
+
+    def decide(view: Reader) -> Draft:
+        for name, setting in kept_networks(view, stack):
+            warnings.append(_kept(stack, name, setting))
+        steps = steps_to(view, stack, services, chosen, prune=prune)
+        return Draft(stack.name, steps, inverse(view, steps), tuple(warnings))
+
+    return await member.read(decide)
+
+
+def _unordered(member: Member, stack: Stack) -> Iterator[str]:
+    """Yield a warning for each service that should start after others, if the swarm cannot do
+    that."""
+    for name in stack.after if not member.tells_all else ():
+        place = stack.places.get(("service", name))
+        problem = f"{name} starts at once: a Docker swarm does not let services wait for others"
+        yield place.refuse(problem).message if place is not None else problem
+
+
+def _kept(stack: Stack, name: str, setting: Difference) -> str:
+    place = stack.places.get(("network", name))
+    problem = f"network {name} is there and stays as it is, without {setting}"
+    said = place.refuse(problem).message if place is not None else problem
+    return f"{said}; give it another name, or remove the stack first"
+
+
+def _check_external(view: Reader, stack: Stack) -> None:
+    for one in stack.external:
+        try:
+            find(view, one.kind, one.name)
+        except NotFound:
+            hint = f"create it first: the file calls this {one.kind} external"
+            refused = one.place.refuse(f"{one.kind} {one.name} is not in the swarm", hint)
+            raise NotFound(refused.message, hint=hint, details=refused.details) from None
+
+
+# -- which version of each secret and config
+
+
+async def _choose(member: Member, stack: Stack) -> dict[tuple[Kind, str], Chosen]:
+    chosen = {}
+    for kind in PAYLOAD_KINDS:
+        specs: Mapping[str, Any] = stack.secrets if kind == "secret" else stack.configs
+        payloads = stack.secret_data if kind == "secret" else stack.config_data
+        for name, spec in specs.items():
+            try:
+                version = await _version(member, kind, spec, payloads.get(name), [*specs])
+            except InvalidArgument as error:
+                error.details |= {"kind": kind, "name": name}
+                raise
+            chosen[kind, name] = version
+    return chosen
+
+
+async def _version(
+    member: Member, kind: Kind, spec: Any, payload: bytes | None, taken: list[str]
+) -> Chosen:
+    """Return the latest version with the same payload, or a new version."""
+    check_content(kind, spec, payload)
+    for one in await member.read(lambda view: versions(view, kind, spec.name, taken)):
+        if await _is_same(member, one, spec, payload):
+            return Chosen(one.spec.name)
+    name = await member.read(lambda view: next_name(view, kind, spec.name, taken))
+    sealed = None if payload is None else await member.seal(payload)
+    return Chosen(name, is_new=True, sealed=sealed)
+
+
+async def _is_same(member: Member, present: Payload, spec: Any, payload: bytes | None) -> bool:
+    """Return whether a version has this payload and reaches tasks in the same way."""
+    if attrs.evolve(present.spec, name=spec.name, labels=spec.labels) != spec:
+        return False
+    if payload is None:
+        return present.payload is None
+    return await member.has_payload(present, payload)
+
+
+async def compare_secrets(member: Member, stack: Stack) -> None:
+    """Have a swarm that does not show secrets compare its own with the stack's, so that unchanged
+    ones are recognized."""
+    if not isinstance(member, ComparesSecrets):
+        return
+    for name, payload in stack.secret_data.items():
+        for one in await member.read(partial(_secrets, name, [*stack.secrets])):
+            if await member.has_payload(one, payload) or await member.compare(one, payload):
+                break
+
+
+async def unknown_secrets(member: Member, stack: Stack) -> tuple[str, ...]:
+    """Return a warning for each secret of which reading cannot tell whether it changes."""
+    if not isinstance(member, ComparesSecrets):
+        return ()
+    warnings = []
+    for name in stack.secret_data:
+        present = await member.read(partial(_secrets, name, [*stack.secrets]))
+        if present and not any(member.is_known(one) for one in present):
+            problem = f"whether secret {name} changes is not known before it is deployed"
+            place = stack.places.get(("secret", name))
+            said = place.refuse(problem).message if place is not None else problem
+            warnings.append(f"{said}; Docker shows no secrets")
+    return tuple(warnings)
+
+
+def _secrets(name: str, taken: Sequence[str], view: Reader) -> list[Any]:
+    return versions(view, "secret", name, taken)

@@ -1,0 +1,225 @@
+"""Events: each committed change, as this member applies it, down to single tasks.
+
+An event is one object's change with its reason. All changes of one log entry come together, in
+order, and the last has ``is_last``: a program that stores the version of an event with ``is_last``
+can resume after it on any manager. Events hold no keys, tokens or payloads.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+from typing import Any, Literal
+
+import attrs
+
+from pyswarm.errors import Compacted, InvalidArgument
+from pyswarm.machine import Reason
+from pyswarm.model import KINDS, RootCAState, Secret, Swarm
+from pyswarm.orchestrator.reasons import sentence
+from pyswarm.sdk.member import Member
+from pyswarm.sdk.streams import Stream
+from pyswarm.store import Change, Commit, Watch
+
+_FORM = re.compile(r"([0-9a-f]{1,16})-([0-9]{1,19})\Z")
+
+
+@attrs.frozen(order=False)
+class Position:
+    """The position after the entry ``version`` of the cluster ``epoch``, which programs can store.
+
+    After a restore, or with ``force_new_cluster``, the log continues from an earlier entry, and a
+    version may mean another one than before. The epoch is new then, so that resuming fails instead
+    of skipping changes.
+    """
+
+    epoch: int
+    version: int
+
+    def __str__(self) -> str:
+        return f"{self.epoch:x}-{self.version}"
+
+    @classmethod
+    def parse(cls, text: str) -> Position:
+        """Return the position that ``text`` names. Raises ``InvalidArgument``."""
+        match = _FORM.match(text)
+        if match is None:
+            raise InvalidArgument(f"not a position in the swarm's history: {text!r}")
+        return cls(int(match[1], 16), int(match[2]))
+
+
+After = int | str | Position | None
+"""Where to resume: a position, its text, a version of the current epoch, or None (from now on)."""
+
+
+def version_of(after: After, epoch: int) -> int | None:
+    """Return the version to resume after. Raises ``Compacted`` for a position of another epoch."""
+    if isinstance(after, str):
+        after = Position.parse(after)
+    if not isinstance(after, Position):
+        return after
+    if after.epoch != epoch:
+        raise Compacted(
+            "the position is of an earlier cluster: the swarm was restored, or begun anew by force",
+            hint="list the objects and watch anew",
+        )
+    return after.version
+
+
+Action = Literal["create", "update", "remove"]
+
+EVENT_KINDS = tuple(kind for kind in KINDS if kind != "request")
+"""The kinds of objects that events are about."""
+
+
+@attrs.frozen
+class Event:
+    """One object changed. ``old`` is None after its creation, ``new`` after its removal."""
+
+    version: int
+    """The entry that changed it: what ``events(after=…)`` takes."""
+    time: float
+    """Cluster time of the entry, seconds since the epoch."""
+    kind: str
+    action: Action
+    id: str
+    name: str
+    because: Reason
+    old: Any = attrs.field(repr=False)
+    new: Any = attrs.field(repr=False)
+    is_last: bool = attrs.field(default=True, repr=False)
+    """Whether this is the entry's last event of the kinds asked for."""
+    epoch: int = attrs.field(default=0, repr=False)
+    """The cluster's epoch: new after a restore, since versions then mean other entries."""
+
+    @property
+    def position(self) -> Position:
+        """The position to resume at, valid also after a restore of the swarm."""
+        return Position(self.epoch, self.version)
+
+    @property
+    def reason(self) -> str:
+        """The reason in words."""
+        return sentence(self.because)
+
+    @property
+    def changed(self) -> tuple[str, ...]:
+        """The names of the changed fields; empty unless the object was updated."""
+        if self.old is None or self.new is None:
+            return ()
+        names = (field.name for field in attrs.fields(type(self.new)))
+        return tuple(
+            name
+            for name in names
+            if name not in ("version", "updated_at")
+            and getattr(self.old, name) != getattr(self.new, name)
+        )
+
+    def __str__(self) -> str:
+        state = f" {self.new.state}" if self.kind in ("task", "node") and self.new else ""
+        return f"{self.kind} {self.name} {self.action}{state}: {self.reason}"
+
+
+def events_of(commit: Commit, epoch: int = 0) -> list[Event]:
+    """Return the events of one log entry, in order."""
+    changes = [change for change in commit.changes if change.kind != "request"]
+    last = len(changes) - 1
+    return [_event(commit, change, place == last, epoch) for place, change in enumerate(changes)]
+
+
+def _event(commit: Commit, change: Change, is_last: bool, epoch: int) -> Event:
+    action: Action = "update"
+    if change.old is None:
+        action = "create"
+    elif change.new is None:
+        action = "remove"
+    shown = change.old if change.new is None else change.new
+    return Event(
+        commit.version,
+        commit.stamp,
+        change.kind,
+        action,
+        shown.id,
+        name_of(shown),
+        change.because,
+        blanked(change.old),
+        blanked(change.new),
+        is_last,
+        epoch,
+    )
+
+
+def name_of(thing: Any) -> str:
+    """Return the name that users know an object by."""
+    if hasattr(thing, "hostname"):
+        return str(thing.hostname or thing.id)
+    return str(getattr(thing, "name", "") or getattr(thing.spec, "name", "") or thing.id)
+
+
+def blanked(thing: Any) -> Any:
+    """Return an object without its secret fields."""
+    if isinstance(thing, Swarm):
+        root = _public(thing.root_ca)
+        return attrs.evolve(thing, root_ca=root, sealing_keys=(), unlock_key=b"", network_keys=())
+    if isinstance(thing, Secret):
+        return attrs.evolve(thing, payload=None)
+    return thing
+
+
+def _public(root: RootCAState) -> RootCAState:
+    """Return the authority without its keys and tokens."""
+    rotation = root.rotation
+    if rotation is not None:
+        rotation = attrs.evolve(rotation, key=b"", worker_token="", manager_token="")
+    return attrs.evolve(root, key=b"", worker_token="", manager_token="", rotation=rotation)
+
+
+class _Watching:
+    """A watch in the node's loop: the source of a stream of events."""
+
+    def __init__(self, member: Member, after: After, kinds: Collection[str]) -> None:
+        self._member = member
+        self._after = after
+        self._kinds = kinds
+        self._watch: Watch | None = None
+        self._store: Any = None
+        self._epoch = 0
+
+    async def open(self) -> None:
+        """Start the watch. Raises ``Compacted`` if the history does not reach back far enough."""
+        store = await self._member.barrier()
+        self._epoch = self._member.epoch
+        after = version_of(self._after, self._epoch)
+        self._store, self._watch = store, store.watch(after, self._kinds)
+
+    async def take(self) -> list[Event] | None:
+        """Return the events committed since the last call; None once the node has stopped."""
+        member, watch = self._member, self._watch
+        assert watch is not None
+        while not (commits := watch.take()):
+            if member.has_stopped:
+                return None
+            if member.store is not self._store:
+                raise Compacted(
+                    "a snapshot replaced the store", hint="list the objects and watch anew"
+                )
+            await member.wait_changed()
+        return [event for commit in commits for event in events_of(commit, self._epoch)]
+
+    def close(self) -> None:
+        """End the watch."""
+        if self._watch is not None:
+            self._watch.close()
+
+
+def events(member: Member, after: After, kinds: Collection[str] | None) -> Stream[Event]:
+    """Yield every change after ``after`` (None: after this call) of objects of ``kinds``."""
+    if isinstance(after, str):
+        after = Position.parse(after)
+    if after is None and member.is_manager:
+        after = member.store.version
+    wanted = EVENT_KINDS if kinds is None else tuple(kinds)
+    for kind in wanted:
+        if kind not in EVENT_KINDS:
+            raise InvalidArgument(f"there are no events of '{kind}'", hint=", ".join(EVENT_KINDS))
+    return Stream(member.loop, _Watching(member, after, wanted))

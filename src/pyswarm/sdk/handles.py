@@ -1,0 +1,149 @@
+"""Handles: an object as last read, with methods that act on it and read it again.
+
+``handle.value`` is the immutable object of :mod:`pyswarm.model`; its attributes are available on
+the handle (``service.spec``, ``node.state``). A method sends one request, waits until it is
+committed, and stores the new object in ``value``. Two handles of one object are independent.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable
+from typing import Any, ClassVar, Generic, TypeVar
+
+from pyswarm.errors import OutOfSequence, SwarmError
+from pyswarm.model import StoreObject
+from pyswarm.notebook import table
+from pyswarm.sdk.member import Member, with_timeout
+
+T = TypeVar("T", bound=StoreObject)
+V = TypeVar("V")
+
+CHANGE_TRIES = 10
+"""How often a change of the current object ("add this label") is tried while other requests change
+the same object; each try fails only because another request succeeded."""
+
+
+async def retry_on_conflict(
+    once: Callable[[], Awaitable[V]], errors: tuple[type[SwarmError], ...] = (OutOfSequence,)
+) -> V:
+    """Return ``await once()``. Retry while it raises one of ``errors``: another request was
+    faster."""
+    for _ in range(CHANGE_TRIES - 1):
+        try:
+            return await once()
+        except errors:
+            continue
+    return await once()
+
+
+class Handle(Generic[T]):
+    """One object of the swarm. ``value`` is the object as this handle last read it."""
+
+    kind: ClassVar[str]
+
+    def __init__(self, member: Member, value: T) -> None:
+        self._member = member
+        self.value: T = value
+
+    @property
+    def id(self) -> str:
+        """The object's id."""
+        return self.value.id
+
+    @property
+    def name(self) -> str:
+        """The name people gave it."""
+        value: Any = self.value
+        return str(value.spec.name)
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("__") or name == "value":
+            raise AttributeError(name)
+        return getattr(self.value, name)
+
+    async def refresh(self, *, stale: bool = False) -> T:
+        """Read the object again. Raises ``NotFound`` if it was removed."""
+        self.value = await self._member.read(self._current, stale=stale)
+        return self.value
+
+    async def _refresh_first(self, timeout: float | None) -> T:
+        """Read the object again, at the beginning of a wait."""
+        self.value = await with_timeout(lambda: self._member.read_first(self._current), timeout)
+        return self.value
+
+    def _current(self, store: Any) -> T:
+        found: T = store.need(self.kind, self.id)
+        return found
+
+    async def _ask(self, body: Any) -> None:
+        """Send one request that writes this object."""
+        self.value = await self._member.request(body)
+
+    async def _change(self, make: Callable[[T], Any]) -> None:
+        """Send the request that ``make`` returns (or a coroutine for it) for the current object;
+        try again if another request changed the object meanwhile."""
+
+        async def once() -> None:
+            body = make(await self.refresh())
+            await self._ask(await body if inspect.isawaitable(body) else body)
+
+        await retry_on_conflict(once)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Handle) and self.kind == other.kind and self.id == other.id
+
+    def __hash__(self) -> int:
+        return hash((self.kind, self.id))
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.name} {self.id}>"
+
+    def _repr_html_(self) -> str:
+        return Handles([self])._repr_html_()
+
+    def _cells(self) -> dict[str, object]:
+        """Return what a notebook shows of this object, by column."""
+        return {"name": self.name, "id": self.id}
+
+
+H = TypeVar("H", bound="Handle[Any]")
+
+
+class Handles(list[H]):
+    """A list of handles, which a notebook shows as a table."""
+
+    def _repr_html_(self) -> str:
+        rows = [one._cells() for one in self]
+        return table(tuple(rows[0]) if rows else (), [tuple(row.values()) for row in rows])
+
+
+class Collection(Generic[H]):
+    """All objects of one kind. Reads are linearizable, unless ``stale`` is set."""
+
+    handle: ClassVar[type[Handle[Any]]]
+
+    def __init__(self, member: Member) -> None:
+        self._member = member
+
+    def _wrap(self, value: Any) -> H:
+        return self.handle(self._member, value)  # type: ignore[return-value]
+
+    async def get(self, reference: str, *, stale: bool = False) -> H:
+        """Return the object with this id, name or unique prefix of an id.
+
+        Raises ``NotFound``, and ``InvalidArgument`` if a prefix fits several objects.
+        """
+        return self._wrap(await self._member.find(self.handle.kind, reference, stale=stale))
+
+    async def list(self, *, stale: bool = False, **filters: Any) -> list[H]:
+        """Return the objects that match every filter; the values of one filter are alternatives.
+
+        Common filters: ``id``, ``name`` (prefixes), ``label`` (``"key"`` or ``"key=value"``); the
+        others are in :func:`pyswarm.node.lookup.list_objects`. Raises ``InvalidArgument``.
+        """
+        found = await self._member.list(self.handle.kind, filters, stale=stale)
+        return Handles(self._wrap(value) for value in found)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__}>"

@@ -1,0 +1,276 @@
+"""Reads the logs of one task, or of a service with all tasks that it gets meanwhile.
+
+Missing lines (their node is down, or their log driver keeps none) do not delay others. Without
+``follow``, an error at the end says that lines are missing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from datetime import UTC, datetime
+from typing import Any, TypedDict
+
+import attrs
+import trio
+
+from pyswarm.agent import LogLine
+from pyswarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable, Unimplemented
+from pyswarm.model import NodeState, Task, TaskState, parse_duration
+from pyswarm.model.objects import NO_READING
+from pyswarm.runtime.log_broker import Lines, LogQuery
+from pyswarm.sdk.member import Member
+from pyswarm.sdk.streams import Stream
+from pyswarm.store import Store
+
+Since = float | str | datetime
+"""Seconds since the epoch, a date and time (``2026-11-22T21:00Z``), or how long ago (``10m``)."""
+
+
+def log_query(
+    task_id: str,
+    *,
+    now: float,
+    follow: bool = False,
+    tail: int | str | None = None,
+    since: Since = 0.0,
+    stdout: bool = True,
+    stderr: bool = True,
+) -> LogQuery:
+    """Return the query for a task's lines. Raises ``InvalidArgument``."""
+    if not (stdout or stderr):
+        raise InvalidArgument("you must choose at least one stream")
+    return LogQuery(task_id, since_time(since, now), follow, tail_lines(tail), stdout, stderr)
+
+
+def tail_lines(tail: int | str | None) -> int | None:
+    """Return a number of lines; None (or ``"all"``) means all."""
+    if tail is None or tail == "all":
+        return None
+    if isinstance(tail, str) and tail.isdecimal():
+        tail = int(tail)
+    if not isinstance(tail, int) or isinstance(tail, bool) or tail < 0:
+        raise InvalidArgument(f'tail must be a number of lines or "all", not {tail!r}')
+    return tail
+
+
+def since_time(since: Since, now: float) -> float:
+    """Return the time in seconds since the epoch."""
+    if isinstance(since, datetime):
+        return (since if since.tzinfo is not None else since.astimezone()).timestamp()
+    if isinstance(since, str):
+        return _since_text(since, now)
+    return parse_duration(since)  # a number, and a finite one
+
+
+def _since_text(text: str, now: float) -> float:
+    try:
+        return float(text)
+    except ValueError:
+        pass
+    try:
+        when = datetime.fromisoformat(text)
+    except ValueError:
+        try:
+            return now - parse_duration(text)
+        except InvalidArgument:
+            raise InvalidArgument(
+                f'invalid value for "since": {text!r}',
+                hint='a date and time ("2026-11-22T21:00:00Z"), or how long ago ("10m")',
+            ) from None
+    return (when if when.tzinfo is not None else when.astimezone()).timestamp()
+
+
+def rfc3339(time: float) -> str:
+    """Format a time as Docker writes it before a line."""
+    whole, nanoseconds = divmod(round(time * 1e9), 10**9)
+    stamp = datetime.fromtimestamp(whole, UTC).strftime("%Y-%m-%dT%H:%M:%S")
+    return f"{stamp}.{nanoseconds:09d}Z"
+
+
+Which = Callable[[Store], Iterable[Task]]
+"""Returns the tasks whose lines are wanted, as of now; raises ``NotFound`` once no more can
+come."""
+
+INCOMPLETE = (
+    "warning: incomplete log stream. some logs could not be retrieved for the following reasons: "
+)
+
+BATCHES_AHEAD = 4  # batches fetched before the reader asks for them
+
+
+@attrs.frozen
+class TaskLine:
+    """One line that a task wrote. ``time`` is seconds since the epoch, by its node's clock.
+
+    ``str`` gives the line itself, after its time and source if these were asked for.
+    """
+
+    task_id: str
+    task_name: str
+    node_id: str
+    stream: str
+    time: float
+    data: bytes
+    service_id: str = ""
+    timestamps: bool = attrs.field(default=False, repr=False)
+    details: bool = attrs.field(default=False, repr=False)
+
+    @property
+    def text(self) -> str:
+        """The line as text; bytes that are not UTF-8 are marked."""
+        return self.data.decode(errors="replace")
+
+    def __str__(self) -> str:
+        words = [rfc3339(self.time)] if self.timestamps else []
+        if self.details:
+            words.append(
+                f"com.docker.swarm.node.id={self.node_id},"
+                f"com.docker.swarm.service.id={self.service_id},"
+                f"com.docker.swarm.task.id={self.task_id}"
+            )
+        return " ".join((*words, self.text))
+
+
+class _Reading:
+    """One ``async for`` over logs: its sources run in the node's loop."""
+
+    def __init__(
+        self, member: Member, which: Which, query: LogQuery, is_one: bool, shown: dict[str, bool]
+    ) -> None:
+        self._member = member
+        self._which = which
+        self._wish = query
+        self._is_one = is_one
+        self._shown = shown
+        self._scope = trio.CancelScope()
+        self._send, self._receive = trio.open_memory_channel[list[TaskLine]](BATCHES_AHEAD)
+        self._is_open = False
+        self._seen: dict[str, None] = {}
+        self._problem: SwarmError | None = None
+        self._missing: dict[str, None] = {}  # the reasons for missing lines, each once
+
+    async def open(self) -> None:
+        """Start the sources. Raises ``FailedPrecondition`` on a worker."""
+        await self._member.barrier()
+        self._is_open = True
+        self._member.nursery.start_soon(self._run)
+
+    async def _run(self) -> None:
+        with self._scope:
+            async with self._send, trio.open_nursery() as nursery:
+                try:
+                    await self._find(nursery)
+                except SwarmError as problem:
+                    self._problem = problem
+
+    async def _find(self, nursery: trio.Nursery) -> None:
+        """Open a source for each task that has started and, while following, for each later one."""
+        member = self._member
+        while True:
+            pending = False
+            try:
+                tasks = self._which(member.store)
+            except NotFound:
+                return  # what was followed is gone: the tasks that are read end too
+            for task in tasks:
+                if task.id in self._seen:
+                    continue
+                unplaced = f"task {task.id} has not been scheduled"
+                if not task.node_id or task.state < TaskState.STARTING:
+                    pending = True
+                    if self._is_one and not task.node_id:
+                        self._missing[unplaced] = None
+                    continue
+                self._missing.pop(unplaced, None)
+                self._seen[task.id] = None
+                nursery.start_soon(self._read, task)
+            if not self._wish.follow or (self._is_one and not pending):
+                return
+            member.check_alive()
+            await member.wait_changed()
+
+    async def _read(self, task: Task) -> None:
+        async def put(lines: Lines) -> None:
+            await self._send.send([self._line(task, line) for line in lines])
+
+        node = self._member.store.node(task.node_id)
+        query = attrs.evolve(self._wish, task_id=task.id)
+        try:
+            if not task.keeps_log:
+                raise Unimplemented(NO_READING)
+            if node is None or node.state is NodeState.DOWN:
+                raise Unavailable("nobody to ask")
+            await self._member.log_broker.fetch(task.node_id, node.addr, query, put)
+        except Unavailable:
+            self._missing[f"node {task.node_id} is not available"] = None
+        except SwarmError as problem:
+            self._missing[f"task {task.id}: {problem.message}"] = None
+            if self._is_one:
+                self._problem = problem
+
+    def _line(self, task: Task, line: LogLine) -> TaskLine:
+        return TaskLine(
+            task.id,
+            task.name,
+            task.node_id,
+            line.stream,
+            line.time,
+            line.data,
+            task.service_id,
+            **self._shown,
+        )
+
+    async def take(self) -> list[TaskLine] | None:
+        """Return the next lines; None at the end."""
+        try:
+            return await self._receive.receive()
+        except trio.EndOfChannel:
+            if self._problem is not None:
+                raise self._problem from None
+            if self._missing and (self._is_one or not self._wish.follow):
+                reasons = list(self._missing)
+                text = INCOMPLETE + ", ".join(reasons)
+                raise Unavailable(text, details={"reasons": reasons}) from None
+            return None
+
+    def close(self) -> None:
+        """Stop the sources."""
+        self._scope.cancel()
+        self._receive.close()
+        if not self._is_open:
+            self._send.close()
+
+
+class LogOptions(TypedDict, total=False):
+    """The keywords of ``logs``, as Docker names them."""
+
+    follow: bool
+    """Continue with new lines as they are written."""
+    tail: int | str | None
+    """The number of last lines of each task; ``"all"`` or None for all that are kept."""
+    since: Since
+    """The earliest time: seconds since the epoch, a date and time, or how long ago (``"10m"``)."""
+    timestamps: bool
+    """``str(line)`` begins with the time."""
+    details: bool
+    """``str(line)`` says which node, service and task it is from."""
+    stdout: bool
+    stderr: bool
+    """The streams to read; both by default."""
+
+
+def read_logs(
+    member: Member, which: Which, options: LogOptions, *, task_id: str = ""
+) -> Stream[TaskLine]:
+    """Yield the lines of the tasks that ``which`` finds, as they arrive; of a single task if
+    ``task_id`` is set.
+
+    The lines of a task come in order. Lines that the reader has not taken stay on the nodes. If
+    lines are missing (a node is down, a log driver keeps none), the stream ends with
+    ``Unavailable``, whose ``details["reasons"]`` says why; while following a service they are left
+    out. For a single task whose log driver keeps no lines, ``Unimplemented`` is raised.
+    """
+    given: dict[str, Any] = dict(options)
+    shown = {name: bool(given.pop(name, False)) for name in ("timestamps", "details")}
+    query = log_query(task_id, now=member.now(), **given)
+    return Stream(member.loop, _Reading(member, which, query, bool(task_id), shown))

@@ -1,0 +1,218 @@
+"""Nodes: availability, role, labels, removal."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import attrs
+
+from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.model import (
+    Availability,
+    Node,
+    NodeSpec,
+    NodeState,
+    Role,
+    Task,
+    TaskState,
+    UpdateOrder,
+)
+from pyswarm.model.draining import DRAIN_ORDER
+from pyswarm.model.requests import RemoveNode, UpdateNode
+from pyswarm.orchestrator.moves import successors
+from pyswarm.orchestrator.task import is_wanted, may_hold_node, waits_for_successor
+from pyswarm.sdk.handles import Collection, Handle
+from pyswarm.sdk.tasks import TaskHandle, Tasks
+from pyswarm.store import Reader
+
+
+class NodeHandle(Handle[Node]):
+    """One node of the swarm. ``name`` is its hostname."""
+
+    kind = "node"
+
+    @property
+    def name(self) -> str:
+        return self.value.hostname or self.value.id
+
+    def _cells(self) -> dict[str, object]:
+        node = self.value
+        return {
+            "node": self.name,
+            "role": node.role,
+            "state": node.state,
+            "availability": node.spec.availability,
+            "labels": ", ".join(f"{key}={value}" for key, value in self.labels.items()),
+        }
+
+    @property
+    def labels(self) -> Mapping[str, str]:
+        """The node's labels, which constraints see as ``node.labels.*``."""
+        return self.value.spec.labels
+
+    @property
+    def availability(self) -> Availability:
+        """Whether the node takes tasks: active, pause or drain."""
+        return self.value.spec.availability
+
+    async def drain(
+        self,
+        *,
+        wait: bool = False,
+        timeout: float | None = None,
+        order: UpdateOrder | str | None = None,
+    ) -> None:
+        """Move the node's tasks elsewhere, and give it no new ones.
+
+        With ``order="start-first"`` each task runs on until its successor runs on another node and
+        is healthy; with ``"stop-first"`` it stops at once. The order becomes a label of the node
+        (``pyswarm.drain.order``). Without the label it is that of the service's updates. Tasks of
+        global services and jobs stop at once.
+
+        ``wait`` waits until the node is empty. It raises ``FailedPrecondition`` if a task stays
+        because no node can take its successor, and ``DeadlineExceeded`` after ``timeout`` seconds;
+        both name the tasks, and the node stays drained.
+        """
+        if timeout is not None and not wait:
+            raise InvalidArgument("drain: timeout is for wait=True")
+        if order is not None and not self._member.tells_all:
+            raise FailedPrecondition("Docker's managers stop the tasks of a drained node at once")
+        told = {} if order is None else {DRAIN_ORDER: str(order)}
+
+        await self._put(
+            lambda spec: {"availability": Availability.DRAIN, "labels": {**spec.labels, **told}}
+        )
+        if wait:
+            emptying = DrainWatcher(self.value)
+            await self._member.wait_until(
+                emptying.look, timeout=timeout, late=lambda: emptying.late(timeout or 0.0)
+            )
+
+    async def pause(self) -> None:
+        """Give the node no new tasks; it keeps those it has."""
+        await self.update(availability=Availability.PAUSE)
+
+    async def activate(self) -> None:
+        """Let the node take tasks again. Tasks do not move back by themselves."""
+        await self.update(availability=Availability.ACTIVE)
+
+    async def promote(self) -> None:
+        """Make the node a manager. It votes once it has caught up with the log."""
+        await self.update(desired_role=Role.MANAGER)
+
+    async def demote(self) -> None:
+        """Make the node a worker. Raises ``FailedPrecondition`` for the last manager."""
+        await self.update(desired_role=Role.WORKER)
+
+    async def label(self, **labels: str | None) -> None:
+        """Set labels; None removes one. For names like ``a.b``: ``label(**{"a.b": "1"})``."""
+
+        def kept(spec: NodeSpec) -> dict[str, Any]:
+            merged: dict[str, Any] = {**spec.labels, **labels}
+            return {"labels": {key: one for key, one in merged.items() if one is not None}}
+
+        await self._put(kept)
+
+    async def update(self, **fields: Any) -> None:
+        """Change fields of ``NodeSpec``: ``labels`` (all of them), ``availability``,
+        ``desired_role``, ``name``. Raises ``InvalidArgument``, ``FailedPrecondition``."""
+        await self._put(lambda spec: fields)
+
+    async def _put(self, fields: Callable[[NodeSpec], Mapping[str, Any]]) -> None:
+        """Change the fields that ``fields`` returns for the current spec."""
+        await self._change(
+            lambda one: UpdateNode(one.id, one.version, changed_spec(one.spec, fields(one.spec)))
+        )
+
+    async def remove(self, *, force: bool = False) -> None:
+        """Remove a worker that is down (with ``force``: any worker) from the swarm. Managers refuse
+        it from then on. Raises ``FailedPrecondition``.
+        """
+        await self._member.request(RemoveNode(self.id, force))
+
+    async def tasks(self, **filters: Any) -> list[TaskHandle]:
+        """Return the node's tasks, ended ones included; filters as in ``tasks.list``."""
+        return await Tasks(self._member).list(node=self.id, **filters)
+
+
+class Nodes(Collection[NodeHandle]):
+    """``cluster.nodes``. Nodes are not created here: they join (``Cluster.join``)."""
+
+    handle = NodeHandle
+
+
+def changed_spec(spec: NodeSpec, fields: Mapping[str, Any]) -> NodeSpec:
+    """Return ``spec`` with changed values. Raises ``InvalidArgument`` for an unknown field."""
+    known = [field.name for field in attrs.fields(NodeSpec)]
+    for name in fields:
+        if name not in known:
+            raise InvalidArgument(f"a node has no '{name}' to change", hint=", ".join(known))
+    return attrs.evolve(spec, **fields)
+
+
+SHOWN_MAX = 5  # tasks that an error names
+
+
+class DrainWatcher:
+    """Watches one drained node. Call :meth:`look` after each commit until it returns True."""
+
+    def __init__(self, node: Node) -> None:
+        self._id = node.id
+        self._version = node.version
+        self._name = node.hostname or node.id
+        self._left: dict[str, str] = {}  # tasks and why they stay, by name
+
+    def look(self, view: Reader) -> bool | None:
+        """Return True if the node is empty, None if it still may be.
+
+        Raises ``FailedPrecondition`` if all tasks that are left must stay, or if the node takes
+        tasks again; ``NotFound`` if it was removed.
+        """
+        node = view.node(self._id)
+        if node is None:
+            raise NotFound(f"node {self._name} was removed")
+        if node.version < self._version:
+            return None  # this member does not know of the drain yet
+        if node.spec.availability is not Availability.DRAIN:
+            raise FailedPrecondition(f"node {self._name} is {node.spec.availability}, not drained")
+        is_down = node.state is NodeState.DOWN
+        tasks = [task for task in view.tasks_of_node(self._id) if may_hold_node(task)]
+        tasks = [task for task in tasks if is_wanted(task) or not is_down]
+        if not tasks:
+            return True
+        stuck = {task.id: _obstacle(view, node, task) for task in tasks}
+        self._left = {
+            f"{task.service_name}.{task.slot or self._name}": stuck[task.id] or "is about to stop"
+            for task in tasks
+        }
+        if all(stuck.values()):
+            raise FailedPrecondition(
+                f"node {self._name} is not empty: {self._reasons()}",
+                hint="make room for them, or drain the node with order='stop-first'",
+                details={"tasks": tuple(self._left)},
+            )
+        return None
+
+    def late(self, timeout: float) -> DeadlineExceeded:
+        """Return the error for a timeout."""
+        return DeadlineExceeded(
+            f"node {self._name} is not empty after {timeout:g} s: {self._reasons()}",
+            details={"tasks": tuple(self._left)},
+        )
+
+    def _reasons(self) -> str:
+        shown = [f"{name} {reason}" for name, reason in self._left.items()]
+        more = [f"and {len(shown) - SHOWN_MAX} more"] if len(shown) > SHOWN_MAX else []
+        return "; ".join([*shown[:SHOWN_MAX], *more])
+
+
+def _obstacle(view: Reader, node: Node, task: Task) -> str:
+    """Return why the task stays until somebody acts; "" if it need not stay."""
+    service = view.service(task.service_id)
+    if service is None or not waits_for_successor(view, service, task, node):
+        return ""
+    last = next((one for one in reversed(successors(view, task)) if is_wanted(one)), None)
+    if last is None or last.state is not TaskState.PENDING or not last.err:
+        return ""
+    return f"stays, as its successor has no place: {last.err}"

@@ -1,0 +1,154 @@
+"""Secrets and configs, which are sealed before they leave this process.
+
+The size is checked while the payload is still plain; requests, the log and the store hold it
+sealed. No call returns a secret: only the tasks that refer to it see its payload.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, ClassVar
+
+from pyswarm.errors import FailedPrecondition, InvalidArgument
+from pyswarm.model import Config, ConfigSpec, Driver, Sealed, Secret, SecretSpec
+from pyswarm.model.requests import (
+    CreateConfig,
+    CreateSecret,
+    RemoveConfig,
+    RemoveSecret,
+    UpdateConfig_,
+    UpdateSecret,
+)
+from pyswarm.model.strings import trimmed
+from pyswarm.runtime.secret_drivers import DriverFunction
+from pyswarm.sdk.handles import Collection, H, Handle
+from pyswarm.sdk.rotation import rotate
+from pyswarm.sdk.sources import Source, read_payload
+from pyswarm.secretstore import check_name, check_payload_size
+from pyswarm.templating import check_payload
+
+
+class SecretHandle(Handle[Secret]):
+    """One secret, without its payload."""
+
+    kind = "secret"
+
+    async def update(self, *, labels: Mapping[str, str]) -> None:
+        """Replace the labels. Nothing else of a secret can change."""
+        await self._change(lambda one: UpdateSecret(one.id, one.version, labels=labels))
+
+    async def remove(self) -> None:
+        """Remove the secret. Raises ``InvalidArgument`` while a service refers to it."""
+        await self._member.request(RemoveSecret(self.id))
+
+
+class ConfigHandle(Handle[Config]):
+    """One config."""
+
+    kind = "config"
+
+    async def data(self) -> bytes:
+        """Return the payload: configs are not secret."""
+        config = await self.refresh()
+        if config.payload is None:
+            raise FailedPrecondition("a driver brings this config, to tasks only")
+        return await self._member.open_sealed(config.payload)
+
+    async def update(self, *, labels: Mapping[str, str]) -> None:
+        """Replace the labels. Nothing else of a config can change."""
+        await self._change(lambda one: UpdateConfig_(one.id, one.version, labels=labels))
+
+    async def remove(self) -> None:
+        """Remove the config. Raises ``InvalidArgument`` while a service refers to it."""
+        await self._member.request(RemoveConfig(self.id))
+
+
+class _Payloads(Collection[H]):
+    """The common part of secrets and configs."""
+
+    spec_class: ClassVar[type[SecretSpec] | type[ConfigSpec]]
+    create_class: ClassVar[type[CreateSecret] | type[CreateConfig]]
+
+    def register_driver(self, name: str, function: DriverFunction) -> None:
+        """Register a function that supplies payloads: see :mod:`pyswarm.runtime.secret_drivers`.
+
+        The leader calls it, so register it on every manager, under the same name.
+        """
+        self._member.drivers.register(name, function)
+
+    async def create(
+        self,
+        name: str,
+        data: Source | None = None,
+        *,
+        labels: Mapping[str, str] | None = None,
+        templating: str = "",
+        driver: str = "",
+        driver_options: Mapping[str, str] | None = None,
+    ) -> H:
+        """Store a payload of 1 to 511,999 bytes.
+
+        ``data`` is bytes, text (UTF-8), a ``pathlib.Path`` or an object with ``read``. With a
+        ``driver`` instead (see :meth:`register_driver`), the payload is fetched when a task needs
+        it. Raises ``InvalidArgument`` (name, size), ``AlreadyExists``, ``NotFound`` (the driver).
+        """
+        name = trimmed(name)
+        check_name(name)
+        chosen = Driver(driver, driver_options or {}) if driver else None
+        spec = self.spec_class(name=name, labels=labels or {}, templating=templating, driver=chosen)
+        sealed = None
+        if chosen is not None:
+            if data is not None:
+                raise InvalidArgument("give a payload, or a driver that brings it, not both")
+            self._member.drivers.check(driver)
+        else:
+            if data is None:
+                raise InvalidArgument(f"{self.handle.kind} needs a payload, or a driver")
+            sealed = await self._sealed(data, templating)
+        create: Any = self.create_class
+        return self._wrap(await self._member.request(create(spec, sealed)))
+
+    async def _sealed(self, data: Source, templating: str = "") -> Sealed:
+        kind: Any = self.handle.kind
+        plain = await read_payload(kind, data)
+        check_payload_size(kind, len(plain))
+        check_payload(plain, templating)
+        return await self._member.seal(plain)
+
+    async def rotate(
+        self, name: str, data: Source, *, timeout: float | None = None, remove_old: bool = True
+    ) -> H:
+        """Replace the secret or config called ``name`` by a new version wherever it is used.
+
+        The next version (``name_v2``, ``name_v3`` …) is created with the same labels. Every service
+        that uses the old version gets the new one under the same target, by a rolling update. Once
+        no service uses the old version, it is removed. Returns the new version. ``name`` may also
+        be the name of the first version.
+
+        Raises ``NotFound``, ``InvalidArgument`` (size, or no room for a longer name),
+        ``FailedPrecondition`` if the update of a service was paused or rolled back (the old version
+        stays), ``DeadlineExceeded`` after ``timeout`` seconds.
+        """
+        kind: Any = self.handle.kind
+        sealed = await self._sealed(data)
+        return self._wrap(
+            await rotate(
+                self._member, kind, trimmed(name), sealed, timeout=timeout, remove_old=remove_old
+            )
+        )
+
+
+class Secrets(_Payloads[SecretHandle]):
+    """``cluster.secrets``."""
+
+    handle = SecretHandle
+    spec_class = SecretSpec
+    create_class = CreateSecret
+
+
+class Configs(_Payloads[ConfigHandle]):
+    """``cluster.configs``."""
+
+    handle = ConfigHandle
+    spec_class = ConfigSpec
+    create_class = CreateConfig

@@ -1,0 +1,59 @@
+"""Adds an image's digest and sealed registry credentials to a service's request.
+
+Both happen here, in the runtime of the manager that takes the request, before the request is made.
+"""
+
+from __future__ import annotations
+
+from pyswarm.docker.registry.resolver import keep_pinned, pin
+from pyswarm.model import ServiceSpec
+from pyswarm.model.auth import auth_text, sealed_auth
+from pyswarm.model.references import with_container
+from pyswarm.sdk.member import Member
+
+
+async def pin_image(
+    member: Member,
+    spec: ServiceSpec,
+    *,
+    current: ServiceSpec | None = None,
+    anew: bool = False,
+    asks: bool = True,
+) -> tuple[ServiceSpec, tuple[str, ...]]:
+    """Return ``spec`` with its image pinned and credentials sealed, and warnings.
+
+    With a ``current`` spec, the registry is asked only if the image differs; with ``anew`` (a user
+    set the image, perhaps to the same tag), always; without ``asks``, never.
+    """
+    auth = spec.task.container.registry_auth if spec.task.container is not None else ""
+    sealed = sealed_auth(auth)
+    if sealed is not None:
+        auth = (await member.open_sealed(sealed)).decode("utf-8", "replace")
+    warning = ""
+    kept = keep_pinned(spec, current) if current is not None and not anew else None
+    if kept is not None:
+        spec = kept
+    elif asks and (current is None or anew or _image(spec) != _image(current)):
+        spec, warning = await pin(member.images, spec, auth=auth)
+    if auth and sealed is None:
+        spec = await _sealed(member, spec, current, auth)
+    return spec, (warning,) if warning else ()
+
+
+def _image(spec: ServiceSpec) -> str:
+    return spec.task.container.image if spec.task.container is not None else ""
+
+
+async def _sealed(
+    member: Member, spec: ServiceSpec, current: ServiceSpec | None, auth: str
+) -> ServiceSpec:
+    """Return ``spec`` with sealed credentials, as the same text if ``current`` has the same."""
+    container = spec.task.container
+    assert container is not None
+    text = ""
+    known = current.task.container.registry_auth if current and current.task.container else ""
+    before = sealed_auth(known)
+    if before is not None and await member.open_sealed(before) == auth.encode():
+        text = known
+    text = text or auth_text(await member.seal(auth.encode()))
+    return with_container(spec, registry_auth=text)

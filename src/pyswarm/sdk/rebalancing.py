@@ -1,0 +1,98 @@
+"""``cluster.rebalance``: asks for the moves, and watches them until the last one is over."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import attrs
+
+from pyswarm.errors import DeadlineExceeded
+from pyswarm.ioutil.clock import SystemClock
+from pyswarm.model.requests import MoveTasks
+from pyswarm.node.rebalancing import better_places
+from pyswarm.orchestrator.moves import successors
+from pyswarm.orchestrator.task import is_wanted
+from pyswarm.scheduler.rebalance import Move
+from pyswarm.sdk.member import Member
+from pyswarm.store import Reader, Store
+
+
+@attrs.frozen
+class Rebalanced:
+    """The result of a rebalance: all moves that were planned, and those that were made.
+
+    ``failure`` says why it stopped early; it is "" if it did not. After a dry run nothing was made.
+    """
+
+    moves: tuple[Move, ...]
+    made: tuple[Move, ...] = ()
+    failure: str = ""
+
+    def __str__(self) -> str:
+        if not self.moves:
+            return "every task is where it would be placed now"
+        if not self.made and not self.failure:
+            return "\n".join(map(str, self.moves))
+        done = dict.fromkeys(self.made)
+        lines = [f"{'moved' if move in done else 'stays'}  {move}" for move in self.moves]
+        return "\n".join([*lines, *([self.failure] if self.failure else [])])
+
+
+class Watch:
+    """Watches the moves. Call :meth:`look` after each commit until it returns the result."""
+
+    def __init__(self, moves: tuple[Move, ...], version: int) -> None:
+        self._moves = moves
+        self._version = version
+        self._made: dict[Move, None] = {}
+        self._failure = ""
+
+    def look(self, view: Store) -> Rebalanced | None:
+        """Return the result once nothing moves any more."""
+        if view.version < self._version:
+            return None
+        moving = [self._is_moving(view, move) for move in self._moves]
+        return None if any(moving) else Rebalanced(self._moves, tuple(self._made), self._failure)
+
+    def _is_moving(self, view: Reader, move: Move) -> bool:
+        old = view.task(move.task_id)
+        if old is None or not is_wanted(old):
+            if old is not None and any(one.running_at for one in successors(view, old)):
+                self._made[move] = None
+            return False
+        tried = successors(view, old)
+        if any(map(is_wanted, tried)):
+            return True
+        if tried and not self._failure:
+            reason = tried[-1].err or tried[-1].message
+            self._failure = f"{move.service}.{move.slot} could not move to {move.target}: {reason}"
+        return bool(old.move_to)
+
+    def late(self, timeout: float) -> DeadlineExceeded:
+        """Return the error for a timeout."""
+        return DeadlineExceeded(
+            f"{len(self._made)} of {len(self._moves)} tasks moved within {timeout:g} s",
+            hint="the swarm continues with the others",
+        )
+
+
+async def rebalanced(
+    member: Member,
+    services: str | Sequence[str] | None,
+    max_moves: int | None,
+    *,
+    dry_run: bool,
+    timeout: float | None,
+) -> Rebalanced:
+    """Move tasks to better nodes, as :meth:`Cluster.rebalance` says."""
+    names = (services,) if isinstance(services, str) else tuple(services or ())
+    now, make = SystemClock().realtime(), member.make_scheduler
+    moves = await member.read(lambda store: better_places(store, names, max_moves, now, make))
+    if dry_run or not moves:
+        return Rebalanced(moves)
+    await member.request(MoveTasks(tuple((one.task_id, one.target_id) for one in moves)))
+    version = (await member.barrier()).version
+    watch = Watch(moves, version)
+    return await member.wait_until(
+        watch.look, timeout=timeout, late=lambda: watch.late(timeout or 0.0)
+    )

@@ -1,0 +1,127 @@
+"""``cluster.resolve("db")``: looks up a name for the program, as a node's DNS server would.
+
+A manager looks into the swarm's state, so it knows every network. A worker knows only the networks
+of its own tasks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from difflib import get_close_matches
+from itertools import islice
+
+import attrs
+
+from pyswarm.dispatch.network_table import service_on, task_on
+from pyswarm.errors import NotFound, Unavailable
+from pyswarm.model import Service
+from pyswarm.model.session import NetworkNews
+from pyswarm.model.strings import trimmed
+from pyswarm.network import Asker, Names, NetworksView, answer
+from pyswarm.network.answers import TASKS
+from pyswarm.sdk.member import Member
+from pyswarm.store import Reader
+
+COMPARED_MAX = 1000  # names that are compared with a wrong one
+
+
+@attrs.frozen(repr=False)
+class Resolved:
+    """The addresses of a name. ``addresses`` is empty if no task runs and is healthy.
+
+    They can be connected to from here if this node has a task on the network that shares the host's
+    own network. Otherwise they are the network's own (``is_reachable`` is False).
+    """
+
+    name: str
+    addresses: tuple[str, ...]
+    is_reachable: bool = True
+
+    @property
+    def address(self) -> str:
+        """The first address. Raises ``Unavailable`` if there is none."""
+        if not self.addresses:
+            raise Unavailable(
+                f"no task of {self.name} runs and is healthy", hint="wait, or see its tasks' errors"
+            )
+        return self.addresses[0]
+
+    def __repr__(self) -> str:
+        said = ", ".join(self.addresses) or "no task runs"
+        return f"<{self.name}: {said}{'' if self.is_reachable else ' (not reachable from here)'}>"
+
+
+async def resolve(member: Member, name: str) -> Resolved:
+    """Find the addresses of ``name``. Raises ``NotFound``, which names the nearest name."""
+    wanted = trimmed(name).rstrip(".").lower()
+    own, id = member.node.names.names, member.node_id
+    if member.is_manager:
+        return await member.read(lambda store: _found(seen(store, wanted), own, id, wanted, store))
+    return await member.read(lambda _: _found(own, own, id, wanted, None), stale=True)
+
+
+def seen(store: Reader, name: str) -> Names:
+    """Return the names of the services that ``name`` may mean, on all their networks."""
+    view = NetworksView()
+    news: dict[str, NetworkNews] = {}
+    for service in _candidates(store, name):
+        for id in dict.fromkeys([one.target for one in service.spec.task.networks]):
+            before = news.get(id) or NetworkNews(id, store.network(id))
+            there = service_on(id, service)
+            tasks = [task_on(id, one, store) for one in store.tasks_of_service(service.id)]
+            news[id] = attrs.evolve(
+                before,
+                services=(*before.services, *([there] if there is not None else [])),
+                members=(*before.members, *[one for one in tasks if one is not None]),
+            )
+    view.learn(news.values(), full=True)
+    return Names(view)
+
+
+def _candidates(store: Reader, name: str) -> list[Service]:
+    base = name.removeprefix(TASKS)
+    if (found := store.by_name("service", base)) is not None:
+        return [found]
+    labels = base.split(".")
+    task = next((one for label in labels if (one := store.task(label)) is not None), None)
+    if task is not None and (owner := store.service(task.service_id)) is not None:
+        return [owner]
+    meant = (base, base.rpartition(".")[0])
+    return [one for one in store.services() if any(own in meant for own in _names_of(one))]
+
+
+def _names_of(service: Service) -> Iterator[str]:
+    yield service.spec.name.lower()
+    for config in service.spec.task.networks:
+        yield from [alias.lower() for alias in config.aliases]
+
+
+def _found(names: Names, own: Names, node_id: str, name: str, store: Reader | None) -> Resolved:
+    for id in names.view.networks:
+        there = own.view.networks.get(id)
+        node = there.members.get(node_id) if there is not None else None
+        # Where the kernel carries a network, it is for the namespaces of tasks alone.
+        is_here = there is not None and (node is None or not node.host)
+        found = answer(names, Asker((id,), on_loopback=is_here), name)
+        if found is not None and found.exists:
+            records = found.more or found.records
+            addresses = tuple([one.value for one in records if one.is_address])
+            return Resolved(name, addresses, is_here)
+    raise _unknown(name, own, store)
+
+
+def _unknown(name: str, own: Names, store: Reader | None) -> NotFound:
+    service = store.by_name("service", name) if store is not None else None
+    if service is not None:
+        ports = service.endpoint.ports if service.endpoint is not None else ()
+        open_at = [str(one.published_port) for one in ports if one.published_port]
+        hint = "attach one with networks=[…]"
+        if open_at:
+            hint += f"; its published port {', '.join(open_at)} is open on every node"
+        return NotFound(f"service {name} is on no network, so it has no address", hint=hint)
+    known: Iterable[str] = own.all_of(own.view.networks)
+    if store is not None:
+        known = (one for service in store.services() for one in _names_of(service))
+    near = get_close_matches(name, islice(known, COMPARED_MAX), n=1)
+    meant = f", did you mean {near[0]}?" if near else ""
+    return NotFound(f"no service or task is called {name}{meant}")

@@ -1,0 +1,187 @@
+"""Rotates a secret or config: replaces it by a new version without a gap.
+
+This automates the manual steps of Docker's guide. A payload never changes, so a new version is a
+new object with its own name: ``key``, then ``key_v2``, ``key_v3`` … Each service that uses the old
+version gets the new one under the *same target* in one rolling update; until its task is replaced,
+it keeps the old file. The old version is removed once no service uses it.
+
+A rotation that fails leaves its version behind, perhaps with services that were paused on the way
+to it. The next rotation moves services from the old version and from all later ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import attrs
+import trio
+
+from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.model import FailureAction, Sealed, Secret, Service, ServiceSpec, Task, TaskSpec
+from pyswarm.model.references import Reference, named, names_in, renamed, with_references
+from pyswarm.model.requests import (
+    CreateConfig,
+    CreateSecret,
+    RemoveConfig,
+    RemoveSecret,
+    UpdateService,
+)
+from pyswarm.node.stacks import Payload, next_name, versions
+from pyswarm.orchestrator.task import is_wanted
+from pyswarm.sdk.convergence import Converged, Watcher
+from pyswarm.sdk.handles import retry_on_conflict
+from pyswarm.sdk.member import Member, with_timeout
+from pyswarm.secretstore import Kind, check_name, version_of
+from pyswarm.store import Reader
+
+
+def old_and_next(view: Reader, kind: Kind, name: str) -> tuple[list[Payload], str]:
+    """Return the versions to replace (the named one first, then the later ones) and the name of
+    their successor. Raises ``NotFound``.
+    """
+    old = view.by_name(kind, name) or next(
+        iter(versions(view, kind, version_of(name)[0], ())), None
+    )
+    if old is None:
+        raise NotFound(f"{kind} {name} not found")
+    name = old.spec.name
+    return versions(view, kind, name, ())[::-1], next_name(view, kind, name, ())
+
+
+def with_new(spec: ServiceSpec, old: Collection[str], new: Payload) -> ServiceSpec:
+    """Return ``spec`` with the new version in place of the old ids, under the same targets."""
+
+    def change(reference: Reference) -> Any:
+        is_old = named(reference)[:2] in [(kind_of(new), id) for id in old]
+        return renamed(reference, new.id, new.spec.name) if is_old else reference
+
+    return attrs.evolve(spec, task=with_references(spec.task, change))
+
+
+def kind_of(thing: Payload) -> Kind:
+    return "secret" if isinstance(thing, Secret) else "config"
+
+
+async def rotate(
+    member: Member,
+    kind: Kind,
+    name: str,
+    sealed: Sealed,
+    *,
+    timeout: float | None = None,
+    remove_old: bool = True,
+) -> Payload:
+    """See ``cluster.secrets.rotate``."""
+
+    def late() -> DeadlineExceeded:
+        return DeadlineExceeded(
+            f"the rotation of {kind} {name} did not end within {timeout:g} s",
+            hint="updates under way go on; the old version is still there",
+        )
+
+    begin = partial(_rotated, member, kind, name, sealed, remove_old)
+    return await with_timeout(begin, timeout, late)
+
+
+async def _rotated(
+    member: Member, kind: Kind, name: str, sealed: Sealed, remove_old: bool
+) -> Payload:
+    versions, next_name = await member.read(lambda view: old_and_next(view, kind, name))
+    old, ids = versions[0], tuple(version.id for version in versions)
+    check_name(next_name)
+    if old.spec.driver is not None:
+        raise InvalidArgument(f"a driver brings {kind} {old.spec.name}: rotate it there")
+    spec = attrs.evolve(old.spec, name=next_name)
+    create: Any = CreateSecret if kind == "secret" else CreateConfig
+    new: Payload = await member.request(create(spec, sealed))
+    users = await member.read(lambda view: _users(view, kind, ids))
+    # A later version that nobody uses may have been made by hand, for later use.
+    left = [
+        one for one in versions if one is old or any(_refers(user.spec.task, one) for user in users)
+    ]
+    async with trio.open_nursery() as nursery:
+        results: dict[str, str] = {}
+        for service in users:
+            nursery.start_soon(_move, member, service.id, ids, new, results)
+    failed = [results[service.id] for service in users if results.get(service.id)]
+    if failed:
+        raise FailedPrecondition(
+            f"{kind} {next_name} was not taken by every service: {'; '.join(failed)}",
+            hint=f"{kind} {old.spec.name} stays: mend the services, then rotate again",
+            details={"new": new.id},
+        )
+    if remove_old:
+        for version in left:
+            await _remove(member, kind, version)
+    return new
+
+
+def _users(view: Reader, kind: Kind, ids: Iterable[str]) -> list[Service]:
+    """Return the services that use one of these versions, each once."""
+    found = {one.id: one for id in ids for one in view.services_using(kind, id)}
+    return list(found.values())
+
+
+async def _move(
+    member: Member, service_id: str, old: Collection[str], new: Payload, results: dict[str, str]
+) -> None:
+    """Update one service and wait for the outcome; a failure is added to ``results``."""
+    try:
+        service = await _update(member, service_id, old, new)
+    except (FailedPrecondition, InvalidArgument) as error:
+        results[service_id] = str(error)
+        return
+    if service is None:
+        return
+    update = service.spec.update
+    careful = update is not None and update.failure_action is FailureAction.ROLLBACK
+    watcher = Watcher(service, member.make_scheduler, monitored=careful)
+    try:
+        await member.read(lambda view: None)  # now this member's store has the update
+        outcome: Any = await member.wait_until(watcher.look)
+    except NotFound:
+        return  # removed meanwhile: it uses nothing
+    if not isinstance(outcome, Converged):
+        results[service_id] = f"{service.spec.name}: {outcome.reason}"
+
+
+async def _update(
+    member: Member, service_id: str, old: Collection[str], new: Payload
+) -> Service | None:
+    async def once() -> Any:
+        current = await member.read(lambda view: view.service(service_id))
+        spec = with_new(current.spec, old, new) if current is not None else None
+        if current is None or spec is None or spec == current.spec:
+            return None
+        return await member.request(UpdateService(current.id, current.version, spec))
+
+    with suppress(NotFound):
+        written: Service | None = await retry_on_conflict(once)
+        return written
+    return None
+
+
+async def _remove(member: Member, kind: Kind, old: Payload) -> None:
+    """Remove the old version once no task needs it. It stays if a service uses it again."""
+
+    def is_free(view: Reader) -> bool | None:
+        if view.services_using(kind, old.id):
+            return False
+        return None if any(_needs(task, old) for task in view.tasks()) else True
+
+    if await member.wait_until(is_free):
+        try:
+            await member.request((RemoveSecret if kind == "secret" else RemoveConfig)(old.id))
+        except (InvalidArgument, NotFound):
+            return  # somebody uses it again, or removed it first
+
+
+def _needs(task: Task, old: Payload) -> bool:
+    return is_wanted(task) and _refers(task.spec, old)
+
+
+def _refers(spec: TaskSpec, old: Payload) -> bool:
+    return (kind_of(old), old.id) in names_in(spec)

@@ -1,0 +1,138 @@
+"""Scales a service by a rule, for the duration of a block.
+
+The rule is a function of the program, and runs in the program's own loop. Its decision is sent as
+the same request as ``service.scale``, with the reason. How a decision is limited is in
+:mod:`pyswarm.orchestrator.autoscale`.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import attrs
+import trio
+
+from pyswarm.errors import InvalidArgument, NotFound, Unimplemented
+from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.observe import log_event
+from pyswarm.model import Replicated
+from pyswarm.model.parse import parse_duration
+from pyswarm.orchestrator.autoscale import (
+    Limits,
+    Load as Load,
+    Rule as Rule,
+    by_cpu as by_cpu,
+    load_of,
+)
+
+
+class Autoscaler:
+    """A service that is scaled by a rule. ``last`` says what happened last, or what is wrong."""
+
+    def __init__(self, service: Any, rule: Rule | None, limits: Limits, every: float) -> None:
+        self.service = service
+        self.last = "nothing has changed yet"
+        self._rule = rule or by_cpu()
+        self._needs_usage = rule is None
+        self._limits = limits
+        self._every = every
+        self._changed_at = float("-inf")
+        self._cpu: dict[str, tuple[float, float]] = {}
+        """For each task, the time of its last measurement, and its CPU seconds then."""
+        self._problem = ""
+
+    async def run(self) -> None:
+        """Ask the rule again and again, until the service is removed."""
+        while True:
+            await trio.sleep(self._every)
+            try:
+                await self._ask()
+                self._problem = ""
+            except NotFound as gone:
+                self.last = str(gone)
+                return
+            except Exception as problem:  # also of the rule: the service stays as it is
+                self._note(problem)
+
+    def _note(self, problem: Exception) -> None:
+        self.last = f"{type(problem).__name__}: {problem}"
+        if self.last != self._problem:
+            self._problem = self.last
+            fields = {"service": self.service.name, "error": self.last, "exc": problem}
+            log_event(self.service._member.node_id, "autoscale.failed", "warning", fields)
+
+    async def _ask(self) -> None:
+        load = await self.measure()
+        answer: Any = self._rule(load)
+        if inspect.isawaitable(answer):
+            answer = await answer
+        chosen = self._limits.choose(load, answer, trio.current_time() - self._changed_at)
+        if chosen is None:
+            return
+        count, why = chosen
+        await self.service.scale(count, because=why)
+        self._changed_at = trio.current_time()
+        self.last = f"scaled from {load.replicas} to {count} replicas: {why}"
+
+    async def measure(self) -> Load:
+        """Measure the load for the rule. CPU use is known from the second time on."""
+        service = await self.service.refresh()
+        if not isinstance(service.spec.mode, Replicated):
+            raise InvalidArgument(
+                f"{self.service.name} has no number of replicas", hint="its mode is not replicated"
+            )
+        running = await self.service.running()
+        try:
+            found = await self.service.usage()
+        except Unimplemented:
+            if self._needs_usage:
+                raise
+            found = []
+        now, before = trio.current_time(), self._cpu
+        self._cpu = {one.task_id: (now, one.cpu_seconds) for one in found}
+        cpu = {
+            one.task_id: max(one.cpu_seconds - before[one.task_id][1], 0.0) / passed
+            for one in found
+            if one.task_id in before and (passed := now - before[one.task_id][0]) > 0
+        }
+        memory = {one.task_id: one.memory_bytes for one in found}
+        return load_of(service, cpu, memory, len(running))
+
+
+@attrs.frozen
+class Scaling:
+    """The arguments of ``cluster.autoscale``."""
+
+    rule: Rule | None
+    min: int
+    max: int
+    cooldown: float | str
+    every: float | str
+
+    def scaler(self, service: Any) -> Autoscaler:
+        """Check the arguments. Raises ``InvalidArgument``."""
+        if self.rule is not None and not callable(self.rule):
+            raise InvalidArgument(f"a scaling rule must be a function, not {self.rule!r}")
+        limits = Limits(self.min, self.max, parse_duration(self.cooldown))
+        if self.rule is None and not self.min:
+            raise InvalidArgument(
+                "min must be at least 1 for the rule by CPU use",
+                hint="without a task there is no use that could ask for one",
+            )
+        every = parse_duration(self.every)
+        if every <= 0:
+            raise InvalidArgument(f"every must be longer than 0 s, not {self.every!r}")
+        return Autoscaler(service, self.rule, limits, every)
+
+
+@asynccontextmanager
+async def autoscaled(services: Any, service: Any, how: Scaling) -> AsyncIterator[Autoscaler]:
+    """Scale a service (a handle or a name) during this block. Raises what the first measurement
+    raises."""
+    scaler = how.scaler(await services.get(service) if isinstance(service, str) else service)
+    await scaler.measure()
+    async with beside(scaler.run):
+        yield scaler

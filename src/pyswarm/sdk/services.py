@@ -1,0 +1,322 @@
+"""Services: create, update, and wait until they converge."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any, Unpack
+
+import attrs
+
+from pyswarm.docker.registry.resolver import ImageResolver
+from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequence
+from pyswarm.ioutil.clock import SystemClock
+from pyswarm.model import Replicated, ReplicatedJob, Service, ServiceSpec, Task
+from pyswarm.model.build import ServiceOptions, service_spec
+from pyswarm.model.change import form_networks
+from pyswarm.model.references import (
+    Reference,
+    named,
+    references,
+    renamed,
+    with_networks,
+    with_references,
+)
+from pyswarm.model.requests import CreateService, RemoveService, UpdateService
+from pyswarm.model.strings import trimmed
+from pyswarm.node.explain import explain_service
+from pyswarm.node.lookup import find
+from pyswarm.runtime.usage import TaskUsage
+from pyswarm.scheduler.explain import Explanation
+from pyswarm.sdk.changes import Changes, changed
+from pyswarm.sdk.convergence import Outcome, Progress, Watcher, chained
+from pyswarm.sdk.handles import Collection, Handle, retry_on_conflict
+from pyswarm.sdk.logs import LogOptions, TaskLine, read_logs
+from pyswarm.sdk.member import Member
+from pyswarm.sdk.pinning import pin_image
+from pyswarm.sdk.sources import with_host_paths
+from pyswarm.sdk.streams import Stream
+from pyswarm.sdk.tasks import TaskHandle, Tasks
+from pyswarm.sdk.update_status import UpdateSource, UpdateStep
+from pyswarm.store import Reader, Store
+
+
+class ServiceHandle(Handle[Service]):
+    """One service."""
+
+    kind = "service"
+    warnings: tuple[str, ...] = ()
+    """Warnings of the last request that set the spec, as in Docker's ``Warnings``."""
+
+    def _cells(self) -> dict[str, object]:
+        container, mode = self.value.spec.task.container, self.value.spec.mode
+        update = self.value.update_status
+        return {
+            "service": self.name,
+            "tasks": mode.replicas if isinstance(mode, Replicated) else type(mode).__name__,
+            "image": container.image if container is not None else "",
+            "update": "" if update is None else update.state,
+        }
+
+    @chained
+    async def scale(self, replicas: int, *, because: str = "") -> None:
+        """Run this many tasks. Raises ``InvalidArgument`` for a negative number, or if the
+        service is global (one task on each node).
+
+        ``because`` is for programs that scale by themselves: the events give it as the reason, an
+        update under way or paused stays as it is, and a rollback does not undo the change.
+        """
+        _check_count(replicas)
+
+        def change(current: Service) -> UpdateService:
+            mode = current.spec.mode
+            if not isinstance(mode, (Replicated, ReplicatedJob)):
+                raise InvalidArgument(f"scale can only be used with replicated mode ({self.name})")
+            spec = changed(current.spec, {"replicas": replicas})
+            return attrs.evolve(_update(current, spec), reason=trimmed(because))
+
+        await self._change(change)
+
+    @chained
+    async def update(self, spec: ServiceSpec | None = None, **changes: Unpack[Changes]) -> None:
+        """Give the service a new spec, or change keywords of the one it has.
+
+        ``update(image="v2", parallelism=2)`` changes the present spec, also if others set it, and
+        so do Docker's forms: ``env_add``, ``label_rm``, ``publish_add``, ``secret_rm``,
+        ``force=True`` … (:class:`pyswarm.model.change.ChangeForms`). A
+        whole ``spec`` replaces what this handle last saw, and is refused (``OutOfSequence``) if
+        somebody set another one meanwhile: ``await service.refresh()`` and decide anew.
+        """
+        if spec is not None:
+            if changes:
+                raise InvalidArgument("give a spec, or keywords to change, not both")
+            await self._replace(with_host_paths(spec))
+            return
+        changes = with_host_paths(changes)
+
+        async def change(current: Service) -> UpdateService:
+            ids = await network_ids(self._member, changes)
+            wanted = changed(current.spec, changes, network_id=lambda name: ids.get(name, name))
+            wanted = await resolved(self._member, wanted)
+            wanted, self.warnings = await pin_image(
+                self._member, wanted, current=current.spec, anew="image" in changes
+            )
+            return _update(current, wanted)
+
+        await self._change(change)
+
+    async def _replace(self, spec: ServiceSpec) -> None:
+        seen = (self.value.spec_version, self.value.spec_written)
+        spec = await resolved(self._member, spec)
+        spec, self.warnings = await pin_image(self._member, spec, current=self.value.spec)
+
+        async def once() -> None:
+            current = await self._member.read(self._current)
+            if (current.spec_version, current.spec_written) != seen:
+                raise OutOfSequence(
+                    "update out of sequence",
+                    hint="somebody changed the service: refresh() the handle and decide anew",
+                )
+            await self._ask(_update(current, spec))
+
+        await retry_on_conflict(once)
+
+    @chained
+    async def rollback(self) -> None:
+        """Return to the previous spec. Raises ``FailedPrecondition`` if there is none."""
+        await self._change(lambda one: UpdateService(one.id, one.version, rollback=True))
+
+    @chained
+    async def resume(self) -> None:
+        """Let a paused update or rollback continue, whether it paused by its settings
+        (``pause_after``) or because of failures. Raises ``FailedPrecondition`` if none is paused.
+        """
+        await self._change(lambda one: UpdateService(one.id, one.version, resume=True))
+
+    @chained
+    async def force_update(self) -> None:
+        """Replace every task by a new one of the same spec, rolling."""
+
+        def change(current: Service) -> UpdateService:
+            number = current.spec.task.force_update + 1
+            return _update(current, changed(current.spec, {"force_update": number}))
+
+        await self._change(change)
+
+    async def remove(self) -> None:
+        """Remove the service; its tasks are shut down."""
+        await self._member.request(RemoveService(self.id))
+
+    async def tasks(self, **filters: Any) -> list[TaskHandle]:
+        """Return the service's tasks, ended ones included; filters as in ``tasks.list``."""
+        return await Tasks(self._member).list(service=self.id, **filters)
+
+    async def running(self) -> list[TaskHandle]:
+        """Return the service's tasks that run and should run."""
+        return [task for task in await self.tasks() if task.is_running]
+
+    async def usage(self) -> list[TaskUsage]:
+        """Measure the service's running tasks. Those whose node does not answer are left out."""
+        member = self._member
+        tasks = [task.value for task in await self.running()]
+        return await member.loop.run(member.usage_broker.of, tasks)
+
+    async def wait_converged(
+        self, *, timeout: float | None = None, monitored: bool = False
+    ) -> Outcome:
+        """Wait until every slot has its task running and clean, or until that cannot happen.
+
+        Returns ``Converged``, ``Failed`` or ``Blocked`` (nothing moves until a node can take the
+        tasks: with the explanations). ``monitored`` waits for the last monitor period of an update
+        as well. Raises ``DeadlineExceeded`` after ``timeout`` seconds, ``NotFound`` if it is gone.
+        """
+        self._member.check_manager()
+        watcher = Watcher(self.value, self._member.make_scheduler, monitored=monitored)
+        await self._refresh_first(timeout)
+        outcome: Outcome = await self._member.wait_until(
+            watcher.look, timeout=timeout, late=lambda: watcher.late(timeout or 0.0)
+        )
+        self.value = outcome.service
+        return outcome
+
+    async def progress(self) -> Progress:
+        """Return the service's progress: slots wanted and done, and what the others wait for."""
+        watcher = Watcher(self.value, self._member.make_scheduler)
+
+        def look(store: Reader) -> Progress:
+            watcher.look(store)
+            return watcher.progress
+
+        return await self._member.read(look)
+
+    def update_progress(self) -> Stream[UpdateStep]:
+        """Yield the steps of the update (or rollback, or scaling) that is under way, as they come:
+        ``async for step in service.update_progress(): print(step)``.
+
+        Ends when the last monitor period is over too, or when the update failed or is blocked: the
+        last step has the ``outcome``. Raises ``NotFound`` if the service is removed.
+        """
+        return Stream(self._member.loop, UpdateSource(self._member, self.value))
+
+    async def explain(self) -> tuple[Explanation, ...]:
+        """Explain for each wanted task why it is where it is, or has no node. Waiting ones come
+        first."""
+        make, now = self._member.make_scheduler, SystemClock().realtime()
+        return await self._member.read(lambda s: explain_service(s, self._current(s), make, now))
+
+    def logs(self, **options: Unpack[LogOptions]) -> Stream[TaskLine]:
+        """Stream the output of its tasks, as it arrives from their nodes: ``follow``, ``tail``,
+        ``since``, ``timestamps``, ``details``, ``stdout``, ``stderr`` (see :class:`LogOptions`).
+
+        With ``follow`` it goes on, with the tasks the service gets meanwhile, until it is removed
+        or you stop. Raises ``InvalidArgument``.
+        """
+
+        def those(store: Store) -> Iterable[Task]:
+            if store.service(self.id) is None:
+                raise NotFound(f"service {self.id} not found")
+            return store.tasks_of_service(self.id)
+
+        return read_logs(self._member, those, options)
+
+
+class Services(Collection[ServiceHandle]):
+    """``cluster.services``."""
+
+    handle = ServiceHandle
+
+    async def create(
+        self, spec: ServiceSpec | str | None = None, **options: Unpack[ServiceOptions]
+    ) -> ServiceHandle:
+        """Create a service from a spec, or from a name and keywords (see
+        :class:`pyswarm.model.build.ServiceOptions`); its tasks are made in the same commit.
+
+        Secrets, configs and networks may be given by name. Raises ``InvalidArgument``,
+        ``AlreadyExists``, ``NotFound`` (a network), ``FailedPrecondition``.
+        """
+        wanted = await resolved(self._member, _spec(spec, options))
+        wanted, warnings = await pin_image(self._member, wanted)
+        return self._made(await self._member.request(CreateService(wanted)), warnings)
+
+    def _made(self, value: Service, warnings: tuple[str, ...]) -> ServiceHandle:
+        handle = self._wrap(value)
+        handle.warnings = warnings
+        return handle
+
+    def resolve_images(self, resolver: ImageResolver | None) -> None:
+        """Have this manager pin images to the digests that ``resolver`` knows.
+
+        From now on a service's image is pinned when the service is created and when its image is
+        set; never for another change. If the resolver does not know a digest, the handle's
+        ``warnings`` say why and the tag stays. ``None`` ends the pinning.
+        """
+        self._member.images = resolver
+
+    async def apply(
+        self, spec: ServiceSpec | str | None = None, **options: Unpack[ServiceOptions]
+    ) -> ServiceHandle:
+        """Create the service, or update the one of that name to exactly this spec."""
+        wanted = _spec(spec, options)
+        errors = (AlreadyExists, NotFound, OutOfSequence)  # it was created or removed meanwhile
+        return await retry_on_conflict(lambda: self._apply(wanted), errors)
+
+    async def _apply(self, spec: ServiceSpec) -> ServiceHandle:
+        current = await self._member.read(lambda store: store.by_name("service", spec.name))
+        if current is None:
+            return await self.create(spec)
+        wanted = await resolved(self._member, spec)
+        wanted, warnings = await pin_image(self._member, wanted, current=current.spec)
+        if wanted == current.spec:
+            return self._made(current, warnings)
+        return self._made(await self._member.request(_update(current, wanted)), warnings)
+
+
+def _update(current: Service, spec: ServiceSpec) -> UpdateService:
+    return UpdateService(current.id, current.version, spec)
+
+
+def _check_count(replicas: int) -> None:
+    Replicated(replicas)  # the model's own check, before anything is sent
+
+
+def _spec(spec: ServiceSpec | str | None, options: Any) -> ServiceSpec:
+    if isinstance(spec, ServiceSpec):
+        if options:
+            raise InvalidArgument("give a spec, or a name and keywords, not both")
+        return attrs.evolve(with_host_paths(spec), name=trimmed(spec.name))
+    name = spec if spec is not None else options.pop("name", "")
+    return service_spec(name, **with_host_paths(options))
+
+
+async def resolved(member: Member, spec: ServiceSpec) -> ServiceSpec:
+    """Return ``spec`` with ids for the networks, secrets and configs that it names.
+
+    Raises ``NotFound`` for one that does not exist.
+    """
+    if not spec.task.networks and not references(spec.task):
+        return spec
+
+    def look_up(store: Reader) -> ServiceSpec:
+        def found(reference: Reference) -> Any:
+            kind, id, name, _ = named(reference)
+            if id:
+                return reference
+            there = find(store, kind, name)
+            return renamed(reference, there.id, there.spec.name)
+
+        linked = with_networks(spec, lambda name: str(find(store, "network", name).id))
+        return attrs.evolve(linked, task=with_references(linked.task, found))
+
+    return await member.read(look_up)
+
+
+async def network_ids(member: Member, changes: Mapping[str, Any]) -> dict[str, str]:
+    """Return the ids of the networks that ``network_add`` and ``network_rm`` name.
+
+    Raises ``NotFound`` for one that does not exist.
+    """
+    names = form_networks(changes)
+    if not names:
+        return {}
+    return await member.read(
+        lambda store: {name: find(store, "network", name).id for name in names}
+    )

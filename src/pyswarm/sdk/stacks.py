@@ -1,0 +1,503 @@
+"""Stacks: the objects of compose files, deployed in one request and watched together."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import attrs
+import trio
+
+from pyswarm.compose import ExportedStack, Stack, export_stack
+from pyswarm.env import Rng, system_entropy
+from pyswarm.errors import (
+    AlreadyExists,
+    DeadlineExceeded,
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    OutOfSequence,
+    SwarmError,
+)
+from pyswarm.ioutil.clock import SystemClock
+from pyswarm.ioutil.waiter import checked_timeout
+from pyswarm.model import Service, Task, TaskState
+from pyswarm.model.requests import (
+    CreateConfig,
+    CreateSecret,
+    CreateService,
+    RemoveConfig,
+    RemoveNetwork,
+    RemoveSecret,
+    RemoveService,
+    Step,
+    Together,
+    UpdateService,
+)
+from pyswarm.model.strings import trimmed
+from pyswarm.node.stack_diff import StackDiff, changes_of
+from pyswarm.node.stack_undo import rest_of, rollback_of
+from pyswarm.node.stacks import DeployedStack, deployed_stack, deployed_stacks
+from pyswarm.orchestrator.depends_on import awaited
+from pyswarm.orchestrator.task import slot_key
+from pyswarm.scheduler.explain import show_rejections
+from pyswarm.sdk.convergence import Blocked, Converged, Failed, Outcome, Watcher
+from pyswarm.sdk.deployment import (
+    Draft,
+    Files,
+    ResolveImage,
+    compare_secrets,
+    drafted,
+    read_stack,
+    unknown_secrets,
+    with_auth,
+    with_credentials,
+)
+from pyswarm.sdk.handles import CHANGE_TRIES, Collection, Handle, retry_on_conflict
+from pyswarm.sdk.member import Member
+from pyswarm.sdk.services import ServiceHandle
+from pyswarm.sdk.tasks import TaskHandle
+from pyswarm.store import Reader, Store
+
+SHOWN_MAX = 5  # services that a timeout's message names; its ``details`` name all
+
+PROVEN_S = 1.0
+"""Seconds that a task must have run before its service counts as converged. Programs that are set
+up wrongly mostly end at their start."""
+
+FAILURES_MAX = 3
+"""Tasks of one slot that must fail before a service is given up. A slot's history keeps five by
+default."""
+
+MONITORED_S = 5.0
+"""The same with ``monitored``, for services without a monitor period; the docker CLI's value."""
+
+FASTER = (AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence)
+"""Errors of a request which may mean that somebody changed the stack after it was read."""
+
+
+@attrs.frozen
+class StackOutcome:
+    """The outcomes of a stack's services, in order of their creation."""
+
+    stack: str
+    outcomes: tuple[Outcome, ...]
+
+    @property
+    def is_converged(self) -> bool:
+        """Whether all services have converged."""
+        return not self.problems
+
+    @property
+    def problems(self) -> tuple[Failed | Blocked, ...]:
+        """The outcomes that are not ``Converged``: each has its ``service`` and ``reason``."""
+        return tuple(one for one in self.outcomes if not isinstance(one, Converged))
+
+    def __str__(self) -> str:
+        if self.is_converged:
+            return f"{self.stack}: {len(self.outcomes)} services converged"
+        lines = []
+        for one in self.problems:
+            lines.append(f"{one.service.spec.name} {type(one).__name__.lower()}: {_why(one)}")
+            for explanation in one.explanations if isinstance(one, Blocked) else ():
+                lines += show_rejections(explanation.rejections)
+        return "\n".join(lines)
+
+
+def _why(problem: Failed | Blocked) -> str:
+    """Return the reason, with the errors of its tasks."""
+    errors = dict.fromkeys(task.err for task in problem.tasks if task.err not in problem.reason)
+    return "; ".join([problem.reason, *errors])
+
+
+class StackHandle(Handle[Any]):
+    """One stack: all objects that have its label."""
+
+    kind = "stack"
+    warnings: tuple[str, ...] = ()
+    """Settings in the files of the last deployment that swarm mode does not have, and images that
+    could not be pinned."""
+
+    @property
+    def name(self) -> str:
+        """The stack's name."""
+        return str(self.value.name)
+
+    def __repr__(self) -> str:
+        return f"<StackHandle {self.name}>"
+
+    def _current(self, store: Any) -> DeployedStack:
+        return deployed_stack(store, self.id)
+
+    async def services(self) -> list[ServiceHandle]:
+        """Return the stack's services, in order of creation."""
+        stack = await self.refresh()
+        return [ServiceHandle(self._member, service) for service in stack.services]
+
+    async def tasks(self) -> list[TaskHandle]:
+        """Return the tasks of the stack's services, ended ones included."""
+
+        def look(store: Store) -> list[Any]:
+            services = self._current(store).services
+            return [task for one in services for task in store.tasks_of_service(one.id)]
+
+        return [TaskHandle(self._member, task) for task in await self._member.read(look)]
+
+    async def wait_converged(
+        self, *, timeout: float | None = None, monitored: bool = False
+    ) -> StackOutcome:
+        """Wait until each of its services has converged, or cannot.
+
+        ``print(outcome)`` says what failed, and why. A task must have run for a second, since many
+        programs that are set up wrongly end at once; with ``monitored``, for the monitor period of
+        its service's updates. Raises ``DeadlineExceeded`` after ``timeout`` seconds with the
+        services that are still under way, ``NotFound`` if the stack is gone.
+        """
+        self._member.check_manager()
+        stack = await self._refresh_first(timeout)
+        watch = _Watch(stack.services, self._member, monitored=monitored)
+        ends = trio.current_time() + (math.inf if timeout is None else checked_timeout(timeout))
+        left = timeout
+        while True:
+            outcomes = await self._member.wait_until(
+                watch.look, timeout=left, late=lambda: watch.late(self.name, timeout or 0.0)
+            )
+            rest = watch.unproven_s(outcomes, self._member.now())
+            if rest <= 0 or trio.current_time() + rest >= ends:
+                return StackOutcome(self.name, outcomes)
+            await trio.sleep(rest)
+            left = None if timeout is None else ends - trio.current_time()
+
+    async def rollback(self) -> None:
+        """Make the stack what it was before the last deployment, in one request: services that it
+        created go, those that it removed return, and the others get their previous specs. If a
+        service was changed since by other means, only that is undone. A second rollback goes
+        forward again.
+
+        Raises ``FailedPrecondition`` if there is nothing to go back to.
+        """
+        ask = partial(rollback_of, stack=self.name, is_own=self._member.tells_all)
+
+        async def once() -> Together:
+            request = await self._member.read(ask)
+            await self._member.request(request)
+            return request
+
+        await remove_rest(self._member, await retry_on_conflict(once))
+        self.value = await self._member.read(partial(_deployed, self.name))
+
+    async def remove(self, *, timeout: float | None = None) -> None:
+        """Remove all of it, and wait until it is gone: tasks, networks, secrets and configs.
+        Volumes stay, with their data.
+
+        Raises ``FailedPrecondition`` or ``InvalidArgument`` while something outside the stack uses
+        its networks, secrets or configs, and ``DeadlineExceeded`` after ``timeout`` seconds: then
+        another ``remove`` removes the rest.
+        """
+        await remove_stack(self._member, self.name, timeout)
+
+
+class _Watch:
+    """Looks at several services after each commit."""
+
+    def __init__(self, services: tuple[Service, ...], member: Member, *, monitored: bool) -> None:
+        self._watchers = {
+            one.spec.name: Watcher(one, member.make_scheduler, monitored=monitored)
+            for one in services
+        }
+        self._monitored = monitored
+        self._found: dict[str, Outcome | None] = {}
+
+    def look(self, view: Store) -> tuple[Outcome, ...] | None:
+        """Return the outcomes, once all are decided."""
+        found = {
+            name: watcher.look(view) or _given_up(view, name, monitored=self._monitored)
+            for name, watcher in self._watchers.items()
+        }
+        if any(isinstance(one, Failed | Blocked) for one in found.values()):
+            found = {
+                name: _doubted(view, name, one) or _held(view, name) for name, one in found.items()
+            }
+        self._found = found
+        outcomes = tuple(one for one in found.values() if one is not None)
+        return outcomes if len(outcomes) == len(found) else None
+
+    def unproven_s(self, outcomes: tuple[Outcome, ...], now: float) -> float:
+        """Return the seconds until all tasks have run long enough. If a service has failed, one
+        second is enough for the others, so that their early failures are reported too."""
+        running = [one for one in outcomes if isinstance(one, Converged)]
+        monitored = self._monitored and len(running) == len(outcomes)
+        return max((self._rest(one, now, monitored) for one in running), default=0.0)
+
+    def _rest(self, outcome: Converged, now: float, monitored: bool) -> float:
+        enough = PROVEN_S
+        if monitored:
+            update = outcome.service.spec.update
+            enough = update.monitor if update and update.monitor else MONITORED_S
+        began = [task.running_at for task in outcome.tasks if task.state is TaskState.RUNNING]
+        return min(enough, max(began, default=0.0) + enough - now)
+
+    def late(self, stack: str, timeout: float) -> DeadlineExceeded:
+        """Return the error for a timeout."""
+        under_way = [name for name, one in self._found.items() if one is None]
+        said = [f"{name}: {self._watchers[name].progress}" for name in under_way]
+        decided = StackOutcome(stack, tuple(one for one in self._found.values() if one is not None))
+        said += [] if decided.is_converged else map(str.strip, str(decided).splitlines())
+        if (more := len(said) - SHOWN_MAX) > 0:
+            said[SHOWN_MAX:] = [f"and {more} more"]
+        return DeadlineExceeded(
+            f"stack {stack} did not converge within {timeout:g} s: {'; '.join(said)}",
+            details={"services": under_way},
+        )
+
+
+def _given_up(
+    view: Reader, name: str, *, monitored: bool, even_running: bool = False
+) -> Failed | None:
+    """Return the outcome of a service whose tasks end the same way again and again.
+
+    A swarm replaces them for ever. A missing image, or whatever else a node rejects, is not cured
+    by waiting for other services. A program that fails may wait for its database, and is only given
+    up if it is ``monitored``.
+    """
+    service: Service = view.by_name("service", name)
+    hopeless = (TaskState.REJECTED, TaskState.FAILED) if monitored else (TaskState.REJECTED,)
+    slots: dict[tuple[int, str], list[Task]] = {}
+    running = set()
+    for task in view.tasks_of_service(service.id):
+        if task.state is TaskState.RUNNING:
+            if not even_running:
+                running.add(slot_key(task))
+        elif task.spec_version == service.spec_version and task.state in hopeless:
+            slots.setdefault(slot_key(task), []).append(task)
+    for tasks in [tasks for slot, tasks in slots.items() if slot not in running]:
+        if len(tasks) >= FAILURES_MAX:
+            last = max(tasks, key=lambda task: task.status_at)
+            return Failed(service, f"{last.err}; {len(tasks)} tasks in a row", (last,))
+    return None
+
+
+def _doubted(view: Store, name: str, outcome: Outcome | None) -> Outcome | None:
+    """Return the outcome, unless the service only seems to run: its tasks have failed again and
+    again, and have just been started once more."""
+    if not isinstance(outcome, Converged):
+        return outcome
+    if all(task.running_at < view.stamp - PROVEN_S for task in outcome.tasks):
+        return outcome
+    return _given_up(view, name, monitored=True, even_running=True) or outcome
+
+
+def _held(view: Reader, name: str) -> Blocked | None:
+    """Return the outcome of a service that waits for others to start first, if these do not."""
+    service: Service = view.by_name("service", name)
+    others = [view.service(id) for id in awaited(view, service)]
+    if not others:
+        return None
+    names = ", ".join(one.spec.name for one in others if one is not None)
+    return Blocked(service, f"it starts after {names}", (), ())
+
+
+async def remove_rest(member: Member, request: Together) -> None:
+    """Remove the networks of services that ``request`` removed, unless somebody else was faster."""
+    if any(isinstance(step, RemoveService) for step in request.steps):
+        rest = await member.read(lambda store: rest_of(store, request))
+        if rest.steps:
+            with suppress(*FASTER):
+                await member.request(rest)
+
+
+async def remove_stack(member: Member, name: str, timeout: float | None) -> None:
+    """See :meth:`StackHandle.remove`."""
+    stack = await member.read(lambda store: deployed_stack(store, name))
+    services = [RemoveService(one.id) for one in stack.services]
+    secrets = [RemoveSecret(one.id) for one in stack.secrets]
+    configs = [RemoveConfig(one.id) for one in stack.configs]
+    if services or secrets or configs:
+        await member.request(Together((*services, *secrets, *configs)))
+    ids = [one.id for one in stack.services]
+
+    def is_quiet(view: Reader) -> bool | None:
+        return None if any(view.tasks_of_service(id) for id in ids) else True
+
+    def late() -> SwarmError:
+        return DeadlineExceeded(
+            f"tasks of stack {name} did not end within {timeout:g} s",
+            hint="they are being stopped; remove the stack again for its networks",
+        )
+
+    await member.wait_until(is_quiet, timeout=timeout, late=late)
+    if stack.networks:
+        await member.request(Together(tuple(RemoveNetwork(one.id) for one in stack.networks)))
+
+
+class Stacks(Collection[StackHandle]):
+    """``cluster.stacks``."""
+
+    handle = StackHandle
+
+    async def deploy(
+        self,
+        name: str,
+        files: Files,
+        *,
+        env: Mapping[str, str] | None = None,
+        prune: bool = False,
+        with_registry_auth: bool = False,
+        resolve_image: ResolveImage = "changed",
+    ) -> StackHandle:
+        """Deploy what the stack's compose files ask for, in one request: all of it, or nothing.
+
+        Objects that are unchanged are left alone. A changed secret or config becomes a new version
+        (``shop_key_v2``), and the services that use it are updated. ``env`` are the variables that
+        the files use, by default those of this process. ``prune`` removes the stack's objects that
+        are no longer in the files. ``with_registry_auth`` gives the services the credentials that
+        the docker CLI keeps for this user; without it they keep theirs. ``resolve_image`` says when
+        to ask registries for the present digests: ``always``, for a ``changed`` image, or
+        ``never``.
+
+        Raises ``InvalidArgument`` with file and line, ``NotFound`` for something external that the
+        swarm does not have, and what creating and updating the parts would raise.
+        """
+        stack = await read_stack(trimmed(name), files, env)
+        if with_registry_auth:
+            stack = await with_credentials(stack)
+        await compare_secrets(self._member, stack)
+        draw = partial(self._drafted, stack, prune, resolve_image)
+        for left in reversed(range(CHANGE_TRIES)):
+            draft = await draw()
+            try:
+                await self._write(draft)
+                break
+            except FASTER as error:
+                # If a new draft would be the same, the refusal was not due to an outdated one.
+                if not left or _plain(await draw()) == _plain(draft):
+                    raise _placed(error, stack) from None
+            except SwarmError as error:
+                raise _placed(error, stack) from None
+        await remove_rest(self._member, draft.request)
+        handle = self._wrap(await self._member.read(partial(_deployed, stack.name)))
+        handle.warnings = draft.warnings
+        return handle
+
+    async def diff(
+        self,
+        name: str,
+        files: Files,
+        *,
+        env: Mapping[str, str] | None = None,
+        prune: bool = False,
+        with_registry_auth: bool = False,
+        resolve_image: ResolveImage = "changed",
+    ) -> StackDiff:
+        """Return what :meth:`deploy` would do with the same arguments, without doing it: each field
+        that changes, and which tasks would stop and start, and where. ``if changes:`` asks whether
+        there are any. Contents of secrets and configs never show.
+        """
+        stack = await read_stack(trimmed(name), files, env)
+        if with_registry_auth:
+            stack = await with_credentials(stack)
+        draft = await self._drafted(stack, prune, resolve_image)
+        rng = Rng(int.from_bytes(system_entropy(8), "big"))
+        now, make = SystemClock().realtime(), self._member.make_scheduler
+        is_own = self._member.tells_all
+        try:
+            changes = await self._member.read(
+                lambda store: changes_of(store, draft.steps, now, rng, make, is_own=is_own)
+            )
+        except SwarmError as error:
+            raise _placed(error, stack) from None
+        unknown = await unknown_secrets(self._member, stack)
+        return StackDiff(stack.name, changes, (*draft.warnings, *unknown))
+
+    async def export(self, name: str, *, everything: bool = False) -> ExportedStack:
+        """Return the compose file of a stack, and a list of what must be added by
+        hand: contents of secrets cannot be read, and some settings have no key.
+
+        With ``everything`` it has all services of the swarm, as the stack ``name``. Raises
+        ``NotFound``.
+        """
+        name = trimmed(name)
+
+        def look(store: Store) -> tuple[list[Any], ...]:
+            services = [*store.services()]
+            if not everything:
+                services = [*deployed_stack(store, name).services]
+            kinds = ("network", "config", "node")
+            return services, *([*store.all(kind)] for kind in kinds)
+
+        services, networks, configs, nodes = await self._member.read(look)
+        used = {
+            one.config_id
+            for service in services
+            if service.spec.task.container is not None
+            for one in service.spec.task.container.configs
+        }
+        contents = {
+            one.spec.name: await self._member.open_sealed(one.payload)
+            for one in configs
+            if one.id in used and one.payload is not None
+        }
+        return export_stack(
+            name, services, networks=networks, configs=configs, contents=contents, nodes=nodes
+        )
+
+    async def _drafted(self, stack: Stack, prune: bool, resolve_image: ResolveImage) -> Draft:
+        try:
+            return await drafted(self._member, stack, prune=prune, resolve_image=resolve_image)
+        except SwarmError as error:
+            raise _placed(error, stack) from None
+
+    async def _write(self, draft: Draft) -> None:
+        if draft.steps:
+            await self._member.request(draft.request)
+
+    async def get(self, reference: str, *, stale: bool = False) -> StackHandle:
+        """Return the stack of that name. Raises ``NotFound``."""
+        name = trimmed(str(getattr(reference, "name", reference)))
+        return self._wrap(
+            await self._member.read(lambda store: deployed_stack(store, name), stale=stale)
+        )
+
+    async def list(self, *, stale: bool = False, **filters: Any) -> list[StackHandle]:
+        """Return all stacks by name, also those of the docker CLI."""
+        if filters:
+            raise InvalidArgument("stacks have no filters")
+        found = await self._member.read(deployed_stacks, stale=stale)
+        return [self._wrap(value) for value in found]
+
+
+def _deployed(name: str, store: Store) -> DeployedStack:
+    """Return the stack; an empty one if the files ask for nothing."""
+    try:
+        return deployed_stack(store, name)
+    except NotFound:
+        return DeployedStack(name)
+
+
+def _plain(draft: Draft) -> tuple[Any, ...]:
+    """Return the steps of a draft without payloads and credentials, which are sealed differently
+    each time."""
+
+    def plain(step: Step) -> Any:
+        if isinstance(step, CreateSecret | CreateConfig):
+            return attrs.evolve(step, payload=None)
+        if isinstance(step, CreateService | UpdateService) and step.spec is not None:
+            return attrs.evolve(step, spec=with_auth(step.spec, ""))
+        return step
+
+    return tuple(map(plain, draft.steps))
+
+
+def _placed(error: SwarmError, stack: Stack) -> SwarmError:
+    """Return the error with the file and line that it is about."""
+    about: Any = (error.details.get("kind"), error.details.get("name"))
+    place = stack.places.get(about)
+    if place is not None:
+        located = place.refuse(error.message)
+        error.message = located.message
+        error.args = (located.message,)
+        error.details |= located.details
+    return error

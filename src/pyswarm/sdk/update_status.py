@@ -1,0 +1,160 @@
+"""The progress of an update as a person wants to see it: slots, and the last monitor period.
+
+The steps are those that ``docker service update`` shows: overall progress, the state of each slot,
+``verify: …`` once all tasks run, and the outcome. Each step is a value; the caller draws it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import ceil
+
+import attrs
+import trio
+
+from pyswarm.model import Service, Task, TaskState, UpdateState
+from pyswarm.orchestrator.rollout import Rollout
+from pyswarm.orchestrator.task import has_ended, is_wanted, slot_key
+from pyswarm.sdk.convergence import Blocked, Converged, Failed, Outcome, Watcher
+from pyswarm.sdk.member import Member
+from pyswarm.store import Reader
+
+VERIFY_EVERY_S = 1.0  # the interval of steps while only time passes
+SLOTS_SHOWN_MAX = 20  # slots that a step names at most
+
+
+@attrs.frozen
+class SlotStep:
+    """One slot: its name (``web.3``), the state of its newest task, and that task's error."""
+
+    name: str
+    state: TaskState
+    error: str = ""
+
+
+@attrs.frozen
+class UpdateStep:
+    """The progress of an update. ``done`` of ``total`` slots run the new spec; ``failures`` counts
+    the tasks that failed so far.
+    """
+
+    done: int
+    total: int
+    state: UpdateState | None
+    """None if the service needs no update."""
+    message: str
+    failures: int = 0
+    slots: tuple[SlotStep, ...] = ()
+    """The slots that are under way, at most 20."""
+    verify_s: int | None = None
+    """Seconds left of the last monitor period, in which all running tasks are watched."""
+    outcome: Outcome | None = attrs.field(default=None, repr=False)
+    """Set in the last step: converged, failed or blocked."""
+
+    @property
+    def is_last(self) -> bool:
+        """Whether this is the last step."""
+        return self.outcome is not None
+
+    @property
+    def fraction(self) -> float:
+        """The finished part, from 0.0 to 1.0."""
+        return self.done / self.total if self.total else 1.0
+
+    def __str__(self) -> str:
+        return self.message
+
+
+class UpdateSource:
+    """The steps of one service, until it has converged or cannot."""
+
+    def __init__(self, member: Member, service: Service) -> None:
+        self._member = member
+        self._id = service.id
+        self._watcher = Watcher(service, member.make_scheduler, monitored=True)
+        self._last: UpdateStep | None = None
+
+    async def open(self) -> None:
+        """Skip earlier commits. Raises ``FailedPrecondition`` on a worker."""
+        await self._member.barrier()
+
+    async def take(self) -> Sequence[UpdateStep] | None:
+        """Return the next step that differs from the one before."""
+        if self._last is not None and self._last.is_last:
+            return None
+        member = self._member
+        while True:
+            member.check_alive()
+            step = self.look(member.store, member.now())
+            if step != self._last:
+                self._last = step
+                return (step,)
+            with trio.move_on_after(VERIFY_EVERY_S):
+                await member.wait_changed()
+
+    def close(self) -> None:
+        """Release nothing: this source holds no resources."""
+
+    def look(self, view: Reader, now: float) -> UpdateStep:
+        """Return the present step. Raises ``NotFound`` once the service was removed."""
+        outcome = self._watcher.look(view)
+        service = view.service(self._id)
+        assert service is not None
+        progress = self._watcher.progress
+        status = service.update_status
+        left = _verify_s(service, view, now)
+        return UpdateStep(
+            done=progress.done,
+            total=progress.wanted,
+            state=status.state if status is not None else None,
+            message=_message(service, outcome, progress.done, progress.wanted, left),
+            failures=len(status.failed) if status is not None else 0,
+            slots=_under_way(service, view),
+            verify_s=left,
+            outcome=outcome,
+        )
+
+
+def _verify_s(service: Service, view: Reader, now: float) -> int | None:
+    status = service.update_status
+    if status is None or not status.state.is_under_way:
+        return None
+    rollout = Rollout(service, view)
+    if not rollout.is_idle(now):
+        return None
+    return max(0, ceil(rollout.ends_at() - now))
+
+
+def _message(
+    service: Service, outcome: Outcome | None, done: int, total: int, left: int | None
+) -> str:
+    match outcome:
+        case Converged():
+            return f"verify: Service {service.spec.name} converged"
+        case Failed(reason=reason) | Blocked(reason=reason, tasks=()):
+            return reason
+        case None if left is not None:
+            return f"verify: Waiting {left} seconds to verify that tasks are stable..."
+        case None:
+            status = service.update_status
+            back = status is not None and status.state is UpdateState.ROLLBACK_STARTED
+            word = "rolling back update" if back else "overall progress"
+            return f"{word}: {done} out of {total} tasks"
+        case _:
+            return f"blocked: {outcome.reason}"
+
+
+def _under_way(service: Service, view: Reader) -> tuple[SlotStep, ...]:
+    """Return the slots whose newest task should run and does not run yet, or has failed."""
+    newest: dict[tuple[int, str], Task] = {}
+    for task in view.tasks_of_service(service.id):
+        key = slot_key(task)
+        if key not in newest or newest[key].created_at <= task.created_at:
+            newest[key] = task
+    steps = []
+    for key in sorted(newest):
+        task = newest[key]
+        moves = is_wanted(task) and task.state is not TaskState.RUNNING
+        if (moves or has_ended(task)) and task.desired_state is not TaskState.REMOVE:
+            steps.append(SlotStep(f"{task.service_name}.{key[0] or key[1]}", task.state, task.err))
+    return tuple(steps[:SLOTS_SHOWN_MAX])

@@ -1,0 +1,184 @@
+"""The file system operations that storage uses.
+
+Tests replace them, to crash at each operation and choose which unsynced data survives. ``write(...,
+sync=True)`` is one system call where Linux offers it (``RWF_DSYNC``): on a preallocated file that
+is as good as a write and an ``fdatasync``, and releases the interpreter's lock once instead of
+twice.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+from pathlib import Path
+from typing import Protocol
+
+from pyswarm.errors import InvalidArgument
+from pyswarm.storage.errors import disk_errors
+
+_DSYNC = getattr(os, "RWF_DSYNC", 0)
+
+
+class Files(Protocol):
+    """A file system. All methods may raise ``OSError``."""
+
+    def create(self, path: Path) -> int:
+        """Create an empty file (mode 0600) in place of any old one; open it for writing."""
+        ...
+
+    def open(self, path: Path) -> int:
+        """Open an existing file for writing."""
+        ...
+
+    def close(self, fd: int) -> None: ...
+
+    def allocate(self, fd: int, size: int) -> None:
+        """Reserve ``size`` bytes that read as zeros."""
+        ...
+
+    def write(self, fd: int, data: bytes, offset: int, *, sync: bool) -> None:
+        """Write all of ``data`` at ``offset``; with ``sync`` it is on disk on return."""
+        ...
+
+    def sync(self, fd: int) -> None:
+        """Sync all written data."""
+        ...
+
+    def truncate(self, fd: int, size: int) -> None: ...
+
+    def rename(self, source: Path, target: Path) -> None: ...
+
+    def unlink(self, path: Path) -> None: ...
+
+    def sync_directory(self, path: Path) -> None:
+        """Sync the names created, renamed and removed in ``path``."""
+        ...
+
+    def read(self, path: Path) -> bytes: ...
+
+    def list(self, path: Path) -> list[str]:
+        """Return the names in a directory, sorted; none if it does not exist."""
+        ...
+
+    def make_directory(self, path: Path) -> None:
+        """Create ``path`` and its parents (mode 0700) if they are missing."""
+        ...
+
+
+class SystemFiles:
+    """The operating system's files."""
+
+    def create(self, path: Path) -> int:
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(path)
+        return os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+
+    def open(self, path: Path) -> int:
+        return os.open(path, os.O_RDWR | os.O_CLOEXEC)
+
+    def close(self, fd: int) -> None:
+        os.close(fd)
+
+    def allocate(self, fd: int, size: int) -> None:
+        if sys.platform == "darwin":  # nothing is reserved: a full disk shows at a write
+            os.ftruncate(fd, max(size, os.fstat(fd).st_size))
+        else:
+            os.posix_fallocate(fd, 0, size)
+
+    def write(self, fd: int, data: bytes, offset: int, *, sync: bool) -> None:
+        if sync and _DSYNC and os.pwritev(fd, (data,), offset, _DSYNC) == len(data):
+            return  # nearly always; after a partial write all is written again
+        view = memoryview(data)
+        while view:
+            if sync and _DSYNC:
+                written = os.pwritev(fd, [view], offset, _DSYNC)
+            else:
+                written = os.pwrite(fd, view, offset)
+            view = view[written:]
+            offset += written
+        if sync and not _DSYNC:
+            self.sync(fd)
+
+    def sync(self, fd: int) -> None:
+        if sys.platform == "darwin":  # its `fsync` leaves the data in the drive's cache
+            import fcntl
+
+            fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
+        else:
+            os.fdatasync(fd)
+
+    def truncate(self, fd: int, size: int) -> None:
+        os.ftruncate(fd, size)
+
+    def rename(self, source: Path, target: Path) -> None:
+        os.rename(source, target)
+
+    def unlink(self, path: Path) -> None:
+        os.unlink(path)
+
+    def sync_directory(self, path: Path) -> None:
+        fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            if sys.platform == "darwin":
+                self.sync(fd)
+            else:
+                os.fsync(fd)
+        finally:
+            os.close(fd)
+
+    def read(self, path: Path) -> bytes:
+        return path.read_bytes()
+
+    def list(self, path: Path) -> list[str]:
+        try:
+            return sorted(os.listdir(path))
+        except FileNotFoundError:
+            return []
+
+    def make_directory(self, path: Path) -> None:
+        path.mkdir(mode=0o700, parents=True, exist_ok=True)
+
+
+def checked_path(path: str | os.PathLike[str], what: str) -> Path:
+    """Return a path from a user's value. Raises ``InvalidArgument``."""
+    try:
+        text = os.fspath(path)
+    except TypeError:
+        raise InvalidArgument(f"{what} is a path, not {type(path).__name__}") from None
+    if not isinstance(text, str):
+        raise InvalidArgument(f"{what} must be a path of text, not of {type(text).__name__}")
+    if not text or "\0" in text:
+        raise InvalidArgument(f"{what}: a path is not empty, and has no NUL byte")
+    return Path(text)
+
+
+def replace_file(files: Files, path: Path, data: bytes) -> None:
+    """Replace a file atomically: after a crash it has the old or the new contents."""
+    temporary = path.with_name(path.name + ".tmp")
+    fd = files.create(temporary)
+    try:
+        files.write(fd, data, 0, sync=False)
+        files.sync(fd)
+    finally:
+        files.close(fd)
+    files.rename(temporary, path)
+    files.sync_directory(path.parent)
+
+
+def settle_file(files: Files, path: Path) -> None:
+    """Sync a file that was read, and its directory. A killed process may have left some of the data
+    only in the kernel's cache, where a reader cannot tell it from data on disk."""
+    with disk_errors(str(path)):
+        fd = files.open(path)
+        try:
+            files.sync(fd)
+        finally:
+            files.close(fd)
+        files.sync_directory(path.parent)
+
+
+def remove_file(files: Files, path: Path) -> None:
+    """Remove a file, if it exists."""
+    with contextlib.suppress(FileNotFoundError):
+        files.unlink(path)

@@ -1,0 +1,113 @@
+"""Creates directories atomically: under a temporary name, which is changed at the end.
+
+A killed process leaves its part (``TARGET.xxxxxxxx.part``), which the next process with the same
+target removes. It removes only parts that are certainly abandoned: each contains a file that its
+maker has locked (``flock``), and the kernel releases the lock when the process ends, for whatever
+reason. A directory of such a name without that file belongs to somebody else.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import os
+import re
+import shutil
+import stat
+from collections.abc import Iterator
+from pathlib import Path
+from tempfile import mkdtemp
+
+from pyswarm.errors import AlreadyExists
+from pyswarm.storage.errors import disk_errors
+from pyswarm.storage.files import SystemFiles
+
+SUFFIX = ".part"
+MARK = ".making"
+"""The file that the maker of a part has locked. It is removed once the part has its final name."""
+
+
+@contextlib.contextmanager
+def made(target: Path, what: str) -> Iterator[Path]:
+    """Create a directory beside ``target`` that takes its name at the end, or is removed. Raises
+    ``AlreadyExists``, ``DiskFull`` and ``WriteFailed``.
+    """
+    check_free(target)
+    files = SystemFiles()
+    with disk_errors(what):
+        files.make_directory(target.parent)
+        remove_stale(target)
+        path, lock = _begun(target)
+    try:
+        yield path
+        with disk_errors(what):
+            _rename(path, target)
+            (target / MARK).unlink()
+            files.sync_directory(target.parent)
+    except BaseException:
+        shutil.rmtree(path, ignore_errors=True)
+        raise
+    finally:
+        os.close(lock)
+
+
+def check_free(path: Path) -> None:
+    """Raise ``AlreadyExists`` if ``path`` exists: nothing is ever overwritten."""
+    if os.path.lexists(path):
+        raise AlreadyExists(f"{path} exists already")
+
+
+def remove_stale(target: Path) -> None:
+    """Remove the parts of ``target`` whose processes have ended; what cannot be removed stays."""
+    is_part = re.compile(re.escape(target.name) + r"\.[^./]+" + re.escape(SUFFIX)).fullmatch
+    for name in filter(is_part, os.listdir(target.parent)):
+        path = target.parent / name
+        with contextlib.suppress(OSError):
+            if not stat.S_ISDIR(path.lstat().st_mode):
+                continue
+            lock = os.open(path / MARK, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                shutil.rmtree(path, ignore_errors=True)
+            finally:
+                os.close(lock)
+
+
+def _begun(target: Path) -> tuple[Path, int]:
+    """Create a part and lock it; return its path and lock. The part has a unique name, since other
+    processes may make the same target. If one of them removed it as stale before it was locked, it
+    is created again."""
+    while True:
+        path = Path(mkdtemp(SUFFIX, target.name + ".", target.parent))
+        lock = -1
+        try:
+            lock = os.open(path / MARK, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+            if _is_held(lock):
+                return path, lock
+        except BaseException:
+            shutil.rmtree(path, ignore_errors=True)
+            if lock >= 0:
+                os.close(lock)
+            raise
+        os.close(lock)
+
+
+def _is_held(lock: int) -> bool:
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    except OSError:
+        return True  # a filesystem without locks: nobody there can take a part for stale
+    return os.fstat(lock).st_nlink > 0
+
+
+def _rename(path: Path, target: Path) -> None:
+    """Rename the part, unless another process was faster."""
+    try:
+        path.rename(target)
+    except OSError as error:
+        if error.errno in (errno.EEXIST, errno.ENOTEMPTY):
+            check_free(target)
+        raise

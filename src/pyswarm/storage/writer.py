@@ -1,0 +1,328 @@
+"""A thread that writes to the disk with group commit, so that the loop never waits for a disk.
+
+The thread takes everything that was submitted while the disk was busy as one group: one write, one
+sync, one wake-up of the loop. So a sync carries more under more load, and no item is ever delayed
+to wait for others.
+
+The thread is an ordinary one and lives as long as the storage. To hand work over to trio's worker
+threads costs one and a half times as much as the sync itself.
+
+Even so, handing over to the thread and back costs about as much as a sync of a quick disk. So a
+small item that a caller waits for may be written *here*, on the loop itself, if nothing is queued
+and the disk is known to be quick (:class:`SyncEstimate`). A slow disk is always left to the thread,
+so heartbeats never wait for it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import threading
+from collections import deque
+from collections.abc import Callable, Generator
+from logging import getLogger
+from math import inf
+from queue import Empty, SimpleQueue
+from time import perf_counter
+from typing import Any, Protocol
+
+import trio
+
+from pyswarm.errors import Cancelled
+from pyswarm.storage.protocol import Done, SyncTimes
+
+SCHEDSTAT = "/proc/thread-self/schedstat"
+"""This thread's nanoseconds on a core, nanoseconds of waiting for one, and number of time
+slices."""
+_BYTES = 64
+FRESH_SECONDS = 0.004
+"""A reading this young counts as the state before a sync, since a new one costs a fiftieth of a
+commit. A sync that seems long is followed by a new reading."""
+
+
+class CoreWait:
+    """Counts how long its thread waits for a core; 0 if the kernel (Linux) does not report it.
+
+    Timing a disk on a busy machine includes this: other threads may take the core for ten
+    times as long as a sync.
+    """
+
+    __slots__ = ("_fd", "_read_at", "_seconds")
+
+    def __init__(self) -> None:
+        self._seconds, self._read_at = 0.0, -inf
+        try:
+            self._fd = os.open(SCHEDSTAT, os.O_RDONLY | os.O_CLOEXEC)
+        except OSError:
+            self._fd = -1
+
+    def seconds(self, since: float = inf) -> float:
+        """Return the sum of the thread's waits so far. The last reading serves if it was taken
+        after ``since`` (by ``perf_counter``)."""
+        if self._fd >= 0 and self._read_at <= since:
+            self._seconds = int(os.pread(self._fd, _BYTES, 0).split()[1]) * 1e-9
+            self._read_at = perf_counter()
+        return self._seconds
+
+    def close(self) -> None:
+        """Close the kernel's file."""
+        if self._fd >= 0:
+            os.close(self._fd)
+            self._fd = -1
+
+
+_log = getLogger("pyswarm.storage")
+
+Deliver = Callable[[Callable[[], None]], object]
+"""Runs a function on the loop soon; any thread may call it."""
+GROUP_ITEMS_MAX = 4096
+"""Items of one group. Encoding more would hold the interpreter's lock too long."""
+HERE_SECONDS = 0.001
+"""The loop itself writes only if the sync should take no longer. Handing over to the thread adds
+0.1 to 0.3 ms; a loop does not notice a pause below this."""
+UNKNOWN_SECONDS = 0.002  # the estimate before the first sync: too slow for the loop
+ESTIMATE_SHARE = 1 / 8  # the weight of one sync in the moving average
+LEAST_OF = 8
+"""The shortest of so many syncs counts as the disk's time: on its thread, a sync also waits for the
+interpreter's lock, which the loop may hold."""
+STALL_SECONDS = 0.025
+REST_SECONDS = 5.0
+"""After a write has stopped the loop for ``STALL_SECONDS``, the thread does all writes for this
+long, so that a disk that stalls repeatedly stops the loop no more often."""
+
+
+class Writer(Protocol):
+    """Writes groups on the disk's thread. If it has a method ``tidy``, that is called after each
+    answer, for work that nobody waits for. While its ``notifies`` is False, its answers do not wake
+    the loop: they wait for the next answer that does, or for :meth:`DiskThread.poll`."""
+
+    def write(self, items: list[Any]) -> BaseException | None:
+        """Write all of ``items`` as one group; return the error if they are not on disk."""
+        ...
+
+
+class SyncEstimate:
+    """The expected duration of the next sync, learnt from all syncs, on the loop and on the thread.
+    The time that a thread waited for a core does not count."""
+
+    __slots__ = ("_latest", "expected", "rests_until")
+
+    def __init__(self) -> None:
+        self.expected = UNKNOWN_SECONDS  # a moving average, in seconds
+        self.rests_until = 0.0
+        self._latest: deque[float] = deque(maxlen=LEAST_OF)
+
+    def add(self, seconds: float) -> None:
+        """Count one sync, at most as ``STALL_SECONDS``: a very slow one may have created a file."""
+        self.expected += (min(seconds, STALL_SECONDS) - self.expected) * ESTIMATE_SHARE
+
+    def heard(self, seconds: float) -> None:
+        """Count a sync on the disk's thread."""
+        self._latest.append(seconds)
+        self.add(min(self._latest))
+
+    def felt(self, seconds: float, now: float) -> None:
+        """Note that a write stopped the loop for ``seconds``, until ``now``."""
+        if seconds >= STALL_SECONDS:
+            self.rests_until = now + REST_SECONDS
+
+    def is_quick(self, now: float) -> bool:
+        """Return whether the loop may wait for the next sync."""
+        return self.expected <= HERE_SECONDS and now >= self.rests_until
+
+
+class DiskThread:
+    """The disk's thread. ``deliver`` runs answers on the loop; by default on that of the trio run
+    that first submits something."""
+
+    def __init__(self, deliver: Deliver | None = None, name: str = "pyswarm disk") -> None:
+        self._deliver = deliver
+        self._name = name
+        self._queue: SimpleQueue[tuple[Writer, Any, Done | None] | None] = SimpleQueue()
+        self._background: list[tuple[Generator[object, None, None], Done]] = []
+        self._held: tuple[Writer, Any, Done | None] | None = None
+        self._thread: threading.Thread | None = None
+        self._closed = False
+        self._loop_waits: CoreWait | None = None
+        self._submitted = self._finished = 0  # items: counted on the loop, and on the thread
+        self._completed: deque[tuple[Done, BaseException | None]] = deque()  # answers, for the loop
+        self.times = SyncTimes()
+        self.estimate = SyncEstimate()
+
+    @trio.lowlevel.enable_ki_protection  # Ctrl-C is no fault of the disk
+    def write_here(self, writer: Writer, item: Any, done: Done) -> bool:
+        """Have ``writer`` write ``item`` on the calling thread, and answer before returning. Return
+        False, without any effect, if other items are queued or the disk may be slow.
+
+        Only for the loop, which submits all other items too.
+        """
+        assert not self._closed, "the disk is closed"
+        if not (self._is_idle() and self.estimate.is_quick(perf_counter())):
+            return False
+        if self._loop_waits is None:
+            self._loop_waits = CoreWait()
+        error, seconds = self._time(writer, [item], self._loop_waits)
+        self.estimate.add(seconds)
+        if seconds >= STALL_SECONDS:
+            self.estimate.felt(seconds, perf_counter())
+        done(error)
+        return True
+
+    def _is_idle(self) -> bool:
+        """Return whether all submitted items are written and answered."""
+        return self._finished == self._submitted and not self._background and not self._completed
+
+    def poll(self) -> None:
+        """Deliver the available answers, in order. On the loop."""
+        completed = self._completed
+        while completed:
+            done, error = completed.popleft()
+            done(error)
+
+    def submit(self, writer: Writer, item: Any, done: Done | None = None) -> None:
+        """Have ``writer`` write ``item``, after all that was submitted to it before."""
+        assert not self._closed, "the disk is closed"
+        if self._thread is None:
+            self._start()
+        self._submitted += 1
+        self._queue.put((writer, item, done))
+
+    def run(self, job: Callable[[], object], done: Done | None = None) -> None:
+        """Run ``job`` on the disk's thread: after everything that was submitted before,
+        on either thread, and before everything after. Its error goes to ``done``."""
+        self.submit(_JOBS, job, done)
+
+    def run_in_slices(self, slices: Generator[object, None, None], done: Done) -> None:
+        """Exhaust ``slices`` on the disk's thread, one at a time, whenever no group waits."""
+        self.run(lambda: self._background.append((slices, done)))
+
+    def _start(self) -> None:
+        if self._deliver is None:
+            self._deliver = trio.lowlevel.current_trio_token().run_sync_soon
+        self._thread = threading.Thread(target=self._loop, name=self._name, daemon=True)
+        self._thread.start()
+
+    def close(self) -> None:
+        """Write what waits and end the thread. Blocking."""
+        self._closed = True
+        if self._thread is not None:
+            self._queue.put(None)
+            self._thread.join()
+            self._thread = None
+        if self._loop_waits is not None:
+            self._loop_waits.close()
+
+    async def aclose(self) -> None:
+        """Close as :meth:`close` does, without blocking the loop; pending answers are delivered."""
+        with trio.CancelScope(shield=True):
+            await trio.to_thread.run_sync(self.close)
+            await trio.lowlevel.checkpoint()
+
+    # -- on the thread
+
+    def _loop(self) -> None:
+        open, waits = True, CoreWait()
+        while open:
+            groups, open = self._take()
+            for writer, items, dones in groups:
+                if writer is _JOBS:
+                    error = self._attempt(writer, items)
+                else:
+                    error, seconds = self._time(writer, items, waits)
+                    self.estimate.heard(seconds)
+                if error is not None and len(dones) < len(items):
+                    _log.error("cannot write: %s", error)  # some items have no `done`
+                self._answer(dones, error, writer)
+                tidy = getattr(writer, "tidy", None)
+                if tidy is not None:
+                    tidy()
+                self._finished += len(items)
+            if self._background:
+                self._slice()
+        for slices, done in self._background:
+            slices.close()
+            self._answer([done], Cancelled("the storage was closed"))
+        waits.close()
+
+    def _time(
+        self, writer: Writer, items: list[Any], waits: CoreWait
+    ) -> tuple[BaseException | None, float]:
+        """Write ``items`` as one group, on the thread of ``waits``. Return the error, and the
+        seconds that the disk took."""
+        started = perf_counter()
+        waited = waits.seconds(started - FRESH_SECONDS)
+        error = self._attempt(writer, items)
+        seconds = perf_counter() - started
+        self.times.add(seconds, len(items))
+        if seconds > HERE_SECONDS:  # only long ones matter
+            seconds = max(0.0, seconds - (waits.seconds() - waited))
+        return error, seconds
+
+    def _attempt(self, writer: Writer, items: list[Any]) -> BaseException | None:
+        try:
+            return writer.write(items)
+        except BaseException as unexpected:
+            return unexpected
+
+    def _take(self) -> tuple[list[tuple[Writer, list[Any], list[Done]]], bool]:
+        """Return all waiting items, grouped by writer in the order of their first items, and False
+        once the thread shall end."""
+        taken: dict[int, tuple[Writer, list[Any], list[Done]]] = {}
+        count = 0
+        with contextlib.suppress(Empty):
+            entry, self._held = self._held, None
+            if entry is None:
+                entry = self._queue.get(block=not self._background)
+            while entry is not None:
+                writer, item, done = entry
+                if writer is _JOBS and taken:  # a job keeps its place in the order
+                    self._held = entry
+                    return list(taken.values()), True
+                if writer is _JOBS:
+                    return [(writer, [item], [done] if done else [])], True
+                group = taken.setdefault(id(writer), (writer, [], []))
+                group[1].append(item)
+                if done is not None:
+                    group[2].append(done)
+                count += 1
+                if count == GROUP_ITEMS_MAX:
+                    return list(taken.values()), True
+                entry = self._queue.get_nowait()
+            return list(taken.values()), False
+        return list(taken.values()), True
+
+    def _slice(self) -> None:
+        slices, done = self._background[0]
+        try:
+            next(slices)
+        except StopIteration:
+            del self._background[0]
+            self._answer([done], None)
+        except BaseException as error:
+            del self._background[0]
+            self._answer([done], error)
+
+    def _answer(
+        self, dones: list[Done], error: BaseException | None, writer: Writer | None = None
+    ) -> None:
+        if not dones:
+            return
+        assert self._deliver is not None
+        self._completed.extend([(done, error) for done in dones])
+        # Read only now: its user polls after setting ``notifies``, so that no answer is missed.
+        if error is None and not getattr(writer, "notifies", True):
+            return
+        with contextlib.suppress(trio.RunFinishedError):  # nobody waits any more
+            self._deliver(self.poll)
+
+
+class _Jobs:
+    """A writer whose items are functions, each a group of its own."""
+
+    def write(self, items: list[Any]) -> BaseException | None:
+        for job in items:
+            job()
+        return None
+
+
+_JOBS = _Jobs()

@@ -1,0 +1,8 @@
+"""Internal: a swarm in the browser, and its metrics (extras ``web`` and ``metrics``).
+
+``overview`` turns objects into rows, ``feed`` sends their changes to the browsers, ``details``
+answers questions, ``server`` serves these with the files of ``page/``, and ``metrics`` is for
+Prometheus.
+"""
+
+from pyswarm.web.server import Page as Page, options as options, served as served

@@ -1,0 +1,217 @@
+"""Follows a swarm for all browsers that show it, as long as there are any.
+
+One task lists the objects, reads their events and puts them into an :class:`Overview`. A few times
+a second it sends what changed to every viewer. It starts with the first viewer and ends some
+seconds after the last one.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from typing import Any, Protocol
+
+import trio
+
+from pyswarm.errors import Compacted, SwarmError, Unavailable
+from pyswarm.ioutil.clock import SystemClock
+from pyswarm.ioutil.errorgroups import leaves
+from pyswarm.node.whatif import Hypothesis, WhatIf
+from pyswarm.sdk.events import After, Event
+from pyswarm.sdk.status import Status
+from pyswarm.web.overview import KINDS, Overview
+
+
+class ClusterView(Protocol):
+    """The part of :class:`pyswarm.Cluster` that a page needs."""
+
+    nodes: Any
+    services: Any
+    tasks: Any
+
+    async def status(self) -> Status: ...
+
+    def events(self, after: After = None, *, kinds: Collection[str] | None = None) -> Any: ...
+
+    async def explain(self, what: Any) -> Any: ...
+
+    async def plan(self, change: Sequence[Hypothesis]) -> WhatIf: ...
+
+
+FindCluster = Callable[[], ClusterView]  # returns the cluster to show, or raises why there is none
+
+PAUSE_S = 0.1  # between two messages: changes of this time are sent together
+STATUS_S = 2.0  # between two queries of what has no events: the leader, and reachability
+RETRY_S = 1.0
+LINGER_S = 5.0  # after the last viewer: a page that is loaded again finds the feed running
+KEEPALIVE_S = 15.0
+"""The longest pause between two messages. A viewer takes a longer one for a broken connection."""
+
+HEARTBEAT = b"retry: 1000\n\n"  # it also tells browsers to reconnect after a second
+VIEWERS_MAX = 64
+WAITING_MAX = 100
+"""How many messages a slow viewer may lag behind: 10 s of changes. Beyond, it is disconnected, and
+the browser connects again."""
+PAST_MAX = 2_000  # events kept for the details of a task or service
+
+
+def message(kind: str, content: Any) -> bytes:
+    """Encode a server-sent event."""
+    text = json.dumps(content, separators=(",", ":"), ensure_ascii=False)
+    return f"event: {kind}\ndata: {text}\n\n".encode()
+
+
+class Feed:
+    """The feed of one page. :meth:`run` follows the swarm; :meth:`watch` is one viewer's stream."""
+
+    def __init__(self, find: FindCluster) -> None:
+        self._find = find
+        self._clock = SystemClock()
+        self._viewers: set[trio.MemorySendChannel[bytes]] = set()
+        self._arrival = trio.Event()
+        self._overview = Overview()
+        self._status: dict[str, Any] = {}
+        self._problem = ""
+        self._is_known = False
+        self.past: deque[Event] = deque(maxlen=PAST_MAX)  # the latest events, oldest first
+
+    # -- viewers
+
+    async def watch(self) -> AsyncIterator[bytes]:
+        """Yield all rows, then their changes, as server-sent events. Raises ``Unavailable`` if too
+        many viewers are connected."""
+        if len(self._viewers) >= VIEWERS_MAX:
+            raise Unavailable(f"{VIEWERS_MAX} pages are open", hint="close one of them")
+        sending, receiving = trio.open_memory_channel[bytes](WAITING_MAX)
+        if self._is_known:
+            self._flush()  # to the others: the new viewer gets all rows
+            sending.send_nowait(self._everything())
+        elif self._problem:
+            sending.send_nowait(self._trouble())
+        self._viewers.add(sending)
+        self._arrival.set()
+        try:
+            yield HEARTBEAT
+            async with receiving:
+                while True:
+                    data = HEARTBEAT
+                    with trio.move_on_after(KEEPALIVE_S):
+                        data = await receiving.receive()
+                    yield data
+        except trio.EndOfChannel:
+            pass  # the viewer was too slow
+        finally:
+            self._viewers.discard(sending)
+            sending.close()
+
+    def _send(self, data: bytes) -> None:
+        for viewer in tuple(self._viewers):
+            try:
+                viewer.send_nowait(data)
+            except trio.WouldBlock:
+                self._viewers.discard(viewer)
+                viewer.close()
+
+    def _everything(self) -> bytes:
+        rows = self._overview.full()
+        return message("all", {**rows, "status": self._status, "now": self._clock.realtime()})
+
+    def _trouble(self) -> bytes:
+        return message("trouble", {"text": self._problem})
+
+    def _flush(self) -> None:
+        if changes := self._overview.take():
+            self._send(message("change", changes))
+
+    # -- the swarm
+
+    async def run(self) -> None:
+        """Follow the swarm whenever there are viewers, until cancelled."""
+        while True:
+            self._arrival = trio.Event()
+            if not self._viewers:
+                await self._arrival.wait()
+            try:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._end_when_unseen, nursery.cancel_scope)
+                    await self._follow(self._find())
+                    nursery.cancel_scope.cancel()
+            except* Compacted:
+                pass  # too slow, or a snapshot replaced the store: list again
+            except* SwarmError as group:
+                self._is_known = False
+                self._problem = str(next(leaves(group)))
+                self._send(self._trouble())
+                await trio.sleep(RETRY_S)
+
+    async def _end_when_unseen(self, scope: trio.CancelScope) -> None:
+        unseen_s = 0.0
+        while unseen_s < LINGER_S:
+            await trio.sleep(1.0)
+            unseen_s = 0.0 if self._viewers else unseen_s + 1.0
+        self._is_known = False
+        scope.cancel()
+
+    async def _follow(self, cluster: ClusterView) -> None:
+        version = (await cluster.status()).version
+        async with cluster.events(await _oldest(cluster), kinds=KINDS) as events:
+            handles: list[Any] = [
+                *await cluster.nodes.list(),
+                *await cluster.services.list(),
+                *await cluster.tasks.list(),
+            ]
+            self._overview = Overview(one.value for one in handles)
+            self._status = await _status(cluster)
+            self._is_known, self._problem = True, ""
+            self.past.clear()
+            self._send(self._everything())
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._flush_often)
+                nursery.start_soon(self._look_at_status, cluster)
+                async for event in events:
+                    self._take(event, is_new=event.version > version)
+                nursery.cancel_scope.cancel()
+
+    def _take(self, event: Event, *, is_new: bool) -> None:
+        self.past.append(event)
+        if not is_new:
+            return  # the list includes it already
+        if event.new is None:
+            self._overview.remove(event.old)
+        else:
+            self._overview.put(event.new)
+
+    async def _flush_often(self) -> None:
+        while True:
+            await trio.sleep(PAUSE_S)
+            self._flush()
+
+    async def _look_at_status(self, cluster: ClusterView) -> None:
+        while True:
+            await trio.sleep(STATUS_S)
+            status = await _status(cluster)
+            if status != self._status:
+                self._status = status
+                self._send(message("status", status))
+
+
+async def _oldest(cluster: ClusterView) -> int:
+    """Return the version at which the history of events begins."""
+    try:
+        async with cluster.events(0, kinds=KINDS) as events:
+            await events.take(1)
+    except Compacted as error:
+        return int(error.details["compacted"])
+    return 0
+
+
+async def _status(cluster: ClusterView) -> dict[str, Any]:
+    """Return the part of the page's content that has no events."""
+    status = await cluster.status()
+    return {
+        "swarm": status.swarm_id,
+        "node": status.node_id,
+        "leader": status.leader_id,
+        "reach": {one.node_id: one.reachability for one in status.managers},
+    }

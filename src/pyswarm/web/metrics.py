@@ -1,0 +1,172 @@
+"""A node's status as Prometheus metrics.
+
+Where Docker's engine has a metric of swarm mode, the name, the type and the labels are the same, so
+existing dashboards work. The others begin with ``pyswarm_``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+
+from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client.metrics_core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    Metric,
+)
+from prometheus_client.registry import Collector
+
+from pyswarm.durations import Histogram
+from pyswarm.errors import FailedPrecondition
+from pyswarm.model import NodeState, Role, TaskState
+from pyswarm.sdk.member import Member
+from pyswarm.sdk.raft_status import LogStatus
+from pyswarm.sdk.status import Status, status_of
+
+CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+
+
+class StatusCollector(Collector):
+    """Collects the metrics of one node, whose status ``look`` returns, at each scrape."""
+
+    def __init__(self, look: Callable[[], Status]) -> None:
+        self._look = look
+
+    def describe(self) -> Iterable[Metric]:
+        """Return nothing: the names are known from the first scrape on."""
+        return ()
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield the present metrics."""
+        return metrics_of(self._look())
+
+
+def collector(member: Member) -> StatusCollector:
+    """See ``cluster.collector``."""
+    if not isinstance(member, Member):
+        raise FailedPrecondition(
+            "metrics are collected in the node's own process",
+            hint="a daemon serves them: pyswarm daemon --web 127.0.0.1:8090",
+        )
+    return StatusCollector(lambda: member.loop.ask(lambda: status_of(member.node)))
+
+
+def exposition(status: Status) -> bytes:
+    """Return a node's metrics in Prometheus' text format."""
+    registry = CollectorRegistry(auto_describe=False)
+    registry.register(StatusCollector(lambda: status))
+    return generate_latest(registry)
+
+
+def metrics_of(status: Status) -> Iterator[Metric]:
+    """Yield the metrics of a node."""
+    info = {"swarm_id": status.swarm_id, "node_id": status.node_id}
+    is_manager = status.role is Role.MANAGER
+    yield _gauge("swarm_node_info", "Information about this node of the swarm.", 1, info)
+    yield _gauge("swarm_node_manager", "Whether this node is a manager.", is_manager)
+    yield _gauge(
+        "pyswarm_node_session", "Whether a manager has given this node a session.",
+        status.has_session,
+    )  # fmt: skip
+    yield _gauge(
+        "pyswarm_loop_lag_seconds", "How late the event loop woke this node recently.", status.lag_s
+    )
+    if is_manager:
+        yield from _of_manager(status)
+    if status.log is not None:
+        yield from _of_log(status.log)
+
+
+def _of_manager(status: Status) -> Iterator[Metric]:
+    yield _gauge("swarm_manager_leader", "Whether this manager is the leader.", status.is_leader)
+    yield _by_state("swarm_manager_nodes", "Nodes by state.", NodeState, status.nodes)
+    yield _by_state("swarm_manager_tasks_total", "Tasks by state.", TaskState, status.tasks)
+    yield _gauge("swarm_manager_services_total", "Services of the swarm.", status.services)
+    for kind, count in status.objects.items():
+        name = f"swarm_manager_{kind}s_total"
+        yield _gauge(name, f"{kind.capitalize()}s of the swarm.", count)
+    for name, key, text in _TIMES:
+        if key in status.times:
+            yield _histogram(name, text, status.times[key])
+
+
+_TIMES = (
+    (
+        "swarm_raft_transaction_latency_seconds",
+        "transactions",
+        "Time from a decision of the leader until a majority has it on disk.",
+    ),
+    ("swarm_raft_snapshot_latency_seconds", "snapshots", "Time to write a snapshot of the log."),
+    (
+        "swarm_dispatcher_scheduling_delay_seconds",
+        "starts",
+        "Time from a task's creation until it runs.",
+    ),
+    (
+        "swarm_store_write_tx_latency_seconds",
+        "writes",
+        "Time from a request on this manager until it is carried out.",
+    ),
+    (
+        "swarm_store_read_tx_latency_seconds",
+        "reads",
+        "Time that reads waited until this manager knew the latest state.",
+    ),
+    (
+        "swarm_store_batch_latency_seconds",
+        "transactions",
+        "Time from a decision of the leader, about all that waited, until it is settled.",
+    ),
+    (
+        "swarm_store_memory_store_lock_duration_seconds",
+        "transactions",
+        "Time for which a decision of the leader was under way, so that others waited.",
+    ),
+)
+"""Docker's name, the key in ``Status.times``, and the help. The leader decides about one batch of
+changes at a time, so three of Docker's durations are the same here."""
+
+
+def _of_log(log: LogStatus) -> Iterator[Metric]:
+    yield _gauge("pyswarm_raft_term", "The term of the managers' log.", log.term)
+    yield _counter("pyswarm_raft_elections", "Elections that this manager began.", log.elections)
+    yield _gauge("pyswarm_raft_commit_index", "The last committed entry.", log.commit_index)
+    yield _gauge("pyswarm_raft_applied_index", "The last applied entry.", log.applied_index)
+    yield _gauge("pyswarm_disk_failed", "Whether the log cannot be written.", bool(log.disk_error))
+    if log.disk is not None:
+        text = "Time to write a group of log entries, with its sync."
+        yield _histogram("pyswarm_disk_write_seconds", text, log.disk)
+    text = "Entries that a follower lacks, as the leader sees it."
+    lags = GaugeMetricFamily("pyswarm_raft_follower_lag_entries", text, labels=("node_id",))
+    for follower in log.followers:
+        lags.add_metric((follower.node_id,), follower.lag)
+    yield lags
+
+
+def _gauge(name: str, text: str, value: float, labels: Mapping[str, str] | None = None) -> Metric:
+    labels = labels or {}
+    family = GaugeMetricFamily(name, text, labels=tuple(labels))
+    family.add_metric(tuple(labels.values()), float(value))
+    return family
+
+
+def _counter(name: str, text: str, value: float) -> Metric:
+    return CounterMetricFamily(name, text, value=value)
+
+
+def _by_state(
+    name: str, text: str, states: Iterable[NodeState | TaskState], counts: Mapping[str, int]
+) -> Metric:
+    family = GaugeMetricFamily(name, text, labels=("state",))
+    for state in states:
+        family.add_metric((str(state),), counts.get(str(state), 0))
+    return family
+
+
+def _histogram(name: str, text: str, times: Histogram) -> Metric:
+    buckets, below = [], 0
+    for bound, count in zip(times.bounds, times.counts, strict=True):
+        below += count
+        buckets.append(("+Inf" if bound == float("inf") else repr(bound), float(below)))
+    return HistogramMetricFamily(name, text, buckets=buckets, sum_value=times.seconds)

@@ -1,0 +1,297 @@
+"""Serves the page, its feed and the metrics over HTTP, read-only.
+
+On a loopback address, all programs of this host can read the page. On other addresses, it is served
+only over TLS and below a secret path: the token is a part of the address, so that links, events and
+scrapes work without cookies and headers. Pages of other sites in the same browser cannot read it:
+the ``Host`` header must be an address or the name that the page is served under, and no header
+allows other origins to read an answer.
+"""
+
+from __future__ import annotations
+
+import ssl
+from base64 import urlsafe_b64encode
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
+from functools import cache
+from hmac import compare_digest
+from importlib.resources import files
+from ipaddress import ip_address
+from socket import gethostname
+from typing import Any
+from urllib.parse import parse_qs, unquote, urlsplit
+
+import attrs
+import trio
+
+from pyswarm.daemon.listener import Address, SocketStream, accept_all, listening
+from pyswarm.docker.api.errors import answer_to, failure
+from pyswarm.docker.api.messages import Response, Streamed
+from pyswarm.docker.api.rendering import document
+from pyswarm.env import system_entropy
+from pyswarm.errors import InvalidArgument, SwarmError, Unimplemented
+from pyswarm.ioutil.addresses import Address as Place, advertise_address, split
+from pyswarm.ioutil.clock import SystemClock
+from pyswarm.ioutil.httpserver import HttpServer, Streaming
+from pyswarm.web.certificate import server_context
+from pyswarm.web.details import about_service, about_task, what_if
+from pyswarm.web.feed import Feed, FindCluster
+
+DEFAULT_PORT = 8090
+CONNECTIONS_MAX = 256
+QUESTIONS_MAX = 2  # explanations and plans that are computed at a time; others wait
+LOG_LINES = 200  # lines of a log that are shown at first
+TOKEN_BYTES = 24
+
+POLICY = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; "
+    "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+)
+HEADERS = (
+    ("Content-Security-Policy", POLICY),
+    ("X-Content-Type-Options", "nosniff"),
+    ("Referrer-Policy", "no-referrer"),
+    ("Cross-Origin-Resource-Policy", "same-origin"),
+    ("Cross-Origin-Opener-Policy", "same-origin"),
+    ("Cache-Control", "no-store"),
+)
+TYPES = {
+    ".html": "text/html",
+    ".css": "text/css",
+    ".js": "text/javascript",
+    ".svg": "image/svg+xml",
+}
+
+
+@attrs.frozen
+class Page:
+    """A page that is served. ``repr`` hides the token in its address."""
+
+    url: str = attrs.field(repr=lambda url: repr("/".join([*url.split("/")[:3], ""])))
+
+
+class WebServer:
+    """Answers the requests of one page."""
+
+    def __init__(self, find: FindCluster, token: str = "", host: str = "") -> None:
+        self._find = find
+        self._token = token
+        self._host = host
+        self._questions = trio.CapacityLimiter(QUESTIONS_MAX)
+        self.feed = Feed(find)
+
+    async def respond(
+        self, method: str, target: str, headers: Mapping[str, str], body: bytes
+    ) -> Response | Streaming:
+        """Return the answer to one request."""
+        if method not in ("GET", "HEAD"):
+            return failure(405, "this page is read-only")
+        if not self._is_own_name(headers.get("host", "")):
+            return failure(403, f"this page is not served as {headers.get('host', '')!r}")
+        url = urlsplit(target)
+        path = self._below_token(url.path)
+        if path is None:
+            return failure(404, "there is nothing here: the page's address contains a token")
+        try:
+            return await self._answer(path, parse_qs(url.query))
+        except SwarmError as error:
+            return answer_to(error)
+
+    def _below_token(self, path: str) -> str | None:
+        if not self._token:
+            return path[1:]
+        token, slash, rest = path[1:].partition("/")
+        if not slash or not compare_digest(token.encode(), self._token.encode()):
+            return None
+        return rest
+
+    def _is_own_name(self, host: str) -> bool:
+        """Whether a ``Host`` header names this server. A foreign name that resolves to its address
+        (DNS rebinding) would let another site read the page."""
+        try:
+            name = urlsplit(f"//{host}").hostname or ""
+            ip_address(name)
+        except ValueError:
+            return name in ("localhost", self._host)
+        return True
+
+    async def _answer(self, path: str, query: Mapping[str, Sequence[str]]) -> Response | Streaming:
+        head, _, id = path.partition("/")
+        match head:
+            case "feed":
+                return _events(self.feed.watch())
+            case "metrics":
+                return await self._metrics()
+            case "log":
+                return _events(self._log(unquote(id)))
+            case "task" | "service" | "whatif":
+                async with self._questions:
+                    return await self._ask(head, unquote(id), query)
+        return _file(path or "index.html")
+
+    async def _ask(self, what: str, id: str, query: Mapping[str, Sequence[str]]) -> Response:
+        cluster = self._find()
+        if what == "task":
+            found = await about_task(cluster, id, self.feed.past)
+        elif what == "service":
+            found = await about_service(cluster, id, self.feed.past)
+        else:
+            found = await what_if(cluster, query)
+        return Response(200, document(found))
+
+    async def _metrics(self) -> Response:
+        try:
+            from pyswarm.web.metrics import CONTENT_TYPE, exposition
+        except ModuleNotFoundError:
+            text = "metrics need the extra: pip install 'pyswarm-orchestrator[metrics]'"
+            raise Unimplemented(text) from None
+        return Response(200, exposition(await self._find().status()), CONTENT_TYPE)
+
+    async def _log(self, id: str) -> AsyncIterator[bytes]:
+        """Yield a task's log as server-sent events, and at its end why lines are missing, if any
+        are."""
+        from pyswarm.web.feed import message
+
+        task = await self._find().tasks.get(id)
+        try:
+            async with task.logs(follow=True, tail=LOG_LINES) as lines:
+                while (some := await lines.take(LOG_LINES)) is not None:
+                    rows = [{"at": one.time, "from": one.stream, "text": one.text} for one in some]
+                    yield message("lines", rows)
+        except SwarmError as error:
+            yield message("end", {"reason": str(error)})
+        else:
+            yield message("end", {"reason": ""})
+
+
+def _events(items: AsyncIterator[bytes]) -> Streaming:
+    head = Streamed(None, encode=lambda data: data, content_type="text/event-stream")
+    return Streaming(head, items)
+
+
+@cache
+def _file(path: str) -> Response:
+    """Return a file of the page. All of them lie in one directory."""
+    suffix = path[path.rfind(".") :]
+    place = files("pyswarm.web") / "page" / path
+    if "/" in path or suffix not in TYPES or not place.is_file():
+        return failure(404, f"there is no page {path!r}")
+    return Response(200, place.read_bytes(), f"{TYPES[suffix]}; charset=utf-8")
+
+
+# -- served
+
+
+@attrs.frozen(kw_only=True)
+class WebOptions:
+    """The address and certificate of a page."""
+
+    address: Place
+    token: str = attrs.field(default="", repr=False)
+    certificate: tuple[str, str] | None = None
+    """Files in PEM: the certificate with its chain, and its key. None: a self-signed one."""
+
+    @property
+    def is_local(self) -> bool:
+        """Whether only this host can reach the page."""
+        return ip_address(self.address.host).is_loopback
+
+
+def options(
+    address: str, *, token: str | None = None, certificate: tuple[Any, Any] | None = None
+) -> WebOptions:
+    """Return checked options. Raises ``InvalidArgument``.
+
+    ``address`` is ``host:port``; port 0 is any free one. For an address other than loopback, a
+    random token is created unless one is given.
+    """
+    try:
+        place = split(address, DEFAULT_PORT)
+        place = attrs.evolve(place, host="127.0.0.1" if place.host == "localhost" else place.host)
+        local = ip_address(place.host).is_loopback
+    except (InvalidArgument, ValueError):
+        raise InvalidArgument(
+            f"cannot serve a page at {address!r}", hint="an IP address and a port: 127.0.0.1:8090"
+        ) from None
+    if token is None:
+        token = "" if local else urlsafe_b64encode(system_entropy(TOKEN_BYTES)).decode()
+    if not local and len(token) < TOKEN_BYTES:
+        raise InvalidArgument(
+            f"a token of {len(token)} characters can be guessed", hint=f"{TOKEN_BYTES} or more"
+        )
+    files = None if certificate is None else (str(certificate[0]), str(certificate[1]))
+    return WebOptions(address=place, token=token, certificate=files)
+
+
+@asynccontextmanager
+async def served(find: FindCluster, where: WebOptions) -> AsyncIterator[Page]:
+    """Serve a page for the duration of the block.
+
+    Raises ``AlreadyExists`` if the address is taken, ``Unavailable`` if it cannot be used, and
+    ``InvalidArgument`` for an unusable certificate.
+    """
+    place = where.address
+    name = _name_of(place)
+    context = None
+    if not where.is_local or where.certificate is not None:
+        context = server_context(where.certificate, name)
+    web = WebServer(find, where.token, name)
+    server = HttpServer(web.respond, HEADERS, clock=SystemClock().realtime)
+    async with (
+        listening([Address(host=place.host, port=place.port)]) as (sock,),
+        trio.open_nursery() as nursery,
+    ):
+        nursery.start_soon(web.feed.run)
+        limit = trio.CapacityLimiter(CONNECTIONS_MAX)
+        nursery.start_soon(accept_all, sock, _over(server, context), limit)
+        port = sock.getsockname()[1]
+        scheme = "http" if context is None else "https"
+        below = f"{where.token}/" if where.token else ""
+        yield Page(f"{scheme}://{Place(name, port)}/{below}")
+        nursery.cancel_scope.cancel()
+
+
+def _name_of(place: Place) -> str:
+    """Return the address or name by which others find a page that is served at ``place``."""
+    try:
+        return advertise_address(None, place).host
+    except InvalidArgument:
+        return gethostname()  # several addresses, or none
+
+
+def _over(server: HttpServer, context: ssl.SSLContext | None) -> Callable[[SocketStream], Any]:
+    """Return the function that serves a connection, over TLS if there is a ``context``."""
+    if context is None:
+        return server.serve
+
+    async def serve(stream: SocketStream) -> None:
+        tunnel = TlsStream(
+            trio.SSLStream(stream, context, server_side=True, https_compatible=True), stream
+        )
+        await server.serve(tunnel)
+
+    return serve
+
+
+class TlsStream:
+    """TLS over a connection, for :class:`HttpServer`."""
+
+    def __init__(self, tls: trio.SSLStream[Any], below: SocketStream) -> None:
+        self._tls = tls
+        self._below = below
+
+    def has_gone(self) -> bool:
+        """Whether the peer has closed the connection."""
+        return self._below.has_gone()
+
+    async def receive_some(self, max_bytes: int) -> bytes:
+        """Return the available data; b"" at the end."""
+        return bytes(await self._tls.receive_some(max_bytes))
+
+    async def send_all(self, data: bytes) -> None:
+        """Send all data."""
+        await self._tls.send_all(data)
+
+    async def aclose(self) -> None:
+        """Close the connection."""
+        await self._tls.aclose()

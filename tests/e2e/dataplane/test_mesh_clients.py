@@ -1,0 +1,206 @@
+"""Clients of published ports that say nothing, read nothing or break off: others are served."""
+
+from __future__ import annotations
+
+import resource
+import socket
+import struct
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
+from fcntl import ioctl
+from termios import TIOCOUTQ
+from typing import Any
+
+import pytest
+import trio
+
+from pyswarm import Cluster, TlsNetwork
+from pyswarm.agent import TaskContext
+from pyswarm.dataplane.mesh import loop, relay, tcp_proxy, tunnels
+from pyswarm.executors import CallableExecutor, ProcessExecutor
+from pyswarm.ioutil import open_files
+from pyswarm.runtime.tls.endpoint import TlsEndpoint
+from pyswarm.testing.executors import Bench, ShellBehaviours
+from swarms import free_ports, until
+
+HOSTS = "127.0.0.71", "127.0.0.72"
+MUCH = bytes(1024 * 1024)
+
+
+async def talker(task: TaskContext) -> None:
+    """Says as much as is read, once it has heard something."""
+
+    async def serve(stream: trio.SocketStream) -> None:
+        with suppress(trio.BrokenResourceError):
+            if await stream.receive_some(1) == b"?":
+                await stream.send_all(b"!")
+                return
+            while True:
+                await stream.send_all(MUCH)
+
+    port = int(task.env["PYSWARM_PORT_80_TCP"])
+    await trio.serve_tcp(serve, port, host=task.env["PYSWARM_LISTEN_ADDR"])
+
+
+@asynccontextmanager
+async def served() -> AsyncIterator[tuple[str, int]]:
+    """Where a node forwards to a task of another one."""
+    [port] = free_ports(1, HOSTS[0])
+
+    def options(host: str) -> dict[str, Any]:
+        executor = CallableExecutor({"talker": talker})
+        return {"network": TlsNetwork(), "listen_addr": f"{host}:0", "executor": executor}
+
+    async with Cluster.init(**options(HOSTS[0])) as cluster:
+        token = await cluster.join_token("worker")
+        here = [f"node.id=={cluster.node_id}"]
+        async with Cluster.join([cluster.addr], token, **options(HOSTS[1])):
+            await cluster.services.create(
+                "talker", image="talker", ports=[f"{port}:80"], constraints=here
+            )
+            at = HOSTS[1], port
+            await until(lambda: answers(at))
+            yield at
+
+
+async def answers(at: tuple[str, int]) -> bool:
+    try:
+        async with await trio.open_tcp_stream(*at) as stream:
+            await stream.send_all(b"?")
+            return await stream.receive_some(1) == b"!"
+    except (OSError, trio.BrokenResourceError):
+        return False
+
+
+@contextmanager
+def connected(at: tuple[str, int], count: int) -> Iterator[list[socket.socket]]:
+    with ExitStack() as stack:
+        yield [stack.enter_context(socket.create_connection(at)) for _ in range(count)]
+
+
+@pytest.fixture
+def handshakes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The nodes to which one has opened a connection for clients."""
+    opened: list[str] = []
+    open_tunnel: Callable[..., Any] = TlsEndpoint.open_tunnel
+
+    async def counted(self: TlsEndpoint, node_id: str, addr: str) -> Any:
+        opened.append(node_id)
+        return await open_tunnel(self, node_id, addr)
+
+    monkeypatch.setattr(TlsEndpoint, "open_tunnel", counted)
+    return opened
+
+
+async def test_a_crowd_costs_one_handshake(handshakes: list[str]) -> None:
+    async with served() as at:
+        with connected(at, 300) as clients:
+            for client in clients:
+                client.sendall(b"?")
+            for client in clients:
+                client.setblocking(False)
+                with trio.fail_after(60):
+                    assert await trio.socket.from_stdlib_socket(client).recv(1) == b"!"
+        assert len(handshakes) == 1
+
+
+@pytest.mark.parametrize("says_end", [False, True])
+async def test_a_client_that_breaks_off_costs_no_new_handshake(
+    says_end: bool, handshakes: list[str]
+) -> None:
+    async with served() as at:
+        for _ in range(20):
+            client = await trio.open_tcp_stream(*at)
+            await client.send_all(b"more")
+            assert await client.receive_some(1)
+            if says_end:
+                await client.send_eof()
+            client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            client.socket.close()  # resets the connection, with much on its way
+            assert await answers(at)
+        assert len(handshakes) == 1
+
+
+async def test_clients_that_say_or_read_nothing_are_given_up(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    for module in (tcp_proxy, tunnels):
+        monkeypatch.setattr(module, "SWEEP_S", 0.1)
+    async with served() as at:
+        with connected(at, 30) as silent, connected(at, 5) as deaf:
+            for client in deaf:
+                client.sendall(b"more")
+            assert await answers(at)
+            monkeypatch.setattr(relay, "IDLE_S", 0.0)
+            monkeypatch.setattr(relay, "STALL_S", 0.0)
+            for client in silent:
+                client.setblocking(False)
+                sock = trio.socket.from_stdlib_socket(client.dup())
+                with trio.fail_after(60):
+                    assert await sock.recv(1) == b""
+                sock.close()
+        monkeypatch.undo()
+        assert await answers(at)
+
+
+async def test_what_waits_for_slow_readers_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    waiting: list[int] = []
+    waits = loop.PollLoop.waits
+
+    def noted(self: loop.PollLoop, size: int) -> None:
+        waits(self, size)
+        waiting.append(self._waiting)
+
+    monkeypatch.setattr(loop.PollLoop, "waits", noted)
+    async with served() as at:
+        with connected(at, 12) as deaf:
+            for client in deaf:
+                client.sendall(b"more")
+            await until(lambda: len(waiting) >= len(deaf))
+            assert await answers(at)
+            assert max(waiting) <= 2 * len(deaf) * loop.READ_BYTES
+
+
+async def test_what_the_system_takes_for_a_slow_reader_is_limited(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    taken: list[int] = []
+    keep = relay.Side._keep
+
+    def noted(self: relay.Side, rest: bytes) -> None:
+        taken.append(struct.unpack("i", ioctl(self.fd, TIOCOUTQ, bytes(4)))[0])
+        keep(self, rest)
+
+    monkeypatch.setattr(relay.Side, "_keep", noted)
+    async with served() as at:
+        with connected(at, 1) as [deaf]:
+            deaf.sendall(b"more")
+            await until(lambda: bool(taken))
+            assert max(taken) < 1024 * 1024
+
+
+async def test_a_node_that_forwards_may_have_more_open_files_than_its_tasks(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(open_files, "_former", [])
+    former = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (former[1] - 1, former[1]))
+    try:
+        async with served():
+            assert resource.getrlimit(resource.RLIMIT_NOFILE) == (former[1], former[1])
+            async with ProcessExecutor() as executor:
+                shell = ShellBehaviours()
+                [limit] = await Bench(executor, shell).run(shell.shell("ulimit -Sn"))
+                assert int(limit) == former[1] - 1
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, former)
+
+
+async def test_a_silent_crowd_makes_room_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in (tcp_proxy, tunnels):
+        monkeypatch.setattr(module, "SWEEP_S", 0.1)
+    monkeypatch.setattr(loop, "raise_limit", lambda: 60)
+    async with served() as at:
+        with connected(at, 40):
+            monkeypatch.setattr(relay, "CROWDED_IDLE_S", 0.0)
+            await until(lambda: answers(at))

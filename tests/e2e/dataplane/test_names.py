@@ -1,0 +1,114 @@
+"""Tasks find each other by name: real processes, which share their host's network."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+from pyswarm import Cluster, TlsNetwork
+from pyswarm.executors import Image, ProcessExecutor
+from pyswarm.ioutil.capabilities import can_make_namespaces
+from pyswarm.model import DNSConfig
+from swarms import WAIT_S, free_ports
+
+NOBODY = DNSConfig(nameservers=("127.99.99.99",))
+"""Asked for all other names: no test may ask the servers of its machine."""
+
+DB = """
+import os, socket
+at = os.environ["PYSWARM_LISTEN_ADDR"] if "AT" in os.environ else ""
+listener = socket.create_server((at, int(os.environ["PORT"])))
+while True:
+    client, _ = listener.accept()
+    client.sendall(os.environ["PYSWARM_TASK_NAME"].encode())
+    client.close()
+"""
+ASK = """
+import os, socket, time
+def ask(host):
+    while True:
+        try:
+            return socket.create_connection((host, int(os.environ["PORT"]))).recv(100).decode()
+        except ConnectionRefusedError:
+            time.sleep(0.05)
+"""
+BY_NAME = f"""{ASK}
+print(ask("db"), socket.gethostbyaddr(socket.gethostbyname("db"))[0], flush=True)
+"""
+BY_FILES = f"""{ASK}
+lines = open(os.environ["PYSWARM_HOSTS"]).read().splitlines()
+[address] = [line.split()[0] for line in lines if line.split()[1:] == ["db"]]
+assert address == os.environ["PYSWARM_HOST_DB"]
+print(ask(address), flush=True)
+"""
+
+
+def options(host: str) -> dict[str, Any]:
+    programs = {"db": DB, "by-name": BY_NAME, "by-files": BY_FILES}
+    images = {name: Image(entrypoint=("python3", "-c", text)) for name, text in programs.items()}
+    executor = ProcessExecutor(images=images)
+    return {"network": TlsNetwork(), "listen_addr": f"{host}:0", "executor": executor}
+
+
+@asynccontextmanager
+async def with_db(host: str) -> AsyncIterator[tuple[Cluster, str, int]]:
+    """A swarm with a service ``db`` on the network ``back``, its task's name and its port."""
+    [port] = free_ports(1, host)
+    async with Cluster.init(**options(host)) as cluster:
+        await cluster.networks.create("back")
+        db = await cluster.services.create(
+            "db", image="db", networks=["back"], env={"PORT": str(port)}, dns=NOBODY
+        )
+        await db.wait_converged()
+        [task] = await db.running()
+        yield cluster, task.name, port
+
+
+async def said(cluster: Cluster, image: str, port: int, **more: Any) -> list[str]:
+    """What a program prints that looks for ``db``."""
+    options = {"image": image, "mode": "replicated-job", "networks": ["back"], "dns": NOBODY}
+    service = await cluster.services.create(image, env={"PORT": str(port)}, **options, **more)
+    await service.wait_converged()
+    [task] = await service.tasks()
+    return [str(line) async for line in task.logs()]
+
+
+async def test_a_task_finds_another_by_what_it_was_given() -> None:
+    async with with_db("127.0.0.61") as (cluster, name, port):
+        assert await said(cluster, "by-files", port) == [name]
+        if can_make_namespaces():
+            assert await said(cluster, "by-name", port) == [f"{name} db"]
+
+
+async def test_a_task_finds_another_on_another_node() -> None:
+    """Its program listens at its own address, so that both nodes can be on one host."""
+    here, there = "127.0.0.62", "127.0.0.63"
+    [port] = free_ports(1, here)
+    async with Cluster.init(**options(here)) as cluster:
+        token = await cluster.join_token("worker")
+        async with Cluster.join([cluster.addr], token, **options(there)) as other:
+            await cluster.networks.create("back")
+            db = await cluster.services.create(
+                "db",
+                image="db",
+                networks=["back"],
+                env={"PORT": str(port), "AT": "own"},
+                dns=NOBODY,
+                constraints=[f"node.id=={other.node_id}"],
+            )
+            await db.wait_converged()
+            [task] = await db.running()
+            here_only = [f"node.id=={cluster.node_id}"]
+            assert await said(cluster, "by-files", port, constraints=here_only) == [task.name]
+
+
+def test_the_example_finds_a_service_by_its_name() -> None:
+    example = Path(__file__).parents[3] / "examples" / "names.py"
+    done = subprocess.run(
+        [sys.executable, str(example)], capture_output=True, text=True, timeout=WAIT_S, check=False
+    )
+    assert done.stdout.startswith("web heard: hello from db\n<db: "), done.stderr

@@ -1,0 +1,62 @@
+"""The example programs do what they say."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+from urllib.error import HTTPError
+from urllib.request import urlopen
+
+import pytest
+
+EXAMPLES = Path(__file__).parents[3] / "examples"
+
+
+def _run(name: str, *args: str) -> tuple[int, str]:
+    command = [sys.executable, str(EXAMPLES / name), *args]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=100)
+    lines = done.stderr.splitlines()
+    assert not [line for line in lines if not line.startswith("loop.late")]  # a busy machine
+    return done.returncode, done.stdout
+
+
+def test_an_orchestrator_of_ones_own_keeps_services_running() -> None:
+    command = [sys.executable, "-u", str(EXAMPLES / "own_orchestrator.py"), "100"]
+    wanted = {f"steady.{slot}" for slot in (1, 2, 3, 4)}
+    told = []
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        assert process.stdout is not None
+        for line in process.stdout:
+            told.append(line)
+            running = [line.split()[0] for line in told if " runs on " in line]
+            if wanted < set(running) and running.count("brittle.1") >= 2:  # it was replaced
+                process.terminate()
+                break
+        else:
+            pytest.fail(f"not all ran: {told}")
+    assert not [line for line in told if line.startswith("steady.1 ended")]
+
+
+def test_a_farm_tells_each_job_with_its_log_and_exit_code() -> None:
+    code, told = _run("job_farm.py", "echo hello", "sh -c 'echo oops; exit 3'")
+    assert code == 1
+    assert "job-1 | hello\n" in told and "job-2 | oops\n" in told
+    assert "passed (0): echo hello\n" in told and "failed (3): sh -c" in told
+
+
+def test_a_web_application_survives_its_broken_workers() -> None:
+    program = [sys.executable, str(EXAMPLES / "web_workers.py"), "0"]
+    with subprocess.Popen(program, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            assert process.stdout is not None
+            site = process.stdout.readline().rpartition("/")[0]
+            for _ in range(5):  # more than there are workers
+                try:
+                    urlopen(f"{site}/0", timeout=60)
+                except HTTPError as error:
+                    assert error.code == 500
+            with urlopen(f"{site}/40", timeout=60) as answer:
+                assert answer.read().endswith(b": 25.0\n")
+        finally:
+            process.kill()

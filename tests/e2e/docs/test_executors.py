@@ -1,0 +1,42 @@
+"""The tables and numbers of docs/executors.md are the code's."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+from pyswarm.agent.executor import STOP_GRACE_SECONDS
+from pyswarm.executors.field_support import EXECUTORS, UNKNOWN_MOUNTS, Support, names
+from pyswarm.executors.function import LOG_LINES_MAX
+from pyswarm.executors.process.executor import INHERITED
+from pyswarm.executors.process.logfiles import LOG_FILES_MAX, LOG_SIZE_BYTES_MAX
+
+PAGE = Path(__file__).parents[3] / "docs" / "executors.md"
+TEXT = PAGE.read_text(encoding="utf-8")
+
+
+def table() -> str:
+    """What the executors declare, as the page shows it."""
+    heads = ["field", *(f"`{name}`" for name in EXECUTORS)]
+    rows = []
+    for name in names():
+        rows.append([f"`{name}`", *(str(one[name]) for one in EXECUTORS.values())])
+        if name == "mounts.type":
+            rows += [
+                [f"`{name}` `{kind}`", *(str(Support.REFUSED) for _ in EXECUTORS)]
+                for kind in UNKNOWN_MOUNTS
+            ]
+    lines = [heads, ["---"] * len(heads), *rows]
+    return "\n".join("| " + " | ".join(line) + " |" for line in lines)
+
+
+def test_the_table_of_fields_is_what_the_executors_declare() -> None:
+    (shown,) = re.findall(r"<!-- fields -->\n(.*?)\n<!-- end -->", TEXT, re.S)
+    assert shown == table()
+
+
+def test_its_numbers_are_ours() -> None:
+    assert f"{LOG_SIZE_BYTES_MAX // 2**20} MiB × {LOG_FILES_MAX}" in TEXT
+    assert f"({STOP_GRACE_SECONDS:.0f} s by default)" in TEXT
+    assert f"{LOG_LINES_MAX:,} lines" in TEXT
+    assert all(f"`{name}`" in TEXT for name in INHERITED)

@@ -1,0 +1,23 @@
+"""The list of events in docs/logging.md is whole."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+DOCS = Path(__file__).parents[3] / "docs"
+
+
+def test_the_list_of_events_is_whole() -> None:
+    """Every event that the code names is on the page, and none else."""
+    source = Path(__file__).parents[3] / "src" / "pyswarm"
+    named = set()
+    for path in (*source.glob("node/**/*.py"), *source.glob("runtime/**/*.py")):
+        text = path.read_text(encoding="utf-8")
+        named |= set(re.findall(r"\b(?:out\.|_out\.|_)observe\(\s*\"([a-z.]+)\"", text))
+        named |= set(re.findall(r"Observed\(\s*\"([a-z.]+)\"", text))
+        said = r"(?:log_event\(\s*[a-z._\"]+,|say\()\s*\"([a-z]+\.[a-z._]+)\""
+        named |= set(re.findall(said, text))
+    page = (DOCS / "logging.md").read_text()
+    listed = set(re.findall(r"`((?:[a-z]+)\.(?:[a-z]+))`", page.split("The executors log")[0]))
+    assert named == listed - {"pyswarm.node", "cluster.events", "cluster.autoscale"}

@@ -1,0 +1,229 @@
+"""One socket for a container engine and its swarm mode: the docker CLI, and death at any moment."""
+
+from __future__ import annotations
+
+import os
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+import pytest
+import trio
+
+from e2e.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S
+from engines import IMAGE, NAMES, EngineProcess, engine
+from pyswarm.dataplane.overlay import missing
+from pyswarm.docker.client import EngineAddress, EngineClient
+from pyswarm.docker.client.engine import EngineRefusal
+from swarms import free_ports
+
+pytestmark = pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)
+
+
+class Daemon:
+    """``pyswarm daemon --engine`` in front of an engine."""
+
+    def __init__(self, one: EngineProcess, *, carries_networks: bool = True) -> None:
+        self.engine = one
+        self.env = {**os.environ, "PYSWARM_HOST_NETWORK": "" if carries_networks else "1"}
+        self.folder = one.directory / "swarm"
+        self.address = f"unix://{one.directory}/both.sock"
+        self.folder.mkdir(exist_ok=True)
+        self.start()
+
+    def start(self) -> None:
+        command = [*self.engine.beside, sys.executable, "-m", "pyswarm", "daemon"]
+        command += ["--engine", self.engine.address]
+        command += ["--state-dir", str(self.folder / "state"), "-H", self.address]
+        with (self.folder / "log").open("ab") as log:
+            self.process = subprocess.Popen(command, stdout=log, stderr=log, env=self.env)
+        deadline = time.monotonic() + PATIENCE_S
+        with socket.socket(socket.AF_UNIX) as sock:
+            while sock.connect_ex(self.address.removeprefix("unix://")) != 0:
+                assert time.monotonic() < deadline, (self.folder / "log").read_text()[-2000:]
+                time.sleep(0.05)
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+    def run(self, line: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        """``docker LINE``, whatever comes of it."""
+        return subprocess.run(
+            ["sh", "-c", f"docker {line}"],
+            env={**os.environ, "DOCKER_HOST": self.address, "DOCKER_BUILDKIT": "0"},
+            input=stdin,
+            capture_output=True,
+            text=True,
+            timeout=PATIENCE_S,
+        )
+
+    def __call__(self, line: str, stdin: str = "") -> str:
+        done = self.run(line, stdin)
+        assert done.returncode == 0, f"docker {line}: {done.stderr}"
+        return done.stdout.strip()
+
+    def until(self, line: str, wanted: Callable[[str], bool]) -> str:
+        deadline = time.monotonic() + 2 * PATIENCE_S
+        while True:
+            done = self.run(line)
+            if done.returncode == 0 and wanted(done.stdout.strip()):
+                return done.stdout.strip()
+            log = (self.folder / "log").read_text()[-2000:]
+            assert time.monotonic() < deadline, f"docker {line}: {done}\n{log}"
+            time.sleep(0.2)
+
+    def running(self, name: str, count: int) -> set[str]:
+        """The ids of the containers of a service, once there are so many, none beside."""
+        listed = f"ps -q --no-trunc --filter label=com.docker.swarm.service.name={name}"
+        return set(self.until(listed, lambda text: len(text.split()) == count).split())
+
+    def end(self, name: str) -> None:
+        """Remove the only service, and have no containers."""
+        self(f"service rm {name}")
+        self.until("ps -aq", lambda text: not text)
+
+    def fetch(self, url: str, wanted: str) -> None:
+        """Have a program of this host find this on a page."""
+        program = f"import urllib.request as r; print(r.urlopen({url!r}, timeout=5).read())"
+        deadline = time.monotonic() + PATIENCE_S
+        while True:
+            done = subprocess.run(
+                [*self.engine.beside, sys.executable, "-c", program], capture_output=True, text=True
+            )
+            if wanted in done.stdout:
+                return
+            assert time.monotonic() < deadline, f"{url}: {done}"
+            time.sleep(0.1)
+
+
+@contextmanager
+def swarm(one: EngineProcess, **options: bool) -> Iterator[Daemon]:
+    daemon = Daemon(one, **options)
+    try:
+        port = free_ports(1)[0]
+        daemon(f"swarm init --listen-addr 127.0.0.1:{port} --advertise-addr 127.0.0.1:{port}")
+        yield daemon
+    finally:
+        daemon.kill()
+
+
+@pytest.fixture(scope="module", params=NAMES)
+def daemon(request: pytest.FixtureRequest) -> Iterator[Daemon]:
+    """One for all tests of an engine, with a swarm. They leave no service behind."""
+    with engine(request.param) as one, swarm(one) as daemon:
+        yield daemon
+
+
+AT_ONCE = f"--detach --stop-grace-period 0s --restart-delay 0s {IMAGE}"
+SERVE = f"{AT_ONCE} httpd -f -p 80 -h /etc"
+SLEEP = f"{AT_ONCE} sh -c 'echo hello; exec sleep 1000'"
+
+
+def test_the_docker_cli_has_both_on_one_socket(daemon: Daemon) -> None:
+    assert daemon(f"run --rm -i --network none {IMAGE} cat", "through") == "through"
+    daemon(f"service create --name web --replicas 2 --network host {SLEEP}")
+    one, _ = sorted(daemon.running("web", 2))
+    assert daemon(f"inspect --format '{{{{.HostConfig.NetworkMode}}}}' {one}") == "host"
+    assert daemon(f"exec {one} echo within") == "within"
+    assert daemon.run(f"exec {one} sh -c 'exit 4'").returncode == 4
+    assert daemon(f"logs {one}") == "hello"
+    logs = daemon.until("service logs --raw web", lambda text: len(text.split()) == 2)
+    assert logs.split() == ["hello", "hello"]
+    assert daemon("info --format '{{.Swarm.LocalNodeState}} {{.Containers}}'") == "active 2"
+    networks = daemon("network ls --format '{{.Name}}'").split()
+    assert "ingress" in networks and len(networks) > 1
+    built = daemon("build -q --network none -", f"FROM {IMAGE}\nCMD echo built\n")
+    assert daemon(f"run --rm --network none {built.split()[-1]}") == "built"
+    daemon.end("web")
+    with pytest.raises(EngineRefusal, match="refused"):  # asked for a digest, Podman says 404
+        both = EngineClient(EngineAddress(daemon.address))
+        trio.run(both.ask, "GET", "/distribution/127.0.0.1:9/x/json")
+
+
+@pytest.mark.long
+def test_without_networks_of_its_tasks_published_ports_lead_to_the_engine_s() -> None:
+    with engine("docker", has_network=True) as one, swarm(one, carries_networks=False) as daemon:
+        daemon(f"service create --name all --replicas 2 -p 8080:80 {SERVE}")
+        daemon(f"service create --name own -p mode=host,target=80,published=81 {SERVE}")
+        for port in (8080, 81):
+            daemon.fetch(f"http://127.0.0.1:{port}/group", "guest")
+
+
+def test_a_killed_engine_costs_nothing_for_good(daemon: Daemon) -> None:
+    daemon(f"service create --name lasting --replicas 2 {SLEEP}")
+    daemon.running("lasting", 2)
+    told = daemon.folder / "events"
+    shown = ["docker", "events", "--format", "{{.Action}} {{.Actor.Attributes.name}}"]
+    env = {**os.environ, "DOCKER_HOST": daemon.address}
+    with told.open("w") as out:
+        events = subprocess.Popen(shown, stdout=out, env=env)
+    daemon.engine.kill()
+    daemon.engine.start()
+    daemon.until("service ls --format '{{.Replicas}}'", lambda text: text == "2/2")
+    daemon.running("lasting", 2)
+    daemon(f"run --rm --network none --name after {IMAGE} true")
+    daemon.until("version", lambda _: "die after" in told.read_text())
+    events.kill()
+    events.wait()
+    assert told.read_text().count("die after") == 1, "each event once"
+    hints = "live-restore" in (daemon.folder / "log").read_text()
+    assert hints == (daemon.engine.name == "docker"), "Podman's containers go on by themselves"
+    daemon.end("lasting")
+
+
+def live(one: EngineProcess) -> dict[str, object]:
+    """The containers that run, with their names. What has ended may be removed at any time."""
+    return {str(c["Id"]): c["Names"] for c in one.containers() if c["State"] == "running"}
+
+
+@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.long
+def test_an_engine_that_ends_in_order_and_starts_again_costs_no_running_task(name: str) -> None:
+    """As in an upgrade. Docker has an option for it."""
+    options = ("--live-restore",) if name == "docker" else ()
+    with engine(name, options=options) as one, swarm(one) as daemon:
+        daemon(f"service create --name lasting --replicas 2 {SLEEP}")
+        daemon.running("lasting", 2)
+        before = live(one)
+        assert one.process is not None
+        one.process.terminate()
+        one.process.wait()
+        one.start()
+        daemon("service scale --detach lasting=3")
+        assert before.keys() < daemon.running("lasting", 3)
+        assert "live-restore" not in (daemon.folder / "log").read_text()
+        daemon.end("lasting")
+
+
+@pytest.mark.skipif(bool(missing()), reason=missing())
+@pytest.mark.long
+def test_a_killed_node_finds_its_containers_and_their_networks_again(daemon: Daemon) -> None:
+    daemon("network create --driver overlay back")
+    ports = "-p 8080:80 -p mode=host,target=80,published=81"
+    serve = "sh -c 'hostname > /tmp/index.html; exec httpd -f -p 80 -h /tmp'"
+    daemon(f"service create --name web --network back {ports} --hostname here {AT_ONCE} {serve}")
+    ask = "sh -c 'until wget -qO- http://web/; do sleep 0.1; done; exec sleep 1000'"
+    daemon(f"service create --name client --network back {AT_ONCE} {ask}")
+    daemon.until("service logs --raw client", lambda text: "here" in text)
+    assert "*:81->80/tcp" in daemon("service ps web")
+    [web], [client] = daemon.running("web", 1), daemon.running("client", 1)
+    assert web.startswith(daemon("ps -q --filter name=web")), "it alone has the service's name"
+    other = daemon(f"run -d --network none {IMAGE} sleep 1000")
+    before = live(daemon.engine)
+
+    daemon.kill()
+    assert live(daemon.engine) == before
+    daemon.start()
+    for port in (8080, 81):
+        daemon.fetch(f"http://127.0.0.1:{port}/", "here")
+    daemon.until(f"exec {client} wget -qO- http://tasks.web/", lambda text: text == "here")
+    assert live(daemon.engine) == before, "the same ones: none twice, none anew"
+    daemon(f"kill {web}")
+    daemon.until(f"exec {client} wget -qO- http://web/", lambda text: text == "here")
+    assert daemon.running("web", 1) != {web}
+    daemon("swarm leave --force")
+    assert [str(one["Id"]) for one in daemon.engine.containers()] == [other]

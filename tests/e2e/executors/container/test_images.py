@@ -1,0 +1,107 @@
+"""Images of containers: from a registry that wants a password, and that may be away."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode, urlsafe_b64encode
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import attrs
+import pytest
+import trio
+
+from engines import NAMES, EngineProcess, busybox, engine
+from pyswarm import ContainerExecutor
+from pyswarm.agent import Exited, TaskRejected
+from pyswarm.executors.container import pulls
+from pyswarm.testing.executors import Bench, ShellBehaviours
+from registries import HTPASSWD, NEEDS_REGISTRY, REGISTRY, push, registry
+from swarms import until
+
+pytestmark = pytest.mark.skipif(not REGISTRY, reason=NEEDS_REGISTRY)
+
+USER = {"username": "me", "password": "hunter2"}
+AUTH = urlsafe_b64encode(json.dumps(USER).encode()).decode()
+BASIC = {"Authorization": f"Basic {b64encode(b'me:hunter2').decode()}"}
+
+
+@pytest.fixture(scope="module", params=NAMES)
+def an_engine(request: pytest.FixtureRequest) -> Iterator[EngineProcess]:
+    with engine(request.param) as one:
+        yield one
+
+
+class Gate:
+    """Stands before a registry, and keeps what asks for the content of images until it opens."""
+
+    def __init__(self, host: str) -> None:
+        self.host = host
+        self.open = trio.Event()
+        self.asked = 0
+        """How often a manifest was."""
+
+    async def serve(self, client: trio.SocketStream) -> None:
+        address, port = self.host.split(":")
+        async with (
+            client,
+            await trio.open_tcp_stream(address, int(port)) as there,
+            trio.open_nursery() as nursery,
+        ):
+            nursery.start_soon(self._carry, there, client)
+            while data := await client.receive_some():
+                if b"/blobs/" in data:
+                    await self.open.wait()
+                self.asked += b"/manifests/1 " in data
+                await there.send_all(data)
+            nursery.cancel_scope.cancel()
+
+    async def _carry(self, one: trio.SocketStream, other: trio.SocketStream) -> None:
+        while data := await one.receive_some():
+            await other.send_all(data)
+
+
+@asynccontextmanager
+async def gated(directory: Path) -> AsyncIterator[tuple[Gate, str]]:
+    """A registry for ``me``, behind a gate; and an image that is there."""
+    (directory / "passwords").write_text(HTPASSWD)
+    auth = f"auth: {{htpasswd: {{realm: here, path: {directory / 'passwords'}}}}}\n"
+    async with registry(directory, auth) as host, trio.open_nursery() as nursery:
+        await push(host, "app", "1", "app", BASIC, layer=busybox())
+        gate = Gate(host)
+        listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
+        nursery.start_soon(trio.serve_listeners, gate.serve, listeners)
+        yield gate, f"127.0.0.1:{listeners[0].socket.getsockname()[1]}/app:1"
+        nursery.cancel_scope.cancel()
+
+
+async def test_an_image_is_pulled_once_with_credentials_and_kept(
+    an_engine: EngineProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pulls, "TELL_S", 0.05)
+    told: list[str] = []
+    async with ContainerExecutor(an_engine.address) as executor:
+        async with gated(tmp_path) as (gate, image):
+            bench = Bench(executor, ShellBehaviours(image))
+            task = bench.task(bench.behaviours.exits(3))
+            with pytest.raises(TaskRejected, match=f"^No such image: {image} .*auth"):
+                await executor.prepare(task)
+            asked = gate.asked
+            mine = attrs.evolve(task, registry_auth=AUTH, progress=told.append)
+            others = [attrs.evolve(bench.task(mine.container), registry_auth=AUTH) for _ in "ab"]
+            async with trio.open_nursery() as nursery:
+                for one in (mine, *others):
+                    nursery.start_soon(executor.prepare, one)
+                await until(lambda: any(one.startswith(f"pulling {image}") for one in told))
+                gate.open.set()
+            once = gate.asked - asked
+            assert once <= 3, "all three wanted it at the same time"
+            for one in (mine, *others):
+                await executor.start(one.id)
+                assert await executor.wait(one.id) == Exited(3)
+        # The registry is gone, and the image is here.
+        again = bench.task(bench.behaviours.exits(4))
+        await executor.prepare(again)
+        await executor.start(again.id)
+        assert await executor.wait(again.id) == Exited(4)

@@ -1,0 +1,34 @@
+"""Nothing is left of a task whose node was killed, wherever it was in preparing and starting it."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from pyswarm.ioutil.capabilities import can_make_namespaces
+
+TESTS = Path(__file__).parents[3]
+STEPS_MIN = 15
+"""So that a hook that sees nothing is no proof."""
+
+
+@pytest.mark.skipif(not can_make_namespaces(), reason="its task has mounts, which only root makes")
+@pytest.mark.parametrize(("whose", "state_dir"), [("node", True), ("node", False), ("below", True)])
+@pytest.mark.long
+def test_killed_between_any_two_steps(tmp_path: Path, whose: str, state_dir: bool) -> None:
+    temporary, own = tmp_path / "temporary", tmp_path / "own"
+    temporary.mkdir()
+    done = subprocess.run(
+        [sys.executable, "-m", "e2e.executor_cuts", whose, *([str(own)] if state_dir else [])],
+        cwd=TESTS,
+        env={**os.environ, "TMPDIR": str(temporary)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    assert int(done.stdout) >= STEPS_MIN

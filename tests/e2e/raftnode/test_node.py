@@ -1,0 +1,338 @@
+"""RaftNode: members of one process over memory, and three processes over TCP with real disks."""
+
+from __future__ import annotations
+
+import json
+import signal
+import ssl
+import subprocess
+import sys
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+
+import pytest
+import trio
+
+from documented import versions
+from pyswarm.env import Rng
+from pyswarm.errors import InvalidArgument, Unavailable
+from pyswarm.raft import AddMember, PromoteMember, RemoveMember
+from pyswarm.raftnode import RaftNode, run_raft
+from pyswarm.raftnode.transport import MemoryTransport, TcpTransport
+from pyswarm.storage import FileDirectory, Identity, MemoryStorage
+from swarms import free_ports
+
+TICK = 0.01  # seconds: elections within a quarter of a second
+TODAYS, *RELEASED = versions("examples/replicated_dict.py")
+OLDER = [pytest.param(one, marks=pytest.mark.long) for one in RELEASED]
+
+
+class Log:
+    """A state machine that remembers everything; refuses what begins with '!'."""
+
+    def __init__(self) -> None:
+        self.commands: list[str] = []
+
+    def apply(self, command: bytes) -> int:
+        if command.startswith(b"!"):
+            raise InvalidArgument("refused")
+        self.commands.append(command.decode())
+        return len(self.commands)
+
+    def snapshot(self) -> bytes:
+        return json.dumps(self.commands).encode()
+
+    def restore(self, data: bytes) -> None:
+        self.commands = json.loads(data)
+
+
+class Group:
+    """Three members over memory, whose storage outlives them."""
+
+    def __init__(self, machine=Log, **options) -> None:
+        self.machine = machine
+        self.hub: dict = {}
+        self.founders = {1: "a", 2: "b", 3: "c"}
+        self.disks: dict[int, MemoryStorage] = {}
+        self.nodes: dict[int, RaftNode] = {}
+        self.scopes: dict[int, trio.CancelScope] = {}
+        self.options = {"tick_seconds": TICK, **options}
+        self.nursery: trio.Nursery | None = None
+
+    async def start(self, id: int, founders=None, address: str | None = None) -> RaftNode:
+        disk = self.disks.setdefault(id, MemoryStorage())
+        transport = MemoryTransport(self.hub, address or self.founders[id])
+        rng = Rng(f"{id} {len(self.nodes)}")
+        machine = self.machine()
+        node = RaftNode(machine, disk, transport, id=id, founders=founders, rng=rng, **self.options)
+
+        async def life(*, task_status) -> None:
+            with trio.CancelScope() as self.scopes[id]:
+                async with run_raft(node):
+                    task_status.started()
+                    await trio.sleep_forever()
+
+        assert self.nursery is not None
+        await self.nursery.start(life)
+        self.nodes[id] = node
+        return node
+
+    async def crash(self, id: int) -> None:
+        self.scopes[id].cancel()
+        address = self.nodes.pop(id).transport.address
+        await until(lambda: address not in self.hub)
+
+    async def leader(self) -> RaftNode:
+        while True:
+            for node in self.nodes.values():
+                if node.is_leader:
+                    return node
+            await trio.sleep(TICK)
+
+
+@asynccontextmanager
+async def group(**options):
+    made = Group(**options)
+    async with trio.open_nursery() as nursery:
+        made.nursery = nursery
+        for id in made.founders:
+            await made.start(id, made.founders)
+        yield made
+        nursery.cancel_scope.cancel()
+
+
+async def insist(node: RaftNode, command: bytes) -> None:
+    """Again if nobody knows what became of it: on a busy machine another member may lead."""
+    while True:
+        try:
+            await node.propose(command)
+            return
+        except Unavailable as error:
+            assert error.outcome == "unknown"
+
+
+async def until(condition) -> None:
+    while not condition():  # noqa: ASYNC110 (what changes it belongs to others)
+        await trio.sleep(TICK)
+
+
+async def test_any_member_takes_proposals_and_all_apply_them() -> None:
+    async with group() as swarm:
+        for number, node in enumerate([*swarm.nodes.values()] * 3, 1):
+            assert await node.propose(b"%d" % number) == number
+        for node in swarm.nodes.values():
+            await node.read()
+            assert node.machine.commands == [str(number) for number in range(1, 10)]
+
+
+async def test_many_at_once() -> None:
+    async with group() as swarm:
+        results: list[int] = []
+
+        async def one(node: RaftNode, number: int) -> None:
+            results.append(await node.propose(b"%d" % number))
+
+        async with trio.open_nursery() as nursery:
+            for number in range(300):
+                nursery.start_soon(one, swarm.nodes[number % 3 + 1], number)
+        assert sorted(results) == list(range(1, 301))
+
+
+async def test_what_apply_refuses_reaches_the_proposer() -> None:
+    async with group() as swarm:
+        for node in swarm.nodes.values():
+            with pytest.raises(InvalidArgument, match="refused"):
+                await node.propose(b"!")
+        assert await swarm.nodes[1].propose(b"x") == 1
+
+
+async def test_a_leader_is_lost_and_comes_back_from_its_disk() -> None:
+    async with group() as swarm:
+        await swarm.nodes[1].propose(b"before")
+        lost = await swarm.leader()
+        await swarm.crash(lost.replica.id)
+        survivor = next(iter(swarm.nodes.values()))
+        try:
+            await survivor.propose(b"after")
+        except Unavailable as error:  # it was on its way to the lost leader: nobody knows
+            assert error.outcome == "unknown"
+            await survivor.propose(b"after")
+        assert (await swarm.leader()) is not lost
+        back = await swarm.start(lost.replica.id)
+        await back.read()
+        assert back.machine.commands in (["before", "after"], ["before", "after", "after"])
+
+
+async def test_without_a_majority_nothing_is_accepted() -> None:
+    async with group() as swarm:
+        leader = await swarm.leader()
+        await leader.propose(b"1")
+        for id in [id for id in swarm.nodes if id != leader.replica.id]:
+            await swarm.crash(id)
+        with pytest.raises(Unavailable):
+            await leader.propose(b"2", timeout=1.0)
+        with pytest.raises(Unavailable):
+            await leader.read(timeout=0.2)
+        assert leader.machine.commands == ["1"]
+
+
+async def test_snapshots_shorten_the_log_and_bring_up_a_member_that_was_away() -> None:
+    async with group(snapshot_entries=20) as swarm:
+        leader = await swarm.leader()
+        away = next(id for id in swarm.nodes if id != leader.replica.id)
+        await swarm.crash(away)
+        swarm.disks[away] = MemoryStorage()  # and it has lost its disk: a new member, in effect
+        for number in range(700):
+            await insist(leader, b"%d" % number)
+        leader = await swarm.leader()
+        status = leader.status()
+        assert status.snapshot_index > 600 and status.first_index > 1
+        configuration = await leader.change(AddMember(b"d"))
+        id = max(configuration.ids)
+        newcomer = await swarm.start(id, address="d")
+        await leader.change(PromoteMember(id))  # once it has caught up
+        await until(lambda: len(newcomer.machine.commands) >= 700)
+        leader = await swarm.leader()
+        await leader.change(RemoveMember(away, force=True))
+        assert await newcomer.propose(b"new") == len(newcomer.machine.commands) >= 701
+        again = MemoryStorage.load(swarm.disks[leader.replica.id])
+        assert again.snapshot is not None and again.snapshot.index > 600
+
+
+async def test_leadership_is_handed_over() -> None:
+    async with group() as swarm:
+        leader = await swarm.leader()
+        await leader.propose(b"1")
+        other = next(id for id in swarm.nodes if id != leader.replica.id)
+        await leader.transfer_leadership(other)
+        await until(lambda: swarm.nodes[other].is_leader)
+        assert await leader.propose(b"2") == 2
+
+
+async def test_garbage_is_dropped() -> None:
+    async with group() as swarm:
+        node = swarm.nodes[1]
+        for frame in (b"", b"\xff", b"\x93\xa1a\x00\xa1b", b"\x93\xa1a\x02\x01", b"\x01"):
+            node.receive((frame,))
+        assert await node.propose(b"1") == 1
+
+
+# -- real sockets, disks and processes
+
+
+async def test_over_tcp_with_tls_and_sealed_disks(tmp_path) -> None:
+    server, client = tls_contexts(tmp_path)
+    addresses = {id: f"127.0.0.1:{port}" for id, port in enumerate(free_ports(3), 1)}
+    async with AsyncExitStack() as stack:
+        nodes = []
+        for id, address in addresses.items():
+            directory = FileDirectory.open(tmp_path / str(id))
+            stack.push_async_callback(directory.aclose)
+            transport = TcpTransport(
+                address, server_tls=server, client_tls=client, server_hostname="swarm-manager"
+            )
+            log = directory.log(Identity("group", str(id)))
+            node = RaftNode(Log(), log, transport, id=id, founders=addresses, tick_seconds=0.02)
+            nodes.append(await stack.enter_async_context(run_raft(node)))
+        for number in range(30):
+            assert await nodes[number % 3].propose(b"%d" % number) == number + 1
+    found = FileDirectory.open(tmp_path / "1").log(Identity("group", "1")).load()
+    assert found.hard_state.term > 0 and len(found.entries) >= 25
+
+
+def tls_contexts(tmp_path: Path) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+    key, cert = make_certificate()
+    (tmp_path / "cert.pem").write_bytes(cert)
+    (tmp_path / "key.pem").write_bytes(key)
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    for context in (server, client):
+        context.minimum_version = ssl.TLSVersion.TLSv1_3
+        context.load_cert_chain(tmp_path / "cert.pem", tmp_path / "key.pem")
+        context.load_verify_locations(tmp_path / "cert.pem")
+    server.verify_mode = ssl.CERT_REQUIRED
+    return server, client
+
+
+def make_certificate() -> tuple[bytes, bytes]:
+    """A self-signed certificate that both sides trust."""
+    from datetime import UTC, datetime, timedelta
+
+    from cryptography import x509
+    from cryptography.hazmat.primitives import hashes, serialization
+    from cryptography.hazmat.primitives.asymmetric import ec
+
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "swarm-manager")])
+    now = datetime.now(UTC)
+    names = x509.SubjectAlternativeName([x509.DNSName("swarm-manager")])
+    cert = (
+        x509.CertificateBuilder()
+        .subject_name(name)
+        .issuer_name(name)
+        .public_key(key.public_key())
+        .serial_number(1)
+        .not_valid_before(now - timedelta(hours=1))
+        .not_valid_after(now + timedelta(hours=1))
+        .add_extension(names, critical=False)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        .sign(key, hashes.SHA256())
+    )
+    pem = serialization.Encoding.PEM
+    private = key.private_bytes(
+        pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+    return private, cert.public_bytes(pem)
+
+
+class Process:
+    """One run of the example."""
+
+    def __init__(self, program: Path, id: int, ports: list[int], directory: Path) -> None:
+        command = [sys.executable, str(program), str(id), "--dir", str(directory), "--ports"]
+        self.process = subprocess.Popen(
+            [*command, *map(str, ports)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        )
+        assert self.read() == "ready"
+
+    def read(self) -> str:
+        assert self.process.stdout is not None
+        return self.process.stdout.readline().strip()
+
+    def say(self, line: str) -> str:
+        assert self.process.stdin is not None
+        self.process.stdin.write(line + "\n")
+        self.process.stdin.flush()
+        return self.read()
+
+    def end(self, kill: bool = False) -> None:
+        if kill:
+            self.process.send_signal(signal.SIGKILL)
+        self.process.communicate()
+
+
+@pytest.mark.parametrize("program", [TODAYS, *OLDER])
+def test_the_example_survives_kill_9_of_any_one(program: Path, tmp_path: Path) -> None:
+    ports = free_ports(3)
+    members = {id: Process(program, id, ports, tmp_path) for id in (1, 2, 3)}
+    try:
+        assert members[1].say("color=red") == "color=red"
+        for victim in (1, 2, 3):
+            members[victim].end(kill=True)
+            other = victim % 3 + 1
+            answer = members[other].say(f"round={victim}")
+            if answer.startswith("error"):  # its fate was not known: the same again does no harm
+                answer = members[other].say(f"round={victim}")
+            assert answer == f"round={victim}"
+            members[victim] = Process(program, victim, ports, tmp_path)
+            assert members[victim].say("round") == f"round={victim}"
+            assert members[victim].say("color") == "color=red"
+    finally:
+        for member in members.values():
+            member.end()
+
+
+def test_addresses() -> None:
+    for address in ("", "host", "host:", ":1", "host:x", "host:70000", "host:²"):
+        with pytest.raises(InvalidArgument):
+            TcpTransport(address)

@@ -1,0 +1,62 @@
+"""A program that ends while its node is about to begin."""
+
+from __future__ import annotations
+
+import os
+import signal
+
+import pytest
+import trio
+
+from pyswarm import Cluster
+from pyswarm.errors import FailedPrecondition
+from pyswarm.executors import CallableExecutor
+
+
+class Interrupted(CallableExecutor):
+    """Calls ``interrupt`` as its node begins."""
+
+    def __init__(self, interrupt) -> None:
+        super().__init__({})
+        self.interrupt = interrupt
+
+    async def take_up(self, node_id, tasks, *, is_lasting) -> None:
+        self.interrupt()
+        with trio.CancelScope(shield=True):
+            await trio.sleep(0.01)
+
+
+async def test_a_cancelled_start_ends() -> None:
+    with trio.CancelScope() as scope:
+        async with Cluster.init(executor=Interrupted(scope.cancel)):
+            await trio.sleep_forever()
+    assert scope.cancelled_caught
+
+
+def test_ctrl_c_ends_a_start() -> None:
+    async def main() -> None:
+        async with Cluster.init(executor=Interrupted(lambda: os.kill(os.getpid(), signal.SIGINT))):
+            await trio.sleep_forever()
+
+    # A shell's background job ignores Ctrl-C.
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            trio.run(main)
+    finally:
+        signal.signal(signal.SIGINT, before)
+
+
+@pytest.mark.parametrize("way", [Cluster.init, Cluster.open_or_init])
+async def test_a_swarm_that_was_never_founded_is_in_nobodys_way(way, tmp_path) -> None:
+    """Nobody else has it, so the next start may begin anew."""
+    with trio.CancelScope() as scope:
+        async with Cluster.init(state_dir=tmp_path, executor=Interrupted(scope.cancel)):
+            await trio.sleep_forever()
+    with pytest.raises(FailedPrecondition, match="stopped before its swarm was founded"):
+        async with Cluster.open(tmp_path):
+            pass
+    async with way(state_dir=tmp_path, executor=CallableExecutor({})) as cluster:
+        await cluster.configs.create("motd", "hello")
+    async with Cluster.open(tmp_path, executor=CallableExecutor({})) as cluster:
+        assert [config.name for config in await cluster.configs.list()] == ["motd"]

@@ -1,0 +1,97 @@
+"""``cluster.resolve``: names stay right while services and managers come and go."""
+
+from __future__ import annotations
+
+import pytest
+
+from pyswarm import Cluster, blocking
+from pyswarm.errors import NotFound, Unavailable
+from pyswarm.runtime import MemoryNetwork
+from pyswarm.storage import MemoryDirectory
+from swarms import executor, one_node, until
+
+
+async def addresses(cluster: Cluster, name: str) -> tuple[str, ...]:
+    return (await cluster.resolve(name)).addresses
+
+
+async def test_services_and_tasks_have_names() -> None:
+    async with one_node() as cluster:
+        await cluster.networks.create("back")
+        db = await cluster.services.create("db", image="sleeper", replicas=2, networks=["back"])
+        await db.wait_converged()
+        found = await cluster.resolve("DB")
+        assert repr(found) == f"<db: {found.address}>"
+        assert await addresses(cluster, "db.back") == found.addresses
+        tasks = await addresses(cluster, "tasks.db")
+        assert len(tasks) == 2
+        each = [await addresses(cluster, task.name) for task in await db.running()]
+        assert sorted(each) == sorted([(one,) for one in tasks])
+        await cluster.services.create("web", image="sleeper", ports=["8080:80"])
+        with pytest.raises(NotFound, match="called dbb, did you mean db"):
+            await cluster.resolve("dbb")
+        with pytest.raises(NotFound, match="web is on no network") as error:
+            await cluster.resolve("web")
+        assert "8080 is open on every node" in error.value.hint
+
+
+async def test_an_update_leaves_no_former_task_behind_a_name() -> None:
+    """Neither while new tasks start first, nor with changed names."""
+    async with one_node() as cluster:
+        await cluster.networks.create("back")
+        web = await cluster.services.create(
+            "web",
+            image="sleeper",
+            replicas=3,
+            networks=["back"],
+            endpoint_mode="dnsrr",
+            update={"order": "start-first", "parallelism": 1, "monitor": 0.01},
+        )
+        await web.wait_converged()
+        before = await addresses(cluster, "web")
+        await web.update(env_add={"V": "2"})
+        await web.wait_converged()
+
+        async def is_new() -> bool:
+            now = await addresses(cluster, "web")
+            return len(now) == 3 and not set(now) & set(before)
+
+        await until(is_new)
+        await web.scale(0)
+        await until(lambda: has_none(cluster, "web"))
+        with pytest.raises(Unavailable, match="no task of web runs"):
+            _ = (await cluster.resolve("web")).address
+        await web.remove()
+        with pytest.raises(NotFound):
+            await cluster.resolve("web")
+
+
+async def has_none(cluster: Cluster, name: str) -> bool:
+    return not await addresses(cluster, name)
+
+
+async def test_a_manager_that_began_anew_by_force_has_its_names() -> None:
+    network, state = MemoryNetwork(), MemoryDirectory()
+    async with one_node(network=network, state_dir=state) as cluster:
+        await cluster.networks.create("back")
+        db = await cluster.services.create("db", image="sleeper", networks=["back"])
+        await db.wait_converged()
+        before = await cluster.resolve("db")
+    async with Cluster.open(
+        state, network=network, executor=executor(), force_new_cluster=True
+    ) as cluster:
+        await cluster.wait_ready()
+
+        async def runs() -> bool:
+            return len(await addresses(cluster, "tasks.db")) == 1
+
+        await until(runs)
+        assert await cluster.resolve("db") == before
+
+
+def test_scripts_resolve_names_too() -> None:
+    with blocking.Cluster.init(executor=executor()) as cluster:
+        cluster.networks.create("back")
+        service = cluster.services.create("db", image="sleeper", networks=["back"])
+        service.wait_converged()
+        assert cluster.resolve("db").address.startswith("127.")

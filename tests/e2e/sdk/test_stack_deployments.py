@@ -1,0 +1,99 @@
+"""Stacks deployed one after the other, as the docker CLI did it with the same files.
+
+``deployments.jsonl`` has what the CLI 28.2 asked of the Engine for each of the ``steps``. The swarm
+comes to the same services here, with two differences: what says the same is left alone, and a
+changed config is a new version, where the CLI fails.
+"""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from pyswarm import Cluster
+from pyswarm.docker.api.convert import show_service_spec
+from pyswarm.errors import NotFound, Unimplemented
+from stack_form import differences, normal
+from swarms import one_node
+
+FOLDER = Path(__file__).parents[2] / "golden" / "stacks"
+LINES = (FOLDER / "deployments.jsonl").read_text(encoding="utf-8").splitlines()
+CASES = {case["name"]: case for case in map(json.loads, LINES)}
+AGAIN = [name for name, case in CASES.items() if case["kind"] == "again"]
+NAMES = {
+    "again-config-changed": (["shop_web"], ["shop_site", "shop_site_v2"]),
+    "again-config-renamed": (["shop_web"], ["site_v1", "site_v2"]),
+    "again-new-image-and-pruned": (["shop_new", "shop_web"], []),
+    "again-nothing-changed": ([], []),
+}
+"""The services that the second deployment writes, and the configs that there are then: those of a
+previous spec stay."""
+
+
+async def deploy(cluster: Cluster, case: str, step: dict[str, Any]) -> None:
+    files = [FOLDER / case / file for file in step["files"]]
+    await cluster.stacks.deploy(
+        "shop", files, env={}, prune=step.get("prune", False), resolve_image="never"
+    )
+
+
+async def present(cluster: Cluster) -> dict[str, Any]:
+    """The services as the Engine API has them, by name."""
+    networks = {one.id: one.name for one in await cluster.networks.list()}
+    found = {}
+    for service in await cluster.services.list():
+        text = json.dumps(show_service_spec(service.spec))
+        for id, name in networks.items():
+            text = text.replace(id, name)
+        found[service.name] = json.loads(text)
+    return found
+
+
+def wanted(step: dict[str, Any]) -> list[dict[str, Any]]:
+    return [one["body"] for one in step["requests"] if one["path"].startswith("/services")]
+
+
+@pytest.mark.parametrize("name", NAMES)
+async def test_deployed_again(name: str) -> None:
+    first, second = CASES[name]["steps"]
+    async with one_node() as cluster:
+        await deploy(cluster, name, first)
+        before = {one.name: one.version for one in await cluster.services.list()}
+        await deploy(cluster, name, second)
+        found = await present(cluster)
+        for body in filter(None, wanted(second)):
+            asked, is_there = (
+                [{"method": "", "path": "", "body": one}] for one in (body, found[body["Name"]])
+            )
+            assert not differences(normal(asked), normal(is_there))
+        services = {one.name: one.version for one in await cluster.services.list()}
+        written = sorted(one for one in services if services[one] != before.get(one))
+        configs = sorted(one.name for one in await cluster.configs.list())
+        assert (written, configs) == NAMES[name]
+        assert "shop_old" not in services
+
+
+async def test_the_mode_of_a_service_stays() -> None:
+    """The CLI asks for it, and a real engine refuses as well."""
+    name = "again-mode-changed"
+    first, second = CASES[name]["steps"]
+    assert {*NAMES, name} == {*AGAIN}
+    async with one_node() as cluster:
+        await deploy(cluster, name, first)
+        with pytest.raises(Unimplemented, match=r"second\.yml:2: services\.agent: service mode"):
+            await deploy(cluster, name, second)
+
+
+async def test_what_the_swarm_lacks_is_named() -> None:
+    case = CASES["missing-external-network"]
+    async with one_node() as cluster:
+        with pytest.raises(NotFound) as refused:
+            await deploy(cluster, case["name"], case)
+        assert all(word in str(refused.value) for word in (*case["says"], "stack.yml:6"))
+        assert await cluster.services.list() == []
+        await cluster.networks.create("proxy")
+        await deploy(cluster, case["name"], case)
+        assert [*await present(cluster)] == ["shop_web"]

@@ -1,0 +1,292 @@
+"""The DNS server, asked over real sockets. The test has a server of its own for other names."""
+
+from __future__ import annotations
+
+import random
+import socket
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+
+import attrs
+import pytest
+import trio
+from dnslib import EDNS0, QTYPE, RCODE, RR, A, DNSQuestion, DNSRecord
+
+from pyswarm.dataplane.dns import Forwarder, NameServer, ResolvConf, forwarder, server
+from pyswarm.model import Network
+from pyswarm.model.session import NetworkMember, NetworkNews, NetworkService
+from pyswarm.model.specs import IPAMConfig, NetworkSpec
+from pyswarm.network import Asker, Names, NetworksView
+
+HOST = "127.0.0.1"
+BACK = Asker(("back",))
+
+
+def task(number: int) -> NetworkMember:
+    address = f"10.0.{number >> 8}.{number & 255}"
+    return NetworkMember(f"t{number}", "n1", "", (address,), f"web.{number}", "web", (), True)
+
+
+def names(tasks: int = 3) -> Names:
+    view = NetworksView()
+    network = Network("back", NetworkSpec(name="back"), ipam=(IPAMConfig("10.0.0.0/16"),))
+    services = NetworkService("db", "db", "10.0.9.9"), NetworkService("web", "web")
+    members = tuple([task(number) for number in range(1, tasks + 1)])
+    view.learn([NetworkNews("back", network, services=services, members=members)], full=True)
+    return Names(view)
+
+
+def sockets() -> list[socket.socket]:
+    """One for UDP and one for TCP, at the same port."""
+    while True:
+        listener = socket.create_server((HOST, 0))
+        datagrams = socket.socket(type=socket.SOCK_DGRAM)
+        try:
+            datagrams.bind(listener.getsockname())
+        except OSError:
+            listener.close()
+            datagrams.close()
+            continue
+        return [datagrams, listener]
+
+
+@attrs.define
+class Others:
+    """The servers of the host: what they say is up to each test."""
+
+    reply: Callable[[DNSRecord], DNSRecord | None]
+    asked: list[tuple[str, str]] = attrs.field(factory=list)
+    port: int = 0
+
+    def hear(self, data: bytes, way: str) -> bytes:
+        question = DNSRecord.parse(data)
+        self.asked.append((way, str(question.q.qname)))
+        answer = self.reply(question)
+        if answer is None:
+            return b""
+        packed = bytes(answer.pack())
+        if way == "udp" and len(packed) > 512:
+            answer.rr, answer.header.tc = [], 1
+            packed = bytes(answer.pack())
+        return packed
+
+    async def run(self) -> None:
+        datagrams, listener = sockets()
+        self.port = listener.getsockname()[1]
+        datagrams.setblocking(False)
+
+        async def client(stream: trio.SocketStream) -> None:
+            data = await forwarder.read_message(stream)
+            answer = self.hear(data, "tcp")
+            await stream.send_all(len(answer).to_bytes(2, "big") + answer)
+
+        async with trio.open_nursery() as nursery:
+            listening = trio.SocketListener(trio.socket.from_stdlib_socket(listener))
+            nursery.start_soon(partial(trio.serve_listeners, client, [listening]))
+            with trio.socket.from_stdlib_socket(datagrams) as sock:
+                while True:
+                    data, at = await sock.recvfrom(5000)
+                    if answer := self.hear(data, "udp"):
+                        await sock.sendto(answer, at)
+
+
+def elsewhere(question: DNSRecord, count: int = 1) -> DNSRecord:
+    """An answer with addresses of documentation."""
+    answer = question.reply()
+    answer.add_answer(
+        *[RR(question.q.qname, QTYPE.A, rdata=A(f"192.0.2.{n}"), ttl=60) for n in range(count)]
+    )
+    return answer
+
+
+def failing(question: DNSRecord) -> DNSRecord:
+    answer = question.reply()
+    answer.header.rcode = RCODE.SERVFAIL
+    return answer
+
+
+@asynccontextmanager
+async def served(
+    *others: Others, known: Names | None = None, asker: Asker = BACK
+) -> AsyncIterator[tuple[str, int]]:
+    """A server's address."""
+    async with trio.open_nursery() as nursery:
+        for one in others:
+            nursery.start_soon(one.run)
+        await trio.testing.wait_all_tasks_blocked()
+        conf = ResolvConf(tuple([(HOST, one.port) for one in others]) or ((HOST, 1),))
+        both = sockets()
+        at = both[0].getsockname()
+        found = NameServer(known or names(), Forwarder(lambda: conf))
+        nursery.start_soon(found.serve, asker, both)
+        yield at
+        nursery.cancel_scope.cancel()
+
+
+async def send(at: tuple[str, int], data: bytes) -> bytes:
+    with trio.socket.socket(type=socket.SOCK_DGRAM) as sock:
+        await sock.connect(at)
+        await sock.send(data)
+        return await sock.recv(65_535)
+
+
+async def ask(at: tuple[str, int], name: str, kind: str = "A", *, tcp: bool = False) -> DNSRecord:
+    question = DNSRecord.question(name, kind)
+    if not tcp:
+        answer = DNSRecord.parse(await send(at, bytes(question.pack())))
+    else:
+        async with await trio.open_tcp_stream(*at) as stream:
+            data = bytes(question.pack())
+            await stream.send_all(len(data).to_bytes(2, "big") + data)
+            answer = DNSRecord.parse(await forwarder.read_message(stream))
+    assert answer.header.id == question.header.id
+    return answer
+
+
+def said(answer: DNSRecord) -> list[str]:
+    return [str(one.rdata) for one in answer.rr]
+
+
+@pytest.mark.parametrize("tcp", [False, True])
+async def test_names_of_the_swarm_are_answered_here(tcp: bool) -> None:
+    others = Others(elsewhere)
+    async with served(others) as at:
+        assert said(await ask(at, "db", tcp=tcp)) == ["10.0.9.9"]
+        assert said(await ask(at, "tasks.web", tcp=tcp)) != []
+        nothing = await ask(at, "DB", "AAAA", tcp=tcp)
+        assert (said(nothing), nothing.header.rcode) == ([], RCODE.NOERROR)
+        assert str(nothing.q.qname) == "DB."
+        nobody = await ask(at, "7.7.0.10.in-addr.arpa", "PTR", tcp=tcp)
+        assert nobody.header.rcode == RCODE.NXDOMAIN
+        assert others.asked == []
+        assert said(await ask(at, "example.com", tcp=tcp)) == ["192.0.2.0"]
+        assert others.asked == [("tcp" if tcp else "udp", "example.com.")]
+
+
+async def test_each_address_of_a_service_comes_first_in_turn() -> None:
+    async with served() as at:
+        answers = [said(await ask(at, "web")) for _ in range(6)]
+    assert {tuple(sorted(one)) for one in answers} == {("10.0.0.1", "10.0.0.2", "10.0.0.3")}
+    assert len({one[0] for one in answers}) == 3
+
+
+async def test_a_changed_name_is_answered_anew_at_once() -> None:
+    view = NetworksView()
+    network = Network("back", NetworkSpec(name="back"))
+    view.learn([NetworkNews("back", network, services=(NetworkService("db", "db", "10.0.0.2"),))])
+    known = Names(view)
+    found = NameServer(known, Forwarder(ResolvConf))
+    question = bytes(DNSRecord.question("db").pack())
+    assert said(DNSRecord.parse(found.answer(BACK, question))) == ["10.0.0.2"]
+    for news in (
+        NetworkNews("back", services=(NetworkService("db", "db", "10.0.0.7"),)),
+        NetworkNews("back", removed_services=("db",)),
+    ):
+        known.update(view.learn([news]))
+        found.changed()
+        answer = found.answer(BACK, question)
+        if news.services:
+            assert answer is not None
+            assert said(DNSRecord.parse(answer)) == ["10.0.0.7"]
+    assert answer is None, "the host's servers may know the name"
+
+
+async def test_an_answer_that_is_too_large_is_asked_for_again_by_tcp() -> None:
+    async with served(known=names(500)) as at:
+        short = await ask(at, "web")
+        assert (short.header.tc, said(short)) == (1, [])
+        assert len(said(await ask(at, "web", tcp=True))) == 500
+        question = DNSRecord.question("web")
+        question.add_ar(EDNS0(udp_len=4096))
+        assert DNSRecord.parse(await send(at, bytes(question.pack()))).header.tc == 1
+    async with served(known=names(60)) as at:
+        assert len(said(DNSRecord.parse(await send(at, bytes(question.pack()))))) == 60
+
+
+async def test_truncated_answers_of_others_are_passed_on() -> None:
+    others = Others(partial(elsewhere, count=100))
+    async with served(others) as at:
+        assert (await ask(at, "large.example")).header.tc == 1
+        assert len(said(await ask(at, "large.example", tcp=True))) == 100
+    assert [way for way, _ in others.asked] == ["udp", "tcp"]
+
+
+@pytest.mark.parametrize("first", [lambda _: None, failing], ids=["silent", "failing"])
+async def test_the_next_server_is_asked(
+    first: Callable[[DNSRecord], DNSRecord | None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(forwarder, "NEXT_S", 0.05)
+    async with served(Others(first), Others(elsewhere)) as at:
+        assert said(await ask(at, "example.com")) == ["192.0.2.0"]
+
+
+async def test_what_nobody_knows_fails_and_what_does_not_exist_is_said() -> None:
+    def nothing(question: DNSRecord) -> DNSRecord:
+        answer = question.reply()
+        answer.header.rcode = RCODE.NXDOMAIN
+        return answer
+
+    async with served(Others(failing)) as at:
+        assert (await ask(at, "example.com")).header.rcode == RCODE.SERVFAIL
+    async with served(Others(nothing)) as at:
+        assert (await ask(at, "nobody.example")).header.rcode == RCODE.NXDOMAIN
+    async with served() as at:  # nobody listens there
+        assert (await ask(at, "example.com")).header.rcode == RCODE.SERVFAIL
+
+
+async def test_what_cannot_be_read_is_refused() -> None:
+    good = bytes(DNSRecord.question("db").pack())
+    two = DNSRecord.question("db")
+    two.add_question(DNSQuestion("web"))
+    loop = good[:12] + b"\xc0\x0c" * 9
+    cases = {
+        "FORMERR": [good[:18], good[:12], bytes(two.pack()), good + bytes(5000), loop],
+        "NOTIMP": [good[:2] + b"\x28" + good[3:]],
+        "REFUSED": [good[:-1] + b"\3"],
+    }
+    async with served() as at:
+        for code, messages in cases.items():
+            for data in messages:
+                answer = await send(at, data)
+                assert (answer[:2], answer[3] & 15) == (data[:2], RCODE.reverse[code]), data
+        assert said(await ask(at, "db")) == ["10.0.9.9"]
+
+
+def test_no_message_does_harm() -> None:
+    found = NameServer(names(), Forwarder(ResolvConf))
+    chance = random.Random(7)
+    good = bytearray(DNSRecord.question("db").pack())
+    for _ in range(2000):
+        data = bytearray(good)
+        for _ in range(chance.randrange(1, 6)):
+            data[chance.randrange(len(data))] = chance.randrange(256)
+        answer = found.answer(BACK, bytes(data[: chance.randrange(len(data) + 1)]))
+        assert answer is None or answer == b"" or answer[2] & 0x80
+
+
+async def test_clients_that_say_nothing_are_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server, "CLIENT_S", 0.05)
+    monkeypatch.setattr(server, "CLIENTS_MAX", 3)
+    async with served() as at:
+        silent = [await trio.open_tcp_stream(*at) for _ in range(6)]
+        for one in silent:
+            assert await one.receive_some() == b""
+            await one.aclose()
+        assert said(await ask(at, "db", tcp=True)) == ["10.0.9.9"]
+
+
+def test_resolv_conf_is_read_as_the_c_library_does() -> None:
+    text = """
+    # made by hand
+    nameserver 192.0.2.1
+    nameserver fe80::1%eth0 ; a router
+    nameserver example.com
+    search corp.example lab.example
+    options timeout:2 attempts:9 ndots:2 rotate use-vc
+    """
+    found = ResolvConf.parse(text.replace("\n", "\r\n"))
+    assert found.servers == (("192.0.2.1", 53), ("fe80::1%eth0", 53))
+    assert found.search == ("corp.example", "lab.example")
+    assert (found.timeout, found.attempts, found.rotate, found.use_tcp) == (2, 5, True, True)
+    assert ResolvConf.parse("").servers == (("127.0.0.1", 53),)

@@ -1,0 +1,156 @@
+"""Which namespace of a task has its interfaces."""
+
+from __future__ import annotations
+
+import os
+import threading
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import trio
+import trio.testing
+
+from pyswarm.agent import NetworksChanged
+from pyswarm.agent.executor import TaskRejected
+from pyswarm.dataplane.overlay import TaskNetworks
+from pyswarm.model import ContainerSpec, Network, NetworkAttachment, NetworkSpec, Task, TaskSpec
+from pyswarm.model.objects import VXLAN_OPTION
+from pyswarm.model.session import NetworkMember, NetworkNews
+from pyswarm.network import NetworksView
+from pyswarm.network.overlay import Segment
+
+
+class Plugs:
+    """Instead of the kernel's side: the namespaces that have interfaces."""
+
+    def __init__(self) -> None:
+        self.inside: list[int] = []
+
+        self.bridges: dict[str, str] = {}
+        self.may_remove = threading.Event()
+
+    def apply(self, gone: Any, new: Any) -> None:
+        for one in gone:
+            if isinstance(one, Segment):
+                self.may_remove.wait(10)
+                del self.bridges[one.network_id]
+        self.bridges |= {one.network_id: "b1" for one in new if isinstance(one, Segment)}
+
+    def plug_of(self, network_id: str, *_: Any) -> str:
+        return self.bridges[network_id]
+
+    def plug(
+        self, plugs: Any, other: Any, namespace: int, *, leads_out: bool
+    ) -> tuple[int, list[int], str]:
+        namespace = os.dup(namespace)
+        self.inside.append(os.fstat(namespace).st_ino)
+        return namespace, [self.inside[-1]], "172.16.0.2"
+
+    def unplug(self, ports: list[int], address: str) -> None:
+        self.inside.remove(ports[0])
+
+
+async def test_a_namespace_that_an_engine_made_anew_gets_the_interfaces(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    kernel = Plugs()
+    agent: Any = None  # nothing is asked of it here
+    networks = TaskNetworks(agent, NetworksView(), lambda *_: None)
+    networks.is_on = True
+
+    async def opened() -> Plugs:
+        await trio.lowlevel.checkpoint()
+        return kernel
+
+    monkeypatch.setattr(networks, "_opened", opened)
+    monkeypatch.setattr(networks, "_kernel", kernel)
+    task = Task("t1", "s1", TaskSpec(ContainerSpec("app")))
+    first, second = (os.open(path, os.O_RDONLY) for path in (__file__, os.devnull))
+    try:
+        for namespace in (first, first, second):
+            await networks.attach(task, namespace)
+            assert kernel.inside == [os.fstat(namespace).st_ino]
+        await networks.detach("t1")
+        assert kernel.inside == []
+    finally:
+        for one in (first, second):
+            os.close(one)
+        networks._thread.stop()
+
+
+async def test_a_task_waits_for_a_network_that_has_just_left_and_comes_back(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    kernel = Plugs()
+    agent: Any = SimpleNamespace(node_id="n1", networks=())
+    networks = TaskNetworks(agent, NetworksView(), lambda *_: None)
+    networks.is_on = True
+    monkeypatch.setattr(networks, "_kernel", kernel)
+    network = Network("n", NetworkSpec("back"), driver_state={VXLAN_OPTION: "4097"})
+    here = NetworkNews("n", network, members=(NetworkMember("n1", "n1", "10.9.0.1"),))
+    task = Task("t1", "s1", TaskSpec(), networks=(NetworkAttachment("n", ("10.0.1.3/24",)),))
+    namespace = os.open(os.devnull, os.O_RDONLY)
+    async with trio.open_nursery() as life:
+        life.start_soon(networks._follow)
+        networks.learn(NetworksChanged((here,), full=True))
+        await networks._applied.wait()
+        networks.learn(NetworksChanged((NetworkNews("n", is_gone=True),)))
+        await trio.testing.wait_all_tasks_blocked()
+        networks.learn(NetworksChanged((here,)))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(networks.attach, task, namespace)
+            await trio.testing.wait_all_tasks_blocked()
+            kernel.may_remove.set()
+        assert networks.has("t1")
+        await networks.detach("t1")
+        life.cancel_scope.cancel()
+    os.close(namespace)
+    networks._thread.stop()
+
+
+async def test_a_network_that_comes_back_after_a_failure_is_made_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    class Failing(Plugs):
+        """The kernel takes the network down, and refuses what comes next."""
+
+        def apply(self, gone: Any, new: Any) -> None:
+            super().apply(gone, new)
+            if gone and not failed.is_set():
+                trio.from_thread.run_sync(failed.set, trio_token=token)
+                raise OSError("busy")
+
+    failed, token = trio.Event(), trio.lowlevel.current_trio_token()
+    kernel = Failing()
+    kernel.may_remove.set()
+    monkeypatch.setattr("pyswarm.dataplane.overlay.task_networks.RETRY_S", 0.01)
+    networks = TaskNetworks(SimpleNamespace(node_id="n1", networks=()), NetworksView(), print)
+    networks.is_on = True
+    monkeypatch.setattr(networks, "_kernel", kernel)
+    network = Network("n", NetworkSpec("back"), driver_state={VXLAN_OPTION: "4097"})
+    here = NetworkNews("n", network, members=(NetworkMember("n1", "n1", "10.9.0.1"),))
+    async with trio.open_nursery() as life:
+        life.start_soon(networks._follow)
+        networks.learn(NetworksChanged((here,), full=True))
+        await networks._applied.wait()
+        networks.learn(NetworksChanged((NetworkNews("n", is_gone=True),)))
+        await failed.wait()
+        networks.learn(NetworksChanged((here,)))
+        await networks._applied.wait()
+        assert kernel.bridges == {"n": "b1"}
+        life.cancel_scope.cancel()
+    networks._thread.stop()
+
+
+async def test_a_kernel_that_cannot_encrypt_says_so_and_gets_no_task() -> None:
+    view = NetworksView()
+    view.learn(
+        [NetworkNews("n", Network("n", NetworkSpec("bank", driver_options={"encrypted": ""})))]
+    )
+    agent: Any = None
+    networks = TaskNetworks(agent, view, lambda *_: None)  # it finds WireGuard when it runs
+    task = Task("t1", "s1", TaskSpec(), networks=(NetworkAttachment("n", ("10.0.1.3/24",)),))
+    with pytest.raises(TaskRejected, match="network bank is encrypted, and the kernel"):
+        await networks.attach(task)
+    networks._thread.stop()

@@ -1,0 +1,156 @@
+"""Finding an engine as the docker CLI does: DOCKER_HOST, contexts, ssh, the usual sockets.
+
+Each test has a home, a configuration and a ``PATH`` of its own, and reaches nothing else.
+"""
+
+import hashlib
+import json
+import os
+import socket
+import tempfile
+from functools import partial
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+import trio
+
+from pyswarm.docker.client import EngineAddress, addresses, find_engine
+from pyswarm.docker.client.ssh import ssh_command
+from pyswarm.errors import InvalidArgument, Unavailable
+
+
+@pytest.fixture
+def env(tmp_path):
+    return {"HOME": str(tmp_path), "DOCKER_CONFIG": str(tmp_path / "config")}
+
+
+def make_context(env, name, host, **endpoint):
+    directory = hashlib.sha256(name.encode()).hexdigest()
+    meta = os.path.join(env["DOCKER_CONFIG"], "contexts", "meta", directory)
+    os.makedirs(meta)
+    content = {"Name": name, "Endpoints": {"docker": {"Host": host, **endpoint}}}
+    with open(os.path.join(meta, "meta.json"), "w") as file:
+        json.dump(content, file)
+    return os.path.join(env["DOCKER_CONFIG"], "contexts", "tls", directory, "docker")
+
+
+@pytest.mark.parametrize("address", [None, "docker"])
+def test_the_environment_says_where(env, address):
+    make_context(env, "farm", "tcp://192.0.2.1:2376")
+    assert find_engine(address, {**env, "DOCKER_CONTEXT": "farm"}).text == "tcp://192.0.2.1:2376"
+    both = {**env, "DOCKER_CONTEXT": "farm", "DOCKER_HOST": "unix:///here.sock"}
+    assert find_engine(address, both).text == "unix:///here.sock"
+
+
+def test_a_context_is_named_or_in_use(env):
+    certificates = make_context(env, "farm", "tcp://192.0.2.1:2376", SkipTLSVerify=True)
+    os.makedirs(certificates)
+    with open(os.path.join(env["DOCKER_CONFIG"], "config.json"), "w") as file:
+        json.dump({"currentContext": "farm"}, file)
+    wanted = ("tcp://192.0.2.1:2376", certificates, False)
+    for found in (find_engine("farm", env), find_engine(None, env)):
+        assert (found.text, str(found.certificates), found.verify) == wanted
+    asked = {**env, "DOCKER_HOST": "unix:///here.sock"}
+    assert find_engine("farm", asked).text == wanted[0]  # what is asked for comes first
+
+
+def test_a_context_that_does_not_exist(env):
+    for address, more in [("farm", {}), (None, {"DOCKER_CONTEXT": "farm"})]:
+        with pytest.raises(InvalidArgument, match="no docker context 'farm'"):
+            find_engine(address, {**env, **more})
+
+
+@pytest.mark.parametrize(
+    ("address", "command"),
+    [
+        ("ssh://farm", ["--", "farm", "docker system dial-stdio"]),
+        (
+            "ssh://me@farm:2222/run/my%20docker.sock",
+            [
+                *("-l", "me", "-p", "2222", "--", "farm"),
+                "docker --host 'unix:///run/my docker.sock' system dial-stdio",
+            ],
+        ),
+        ("ssh://-oProxyCommand=x", ["--", "-oproxycommand=x", "docker system dial-stdio"]),
+    ],
+)
+def test_the_command_for_ssh(address, command):
+    assert ssh_command(urlsplit(address))[4:] == command
+
+
+@pytest.mark.parametrize("address", ["ssh://me:secret@farm", "ssh://farm?x=1", "ssh://", "ftp://x"])
+def test_what_is_no_address(address):
+    with pytest.raises(InvalidArgument) as caught:
+        EngineAddress(address)
+    assert "secret" not in str(caught.value)
+
+
+@pytest.fixture
+def ssh(tmp_path, monkeypatch):
+    """A program called ssh that runs a script of the test's."""
+
+    def script(text):
+        program = tmp_path / "bin" / "ssh"
+        program.parent.mkdir(exist_ok=True)
+        program.write_text(f"#!/bin/sh\n{text}\n")
+        program.chmod(0o755)
+        monkeypatch.setenv("PATH", f"{program.parent}:/usr/bin:/bin")
+
+    return script
+
+
+async def test_bytes_go_through_ssh_both_ways(ssh):
+    ssh("exec cat")
+    stream = await EngineAddress("ssh://farm").dial()
+    async with stream:
+        await stream.send_all(b"hello")
+        assert await stream.receive_some(100) == b"hello"
+        await stream.send_eof()
+        assert await stream.receive_some(100) == b""
+
+
+async def test_what_ssh_says_is_told(ssh):
+    ssh("echo 'Host key verification failed.' >&2; exit 255")
+    stream = await EngineAddress("ssh://farm").dial()
+    async with stream:
+        with pytest.raises(trio.BrokenResourceError, match="Host key verification failed"):
+            await stream.receive_some(100)
+
+
+async def test_no_ssh(tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(Unavailable, match="ssh"):
+        await EngineAddress("ssh://farm").dial()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can become an ordinary user")
+def test_an_ordinary_user_finds_the_engine_that_is_theirs(env, monkeypatch):
+    """Root's Docker may not be opened, and the directory of root's Podman not even entered."""
+    with tempfile.TemporaryDirectory() as top:
+        os.chmod(top, 0o755)
+        names = ("docker.sock", "podman/podman.sock", "own/mine.sock")
+        places = [Path(top, name) for name in names]
+        for path in places:
+            path.parent.mkdir(exist_ok=True)
+            with socket.socket(socket.AF_UNIX) as sock:
+                sock.bind(str(path))
+            path.chmod(0o600)
+        os.chown(places[2], 1234, 1234)
+        places[1].parent.chmod(0o700)
+        monkeypatch.setattr(addresses, "_usual", lambda env: iter(places))
+        assert find_engine(None, env).socket == str(places[0])
+        os.seteuid(1234)
+        try:
+            monkeypatch.setattr(os, "access", partial(os.access, effective_ids=True))
+            assert find_engine(None, env).socket == str(places[2])
+        finally:
+            os.seteuid(0)
+
+
+async def test_a_socket_that_nobody_serves(tmp_path):
+    path = tmp_path / "engine.sock"
+    with socket.socket(socket.AF_UNIX) as sock:
+        sock.bind(str(path))
+    with pytest.raises(Unavailable, match="Connection refused"):
+        await EngineAddress(f"unix://{path}").dial()

@@ -1,0 +1,77 @@
+"""What engines, registries and the kernel may answer by their documents, where it is easily
+forgotten."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from pyswarm.docker.client.engine import fields, items
+from pyswarm.docker.registry import RegistryClient, client
+from pyswarm.docker.registry.http import Answer
+from pyswarm.docker.registry.resolver import pin
+from pyswarm.model import ContainerSpec, ServiceSpec, TaskSpec
+from pyswarm.model.images import ImageReference
+
+
+@pytest.mark.parametrize("said", [{"Mounts": None}, {"Mounts": []}, {}])
+def test_an_engine_has_three_words_for_nothing(said: dict[str, Any]) -> None:
+    assert not items(said.get("Mounts"))
+    assert not fields(said, "Mounts")
+
+
+async def test_a_registry_that_was_asked_too_often(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It is not asked again meanwhile: the service is created with its tag, and a warning."""
+    asked: list[str] = []
+
+    async def fetch(url: str, **_: Any) -> Answer:
+        asked.append(url)
+        problem = {"code": "TOOMANYREQUESTS", "message": "You have reached your pull rate limit."}
+        return Answer(429, {"retry-after": "60"}, json.dumps({"errors": [problem]}).encode())
+
+    monkeypatch.setattr(client, "fetch", fetch)
+    spec = ServiceSpec("web", TaskSpec(ContainerSpec("nginx:1.25")))
+    pinned, warning = await pin(RegistryClient(), spec)
+    assert (pinned, len(asked)) == (spec, 1)
+    assert "nginx:1.25" in warning
+
+
+async def test_only_a_new_manifest_counts_as_a_pull(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Docker Hub allows few of them, and counts no HEAD."""
+    asked: list[str] = []
+    manifests = [b"{}"]
+
+    async def fetch(url: str, method: str = "GET", **_: Any) -> Answer:
+        asked.append(method)
+        body = manifests[0]
+        digest = f"sha256:{hashlib.sha256(body).hexdigest()}"
+        return Answer(200, {client.DIGEST: digest}, b"" if method == "HEAD" else body)
+
+    monkeypatch.setattr(client, "fetch", fetch)
+    registry, image = RegistryClient(), ImageReference.parse("nginx:1.25")
+    first = await registry.resolve(image)
+    assert (await registry.resolve(image), asked) == (first, ["GET", "HEAD"])
+    manifests[:] = [b"{} "]
+    assert await registry.resolve(image) != first
+    assert asked == ["GET", "HEAD", "HEAD", "GET"]
+
+
+def test_a_list_of_the_kernel_that_changed_while_it_was_sent() -> None:
+    """It may lack what never changed, so it is asked for again."""
+    exceptions = pytest.importorskip("pyroute2.netlink.exceptions")
+    from pyswarm.dataplane.overlay.fabric import whole
+
+    asked: list[int] = []
+
+    def addresses() -> Iterator[str]:
+        asked.append(1)
+        yield "10.0.0.1"
+        if len(asked) < 3:
+            raise exceptions.NetlinkDumpInterrupted
+        yield "10.0.0.2"
+
+    assert whole(addresses) == ["10.0.0.1", "10.0.0.2"]

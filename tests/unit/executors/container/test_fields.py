@@ -1,0 +1,104 @@
+"""What engines do with each field: the page shows what the code declares, and the code refuses."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from pyswarm.agent import TaskContext, TaskRejected
+from pyswarm.executors.container.creation import creation
+from pyswarm.executors.container.field_support import (
+    HONOURS,
+    RELEASES,
+    SINCE,
+    check,
+    honours,
+    lost_limits,
+)
+from pyswarm.executors.field_support import Support, names
+from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
+from pyswarm.model.specs import BindOptions, CredentialSpec, Healthcheck, Privileges, TmpfsOptions
+from pyswarm.model.states import MountType
+
+PAGE = Path(__file__).parents[4] / "docs" / "containers.md"
+
+
+def table() -> str:
+    lines = ["| field | Docker | Podman |", "| --- | --- | --- |"]
+    for name in [*names(), *(name for name in SINCE if name not in HONOURS)]:
+        if since := SINCE.get(name):
+            lines.append(f"| `{name}` | honoured from {RELEASES[since]} on | refused |")
+        else:
+            lines.append(f"| `{name}` | {HONOURS[name]} | {HONOURS[name]} |")
+    return "\n".join(lines)
+
+
+def test_the_page_shows_what_the_code_declares(rewrite: bool) -> None:
+    text = PAGE.read_text(encoding="utf-8")
+    pattern = re.compile(r"(<!-- fields -->\n)(.*?)(\n<!-- end -->)", re.S)
+    if rewrite:
+        text = pattern.sub(lambda found: found[1] + table() + found[3], text)
+        PAGE.write_text(text, encoding="utf-8")
+    found = pattern.search(text)
+    assert found is not None
+    assert found[2] == table()
+
+
+@pytest.mark.parametrize(
+    ("container", "api", "reason"),
+    [
+        (
+            ContainerSpec("x", healthcheck=Healthcheck(("CMD", "x"), start_interval=1.0)),
+            (1, 41),
+            "healthcheck.start_interval is asked for, and the engine of this node does not know "
+            "it: its API is 1.41, and it came with 1.44",
+        ),
+        (
+            ContainerSpec(
+                "x", mounts=(Mount("/m", type=MountType.TMPFS, tmpfs=TmpfsOptions(options="exec")),)
+            ),
+            (1, 45),
+            "mounts.tmpfs.options is asked for",
+        ),
+        (
+            ContainerSpec("x", privileges=Privileges(credential_spec=CredentialSpec(file="x"))),
+            (1, 47),
+            "privileges.credential_spec is asked for",
+        ),
+    ],
+)
+def test_what_an_engine_would_lose_is_refused_by_name(
+    container: ContainerSpec, api: tuple[int, ...], reason: str
+) -> None:
+    with pytest.raises(TaskRejected) as caught:
+        check(container, api)
+    assert str(caught.value).startswith(reason)
+
+
+def test_a_newer_engine_has_more() -> None:
+    name = "mounts.bind.create_mountpoint"
+    bind = Mount("/m", "/x", type=MountType.BIND, bind=BindOptions(create_mountpoint=True))
+    check(ContainerSpec("x", mounts=(bind,)), (1, 42))
+    assert (honours((1, 41))[name], honours((1, 42))[name]) == (Support.REFUSED, Support.HONOURED)
+
+
+@pytest.mark.parametrize(
+    "options", ["exec,size=5", '[["exec"],["size","5"]]']
+)  # by hand, by the API
+def test_options_of_a_tmpfs(options: str) -> None:
+    mount = Mount("/m", type=MountType.TMPFS, tmpfs=TmpfsOptions(options=options))
+    container = ContainerSpec("x", mounts=(mount,))
+    task = TaskContext(Task("t", "s", TaskSpec(container)), "n", "host", container, {})
+    mounts = creation(task, "x", {})["HostConfig"]["Mounts"]
+    assert mounts[0]["TmpfsOptions"] == {"Options": [["exec"], ["size", "5"]]}
+
+
+def test_ports_that_an_engine_without_a_network_does_not_publish_are_named() -> None:
+    asked = {"PortBindings": {"80/tcp": [{"HostPort": "81"}]}}
+    shown = {"NetworkSettings": {"Ports": {"80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "81"}]}}}
+    assert lost_limits(asked, shown, ()) == []
+    for nothing in ({}, {"80/tcp": None}, None):
+        lost = {"NetworkSettings": {"Ports": nothing}}
+        assert lost_limits(asked, lost, ()) == ["published ports"]

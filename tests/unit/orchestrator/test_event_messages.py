@@ -1,0 +1,134 @@
+"""What happened, in words that need no knowledge of Docker."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from pyswarm.machine import Reason
+from pyswarm.model import Node, NodeState, Replicated, ServiceSpec, TaskSpec, TaskState
+from pyswarm.model.objects import NodeDescription, Service, Task
+from pyswarm.model.specs import ContainerSpec, Healthcheck
+from pyswarm.orchestrator.diagnosis import trouble_of
+from pyswarm.orchestrator.event_messages import hindrance, plainly, told
+
+NODES = {"n1": "node-1"}
+SERVICE = Service("s", ServiceSpec("web", TaskSpec(), mode=Replicated(2)), 1)
+
+
+@pytest.mark.parametrize(
+    ("error", "plain"),
+    [
+        ("task: non-zero exit (3)", "the program ended with exit code 3"),
+        (
+            "task: non-zero exit (1): RuntimeError: a\nb",
+            "the program ended with exit code 1: RuntimeError: a\nb",
+        ),
+        (
+            "task: non-zero exit (137)",
+            "the program ended with exit code 137 (killed, perhaps for lack of memory)",
+        ),
+        (
+            "task: non-zero exit (137): dockerexec: unhealthy container",
+            "its health check failed, so it was ended",
+        ),
+        ("starting container failed: no room", "the program could not be started: no room"),
+        (
+            'starting container failed: exec: "app": executable file not found in $PATH',
+            "its program app was not found",
+        ),
+        (
+            "update paused due to failure or early termination of task 5ojc",
+            "update paused, since a task failed",
+        ),
+        ("no suitable node", "no suitable node"),
+        ("", ""),
+    ],
+)
+def test_errors_in_plain_words(error: str, plain: str) -> None:
+    assert plainly(error) == plain
+
+
+UNHEALTHY = "task: non-zero exit (137): dockerexec: unhealthy container"
+CHECKED = ContainerSpec("web", healthcheck=Healthcheck(("CMD", "look")))
+UNCHECKED = ContainerSpec("web", healthcheck=Healthcheck(("NONE",)))
+
+
+@pytest.mark.parametrize(
+    ("state", "message", "err", "words"),
+    [
+        (
+            TaskState.FAILED,
+            "started: its health check failed 3 times: exit code 7: curl: (7) Failed to connect",
+            UNHEALTHY,
+            "its health check failed 3 times: exit code 7: curl: (7) Failed to connect",
+        ),
+        (TaskState.FAILED, "started", UNHEALTHY, "its health check failed, so it was ended"),
+        (
+            TaskState.STARTING,
+            "starting: waits for its health check, 2 of 3 failed: exit code 1",
+            "",
+            "waits for its health check, 2 of 3 failed: exit code 1",
+        ),
+        (TaskState.STARTING, "starting", "", "waits for its health check"),
+        (TaskState.STARTING, "starting", "no room", "no room"),
+        (TaskState.RUNNING, "started", "", ""),
+        (TaskState.PREPARING, "preparing: 30 %", "", ""),
+    ],
+)
+def test_what_is_in_the_way_of_a_task(state: TaskState, message: str, err: str, words: str) -> None:
+    task = Task("t", "s", TaskSpec(CHECKED), state=state, message=message, err=err)
+    assert hindrance(task) == words
+    if state is TaskState.FAILED:
+        assert str(trouble_of([task], 0)) == words
+        assert told(None, task, Reason("x"), NODES).endswith(f": {words}")
+    elif message == "starting" and not err:
+        for container in (UNCHECKED, None):
+            assert hindrance(attrs.evolve(task, spec=TaskSpec(container))) == ""
+
+
+def _task(**fields) -> Task:
+    return Task("t", "s", TaskSpec(), 1, slot=2, service_name="web", node_id="n1", **fields)
+
+
+def test_the_life_of_a_task() -> None:
+    new = _task(state=TaskState.ASSIGNED, desired_state=TaskState.RUNNING)
+    starting = attrs.evolve(new, state=TaskState.STARTING)
+    running = attrs.evolve(new, state=TaskState.RUNNING)
+    ending = attrs.evolve(running, desired_state=TaskState.SHUTDOWN)
+    failed = attrs.evolve(ending, state=TaskState.FAILED, err="task: non-zero exit (1)")
+    waiting = attrs.evolve(new, state=TaskState.PENDING, node_id="", err="no suitable node")
+    status, lost = Reason("status"), Reason("node-lost", ("n1",))
+    why = "its node (node-1) is down, drained or gone"
+    for old, after, reason, text in (
+        (None, new, Reason("replica-missing", (2,)), "web.2 was given to node-1"),
+        (None, new, Reason("restart", ("t0",)), "web.2 will start again on node-1"),
+        (None, waiting, status, "web.2 waits for a node: no suitable node"),
+        (new, starting, status, ""),
+        (starting, running, status, "web.2 runs on node-1"),
+        (
+            running,
+            ending,
+            lost,
+            f"web.2 is being stopped: {why}",
+        ),
+        # The failure and its consequence are often one change.
+        (running, failed, status, "web.2 failed on node-1: the program ended with exit code 1"),
+        (failed, None, Reason("history", (5,)), ""),
+    ):
+        assert told(old, after, reason, NODES) == text
+
+
+def test_services_and_nodes() -> None:
+    scaled = attrs.evolve(SERVICE, spec=attrs.evolve(SERVICE.spec, mode=Replicated(5)))
+    node = Node("n1", state=NodeState.READY, description=NodeDescription("node-1"))
+    down = attrs.evolve(node, state=NodeState.DOWN, message="heartbeat failure")
+    for old, new, text in (
+        (None, SERVICE, "web was created"),
+        (SERVICE, scaled, "web was scaled from 2 to 5 replicas"),
+        (SERVICE, attrs.evolve(SERVICE, version=2), ""),
+        (SERVICE, None, "web was removed"),
+        (node, down, "node-1 is down (heartbeat failure)"),
+        (down, attrs.evolve(down, version=2), ""),
+    ):
+        assert told(old, new, Reason("request"), {}) == text
