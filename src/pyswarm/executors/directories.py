@@ -25,6 +25,8 @@ from pathlib import Path
 from pyswarm.agent.executor import TaskFile
 from pyswarm.executors.credentials import User, find_gid, find_uid
 from pyswarm.executors.volumes import Volumes
+from pyswarm.ioutil import fork
+from pyswarm.ioutil.paths import make_directory
 from pyswarm.model.references import SECRETS_ROOT
 
 logger = logging.getLogger("pyswarm.executor")
@@ -58,7 +60,7 @@ class Directories:
 
     def _opened(self, root: Path) -> Path:
         """Open a state directory, and remove the files of tasks that ended with their node."""
-        root.mkdir(parents=True, exist_ok=True)
+        make_directory(root, 0o711)
         os.chmod(root, 0o711)  # tasks of other users must pass through it
         lock = os.open(root / "tasks.lock", os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
         try:
@@ -66,7 +68,8 @@ class Directories:
         except OSError:
             os.close(lock)  # another node's tasks are here: nothing is removed
             return root
-        self._locks.append(lock)
+        os.fchmod(lock, 0o600)  # whatever the umask
+        self._locks.append(fork.close_on_fork(lock))
         sweep(root)
         Volumes(root / "volumes").remove_all_anonymous()
         for task in (root / "tasks").glob("*"):
@@ -96,11 +99,11 @@ class Directories:
 
     def make(self, task_id: str, user: User) -> Path:
         """Create the task's directories; return its working directory."""
-        (self.root / "tasks").mkdir(mode=0o711, exist_ok=True)
-        self.logs(task_id).mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_directory(self.root / "tasks", 0o711)
+        make_directory(self.logs(task_id))
         os.chmod(self.task(task_id), 0o711)
         work = self.task(task_id) / "work"
-        work.mkdir(mode=0o700, exist_ok=True)
+        make_directory(work)
         _give(work, user)
         return work
 
@@ -112,7 +115,7 @@ class Directories:
             env[f"PYSWARM_{file.kind.upper()}S_DIR"] = str(top)
             path = top / relative(file)
             for directory in reversed([p for p in path.parents if p.is_relative_to(top)]):
-                directory.mkdir(mode=0o755, exist_ok=True)
+                make_directory(directory, 0o755)
                 _give(directory, user)
             path.unlink(missing_ok=True)
             fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
@@ -163,7 +166,7 @@ class Directories:
             shutil.rmtree(self._root, ignore_errors=True)
         self._root = None
         while self._locks:
-            os.close(self._locks.pop())
+            fork.close(self._locks.pop())
 
     def _files_of(self, task_id: str, user: User) -> Path:
         if self._memory is None:
@@ -177,7 +180,7 @@ class Directories:
                 )
             self._memory = self._locked(place or self.root)
         path = self._memory / task_id
-        path.mkdir(mode=0o700, exist_ok=True)
+        make_directory(path)
         _give(path, user)
         return path
 
@@ -214,7 +217,7 @@ def locked_directory(place: Path) -> tuple[Path, int]:
             continue
         fcntl.flock(lock, fcntl.LOCK_EX)
         try:
-            return new.rename(new.with_name(new.name[1:])), lock
+            return new.rename(new.with_name(new.name[1:])), fork.close_on_fork(lock)
         except FileNotFoundError:
             os.close(lock)
 

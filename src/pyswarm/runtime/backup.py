@@ -178,10 +178,12 @@ def copy_files(source: Path, target: Path) -> None:
         files.make_directory(place.parent)
         with path.open("rb") as reader:
             fd = files.create(place)
-            with os.fdopen(fd, "wb") as writer:
-                shutil.copyfileobj(reader, writer, PIECE_BYTES)
-                writer.flush()
-                os.fsync(writer.fileno())
+            try:
+                with open(fd, "wb", closefd=False) as writer:
+                    shutil.copyfileobj(reader, writer, PIECE_BYTES)
+                os.fsync(fd)
+            finally:
+                files.close(fd)
         files.sync_directory(place.parent)
 
 

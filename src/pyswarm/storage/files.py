@@ -14,7 +14,8 @@ import sys
 from pathlib import Path
 from typing import Protocol
 
-from pyswarm.errors import InvalidArgument
+from pyswarm.ioutil import fork
+from pyswarm.ioutil.paths import checked_path as checked_path, make_directory as make_directory
 from pyswarm.storage.errors import disk_errors
 
 _DSYNC = getattr(os, "RWF_DSYNC", 0)
@@ -62,7 +63,7 @@ class Files(Protocol):
         ...
 
     def make_directory(self, path: Path) -> None:
-        """Create ``path`` and its parents (mode 0700) if they are missing."""
+        """Create ``path`` (mode 0700) and its parents if they are missing."""
         ...
 
 
@@ -72,13 +73,16 @@ class SystemFiles:
     def create(self, path: Path) -> int:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(path)
-        return os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+        fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+        with contextlib.suppress(OSError):  # some file systems have no modes
+            os.fchmod(fd, 0o600)  # whatever the umask
+        return fork.close_on_fork(fd)
 
     def open(self, path: Path) -> int:
         return os.open(path, os.O_RDWR | os.O_CLOEXEC)
 
     def close(self, fd: int) -> None:
-        os.close(fd)
+        fork.close(fd)
 
     def allocate(self, fd: int, size: int) -> None:
         if sys.platform == "darwin":  # nothing is reserved: a full disk shows at a write
@@ -137,20 +141,7 @@ class SystemFiles:
             return []
 
     def make_directory(self, path: Path) -> None:
-        path.mkdir(mode=0o700, parents=True, exist_ok=True)
-
-
-def checked_path(path: str | os.PathLike[str], what: str) -> Path:
-    """Return a path from a user's value. Raises ``InvalidArgument``."""
-    try:
-        text = os.fspath(path)
-    except TypeError:
-        raise InvalidArgument(f"{what} is a path, not {type(path).__name__}") from None
-    if not isinstance(text, str):
-        raise InvalidArgument(f"{what} must be a path of text, not of {type(text).__name__}")
-    if not text or "\0" in text:
-        raise InvalidArgument(f"{what}: a path is not empty, and has no NUL byte")
-    return Path(text)
+        make_directory(path)
 
 
 def replace_file(files: Files, path: Path, data: bytes) -> None:

@@ -24,6 +24,7 @@ from functools import cache
 from threading import Lock
 
 from pyswarm.executors.process.launcher import source
+from pyswarm.ioutil import fork
 from pyswarm.ioutil.open_files import restore_limit
 from pyswarm.ipam import Subnet
 
@@ -274,7 +275,7 @@ class UserNamespace:
 
     def _sockets(self, kind: int, count: int, *namespace: int) -> list[socket.socket]:
         found = self._ask(["open", int(kind), count], *namespace, line=1)
-        return [socket.socket(fileno=one) for one in found]
+        return [fork.close_on_fork(socket.socket(fileno=one)) for one in found]
 
     # -- processes
 
@@ -296,7 +297,7 @@ class UserNamespace:
             self.owner = -1
 
     def _begin(self) -> None:
-        pairs = [socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET) for _ in range(2)]
+        pairs = [fork.socket_pair(socket.SOCK_SEQPACKET) for _ in range(2)]
         program = source("pyswarm.dataplane.rootless.keeper")
         keeper = subprocess.Popen(
             [*ENTER, sys.executable, "-I", "-S", "-c", program],

@@ -12,7 +12,6 @@ import errno
 import fcntl
 import os
 import signal
-import socket
 import struct
 import termios
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -23,6 +22,7 @@ import attrs
 import trio
 
 from pyswarm.agent.executor import TaskFailed, TaskRejected
+from pyswarm.ioutil import fork
 from pyswarm.model.engine import Command
 
 CHUNK_BYTES = 65536  # a pipe holds as much
@@ -86,7 +86,7 @@ class Execution:
         self._outputs: dict[str, int] = {}
         self._last_bytes = LAST_BYTES_MAX
         self._theirs: list[int] = []
-        self._line, theirs = socket.socketpair()
+        self._line, theirs = fork.socket_pair()
         self._theirs.append(theirs.detach())
         try:
             if command.tty:

@@ -56,13 +56,13 @@ from pyswarm.executors.process.supervised import MARK, Launch, Supervised
 from pyswarm.executors.process.volume_mounts import Hold, VolumeMounts, VolumeUse
 from pyswarm.executors.volume_options import needs_mount, problem_of
 from pyswarm.ioutil.capabilities import can_make_namespaces
+from pyswarm.ioutil.paths import absolute_path, checked_path
 from pyswarm.ioutil.process_table import below, usage_below
 from pyswarm.ioutil.thread import OwnThread
 from pyswarm.model.engine import Command, Image, Volume
 from pyswarm.model.objects import NodeDescription, Plugin
 from pyswarm.model.resources import NANO, GenericResource, Platform, ResourceRequirements, Resources
 from pyswarm.model.specs import Healthcheck, VolumeOptions
-from pyswarm.storage.files import checked_path
 from pyswarm.version import version
 
 CLOSE_SECONDS = 5.0
@@ -118,16 +118,18 @@ class ProcessExecutor:
         generic: Sequence[GenericResource] = (),
         python: str | None = None,
     ) -> None:
-        place = checked_path(state_dir, "state_dir").absolute() if state_dir else None
+        place = checked_path(state_dir, "state_dir") if state_dir else None
         self._directories = Directories(place)
         self._images = {**HOST_IMAGES, **(images or {})}
-        self._hostname = hostname or socket.gethostname()
+        self._hostname = hostname
         self._labels = dict(labels or {})
         self._resources = host_resources(cpus, memory_bytes, generic)
         self._confined = can_make_namespaces()
         self._limits = Cgroups.find() if os.geteuid() == 0 else Cgroups(0)
         self._limits.sweep()
         self._tasks: dict[str, _Task] = {}
+        if python and os.sep in os.fspath(python):  # a bare name is looked up in PATH
+            python = str(absolute_path(python, "python"))
         self._launcher = Launcher(python or sys.executable or shutil.which("python3") or "python3")
         self._files = OwnThread("pyswarm files")
         self._mounts = VolumeMounts()
@@ -152,8 +154,9 @@ class ProcessExecutor:
 
     def describe(self) -> NodeDescription:
         machine = Platform(platform.system().lower(), platform.machine())
+        hostname = self._hostname or socket.gethostname()  # the host may have been renamed
         return NodeDescription(
-            self._hostname, machine, self._resources, version(), dict(self._labels), PLUGINS
+            hostname, machine, self._resources, version(), dict(self._labels), PLUGINS
         )
 
     # -- one task

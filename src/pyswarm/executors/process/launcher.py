@@ -18,6 +18,7 @@ from importlib.resources import files
 
 from pyswarm.agent.executor import TaskFailed
 from pyswarm.executors.process.execution import framed
+from pyswarm.ioutil import fork
 from pyswarm.ioutil.open_files import restore_limit
 from pyswarm.ioutil.thread import OwnThread
 
@@ -48,7 +49,7 @@ class Zygote:
     """One zygote process. Methods block for some milliseconds."""
 
     def __init__(self, python: str) -> None:
-        ours, theirs = socket.socketpair()
+        ours, theirs = fork.socket_pair()
         try:
             with theirs:
                 self._process = subprocess.Popen(
@@ -73,7 +74,7 @@ class Zygote:
         ``given`` are descriptors of mounts for its task. Raises ``OSError`` if no process can be
         created, ``ZygoteGone`` if the zygote does not answer.
         """
-        ours, theirs = socket.socketpair()
+        ours, theirs = fork.socket_pair()
         try:
             with theirs:
                 word, number = self._ask("start", theirs.fileno(), *given).split()

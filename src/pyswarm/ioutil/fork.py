@@ -1,0 +1,84 @@
+"""Keeps a node out of the processes that its host program forks.
+
+A child made by ``fork`` (multiprocessing, ``gunicorn --preload``) inherits every descriptor, but
+none of the node's threads. It would keep the node's locks, ports and connections open after the
+node has stopped, and a call in it would wait for a thread that does not exist.
+
+So the owner of such a descriptor registers it with :func:`close_on_fork`. In the child it is
+replaced by ``/dev/null`` rather than closed: objects that the child inherited still know its
+number, and must not close or write to an unrelated file that is given that number later.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+from contextlib import suppress
+from typing import TypeVar
+from weakref import WeakSet
+
+from pyswarm.errors import FailedPrecondition
+
+D = TypeVar("D", int, socket.socket)
+
+_sockets: WeakSet[socket.socket] = WeakSet()
+_files: dict[int, os.stat_result] = {}
+
+
+def check_not_forked(pid: int) -> None:
+    """Raise ``FailedPrecondition`` unless this is the process ``pid``, which created the object
+    that is being called."""
+    if os.getpid() != pid:
+        raise FailedPrecondition(
+            f"this object was created in process {pid} and cannot be used in a forked child",
+            hint="create the Cluster after the fork, for example with Cluster.connect(), or "
+            "call it from the parent process only",
+        )
+
+
+def close_on_fork(descriptor: D) -> D:
+    """Keep a socket or file descriptor out of forked children, and return it. Close a file
+    descriptor with :func:`close`; a socket needs no special care."""
+    if isinstance(descriptor, int):
+        _files[descriptor] = os.fstat(descriptor)
+    else:
+        _sockets.add(descriptor)
+    return descriptor
+
+
+def close(descriptor: int) -> None:
+    """Close a file descriptor that was passed to :func:`close_on_fork`."""
+    _files.pop(descriptor, None)
+    os.close(descriptor)
+
+
+def socket_pair(kind: int = socket.SOCK_STREAM) -> tuple[socket.socket, socket.socket]:
+    """Return connected sockets for this process and for a helper process, in this order.
+
+    Both are blocking. After ``socket.setdefaulttimeout`` a new socket has ``O_NONBLOCK`` set, which
+    the helper process would inherit without knowing.
+    """
+    ours, theirs = socket.socketpair(socket.AF_UNIX, kind)
+    ours.setblocking(True)
+    theirs.setblocking(True)
+    return close_on_fork(ours), theirs
+
+
+def _release_in_child() -> None:
+    descriptors = {sock.fileno() for sock in _sockets} - {-1}
+    for descriptor, registered in _files.items():
+        with suppress(OSError):  # never touch a number that belongs to another file by now
+            if os.path.samestat(os.fstat(descriptor), registered):
+                descriptors.add(descriptor)
+    _sockets.clear()
+    _files.clear()
+    for descriptor in descriptors:
+        with suppress(OSError):
+            os.close(descriptor)  # first, in case the process has no free descriptor
+            placeholder = os.open(os.devnull, os.O_RDONLY)
+            if placeholder != descriptor:
+                os.dup2(placeholder, descriptor, inheritable=False)
+                os.close(placeholder)
+
+
+os.register_at_fork(after_in_child=_release_in_child)

@@ -1,0 +1,72 @@
+"""Paths and directories that do not depend on the state of the host process.
+
+The host program may change its working directory at any time, and a deployment may repoint a
+symbolic link such as ``current``. So every path is resolved once, when the user gives it, and only
+the result is kept. Directories get the mode that is asked for, whatever the umask.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from pyswarm.errors import InvalidArgument
+
+SOCKET_PATH_BYTES_MAX = 103  # `sun_path` holds 104 bytes on macOS and 108 on Linux, with a NUL
+PARENT_MODE = 0o755
+
+
+def checked_path(path: str | os.PathLike[str], what: str) -> Path:
+    """Return the absolute path, without symbolic links, of a directory that pyswarm will use.
+    ``what`` names the argument. Raises ``InvalidArgument``."""
+    return Path(os.path.realpath(absolute_path(path, what)))
+
+
+def absolute_path(path: str | os.PathLike[str], what: str) -> Path:
+    """Return the absolute path of a file that its owner may replace, such as a certificate, a
+    socket or a program. Symbolic links are kept. Raises ``InvalidArgument``."""
+    try:
+        text = os.fspath(path)
+    except TypeError:
+        raise InvalidArgument(f"{what} is a path, not {type(path).__name__}") from None
+    if not isinstance(text, str):
+        raise InvalidArgument(f"{what} must be a path of text, not of {type(text).__name__}")
+    if not text or "\0" in text:
+        raise InvalidArgument(f"{what}: a path is not empty, and has no NUL byte")
+    try:
+        os.fsencode(text)
+        return Path(text).absolute()
+    except UnicodeEncodeError as error:
+        raise InvalidArgument(
+            f"{what}: the path {text!r} cannot be encoded as {error.encoding}",
+            hint="use a UTF-8 locale, or set PYTHONUTF8=1",
+        ) from None
+    except FileNotFoundError:
+        raise InvalidArgument(
+            f"{what}: the path {text!r} is relative, and the working directory no longer exists",
+            hint="give an absolute path",
+        ) from None
+
+
+def absolute_socket_path(path: str | os.PathLike[str], what: str) -> str:
+    """Return the absolute path of a Unix socket. A path that would become too long for a socket
+    address is returned as it was given, because only that form can be used."""
+    absolute = str(absolute_path(path, what))
+    return absolute if len(os.fsencode(absolute)) <= SOCKET_PATH_BYTES_MAX else os.fspath(path)
+
+
+def make_directory(path: Path, mode: int = 0o700) -> None:
+    """Create ``path`` with exactly this mode, and its missing parents with mode 0755. Existing
+    directories are left as they are. Raises ``OSError``."""
+    if path.is_dir():
+        return
+    make_directory(path.parent, PARENT_MODE)
+    try:
+        path.mkdir(mode)
+    except FileExistsError:
+        if not path.is_dir():
+            raise
+    else:
+        with suppress(OSError):  # some file systems have no modes
+            path.chmod(mode)
