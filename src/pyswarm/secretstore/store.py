@@ -6,9 +6,9 @@
     store.open("db-password", "web")        # b"hunter2"
     store.open("db-password", "mail")       # PermissionDenied
 
-Payloads are kept encrypted, so that nobody who lists, prints or saves the store sees one. ``dump``
-returns everything but the keys as bytes, for a file; store the keys elsewhere. The rules and error
-messages are the same as in a swarm.
+Payloads are kept encrypted, so listing or printing the store reveals none. ``dump`` returns
+everything but the keys as encrypted, authenticated bytes; store the keys elsewhere. The rules and
+error messages are the same as in a swarm.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import Any
 import attrs
 
 from pyswarm.env import Entropy, Rng, system_entropy
-from pyswarm.errors import InvalidArgument, NotFound, PermissionDenied
+from pyswarm.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError
 from pyswarm.ids import new_id
 from pyswarm.model.objects import Sealed, Secret, Task
 from pyswarm.model.references import check_files
@@ -36,7 +36,7 @@ from pyswarm.secretstore.rules import (
 )
 from pyswarm.secretstore.sealer import Sealer
 
-DUMP_FORMAT = 1
+DUMP_FORMAT = 2  # format 1 encrypted only the payloads
 
 
 class SecretStore:
@@ -205,58 +205,97 @@ class SecretStore:
             self.sealer.forget(key.id)
 
     def dump(self) -> bytes:
-        """Encode everything but the keys, for a file. Payloads stay encrypted."""
+        """Return everything but the keys, encrypted and authenticated with the sealing key."""
         grants = [
             (grantee, attrs.astuple(reference))
             for grantee, references in self._grants.items()
             for reference in references.values()
         ]
         secrets = [_plain(secret) for secret in self._secrets.values()]
-        form = {"format": DUMP_FORMAT, "version": self._version}
-        return json.dumps({**form, "secrets": secrets, "grants": grants}).encode()
+        content = {"version": self._version, "secrets": secrets, "grants": grants}
+        sealed = self.sealer.seal(json.dumps(content).encode())
+        return json.dumps({"format": DUMP_FORMAT, "sealed": _plain_sealed(sealed)}).encode()
 
     @classmethod
-    def load(cls, data: bytes, sealer: Sealer, *, entropy: Entropy = system_entropy) -> SecretStore:
-        """Decode a ``dump``. Raises ``InvalidArgument`` if ``data`` is not one."""
+    def load(
+        cls,
+        data: bytes,
+        sealer: Sealer,
+        *,
+        entropy: Entropy = system_entropy,
+        require_authenticated: bool = False,
+    ) -> SecretStore:
+        """Restore a store from the result of :meth:`dump`.
+
+        Dumps in format 1, which earlier releases wrote, have their names and grants in clear text,
+        so an edit to them cannot be detected. ``require_authenticated`` rejects such dumps.
+
+        Raises ``InvalidArgument`` if ``data`` is not a dump, ``UnknownSealingKey`` if ``sealer``
+        lacks its key, and ``PayloadDamaged`` if it was modified.
+        """
         store = cls(sealer, entropy=entropy)
         try:
-            form = json.loads(data)
-            if form["format"] != DUMP_FORMAT:
-                raise InvalidArgument(f"secrets in format {form['format']} are not readable here")
-            store._version = int(form["version"])
-            for plain in form["secrets"]:
+            content = _content(json.loads(data), sealer, require_authenticated)
+            store._version = int(content["version"])
+            for plain in content["secrets"]:
                 store._keep(_secret(plain))
-            for grantee, fields in form["grants"]:
+            for grantee, fields in content["grants"]:
                 reference = SecretReference(*fields)
                 path = secret_path(reference.target)
                 store._grants.setdefault(grantee, {})[path] = reference
+        except SwarmError:
+            raise
         except (KeyError, TypeError, ValueError):
             raise InvalidArgument("the data is not a dump of a SecretStore") from None
         return store
 
 
+def _content(form: dict[str, Any], sealer: Sealer, require_authenticated: bool) -> Any:
+    """Return the version, secrets and grants of a dump."""
+    if form["format"] == DUMP_FORMAT:
+        return json.loads(sealer.open(_sealed(form["sealed"])))
+    if form["format"] != 1:
+        raise InvalidArgument(
+            f"the dump has format {form['format']}; this version reads up to {DUMP_FORMAT}",
+            hint="load it with the version of pyswarm that wrote it",
+        )
+    if require_authenticated:
+        raise InvalidArgument(
+            "the dump has format 1, whose names and grants are not authenticated",
+            hint="load it once without require_authenticated, check its grants, and dump it again",
+        )
+    return form
+
+
+def _plain_sealed(sealed: Sealed) -> list[Any]:
+    blobs = (sealed.nonce, sealed.ciphertext, sealed.digest)
+    return [sealed.key_id, sealed.length, *(base64.b64encode(blob).decode() for blob in blobs)]
+
+
+def _sealed(plain: list[Any]) -> Sealed:
+    key_id, length, *blobs = plain
+    nonce, ciphertext, digest = (base64.b64decode(blob, validate=True) for blob in blobs)
+    return Sealed(key_id, nonce, ciphertext, length, digest)
+
+
 def _plain(secret: Secret) -> dict[str, Any]:
-    payload = secret.payload
-    assert payload is not None
-    blobs = (payload.nonce, payload.ciphertext, payload.digest)
+    assert secret.payload is not None
     return {
         "id": secret.id,
         "name": secret.spec.name,
         "labels": dict(secret.spec.labels),
         "version": secret.version,
         "at": [secret.created_at, secret.updated_at],
-        "sealed": [payload.key_id, payload.length, *(base64.b64encode(b).decode() for b in blobs)],
+        "sealed": _plain_sealed(secret.payload),
     }
 
 
 def _secret(plain: dict[str, Any]) -> Secret:
-    key_id, length, *blobs = plain["sealed"]
-    nonce, ciphertext, digest = (base64.b64decode(blob, validate=True) for blob in blobs)
     created_at, updated_at = plain["at"]
     return Secret(
         id=plain["id"],
         spec=SecretSpec(name=plain["name"], labels=plain["labels"]),
-        payload=Sealed(key_id, nonce, ciphertext, length, digest),
+        payload=_sealed(plain["sealed"]),
         version=plain["version"],
         created_at=created_at,
         updated_at=updated_at,

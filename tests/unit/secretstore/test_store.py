@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import base64
+import json
+
 import pytest
 
 from pyswarm.env import Rng
 from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, PermissionDenied
 from pyswarm.model.objects import Task
 from pyswarm.model.specs import ContainerSpec, SecretReference, TaskSpec
-from pyswarm.secretstore import SecretStore, UnknownSealingKey
+from pyswarm.secretstore import PayloadDamaged, SecretStore, UnknownSealingKey
 
 
 @pytest.fixture
@@ -100,6 +103,19 @@ def test_dump_holds_no_payload_and_loads_again(store: SecretStore) -> None:
     for garbage in (b"", b"{}", b'{"format": 99}', b"[]", b"\xff"):
         with pytest.raises(InvalidArgument):
             SecretStore.load(garbage, store.sealer)
+
+
+def test_a_dump_hides_names_and_grants_and_detects_edits(store: SecretStore) -> None:
+    store.create("db-password", b"hunter2")
+    store.grant("db-password", "web-frontend")
+    dumped = store.dump()
+    assert b"db-password" not in dumped and b"web-frontend" not in dumped
+    form = json.loads(dumped)
+    ciphertext = bytearray(base64.b64decode(form["sealed"][3]))
+    ciphertext[-30] ^= 1
+    form["sealed"][3] = base64.b64encode(ciphertext).decode()
+    with pytest.raises(PayloadDamaged):
+        SecretStore.load(json.dumps(form).encode(), store.sealer)
 
 
 def test_reseal_moves_everything_to_a_new_key(store: SecretStore) -> None:
