@@ -37,7 +37,7 @@ Offered = dict[str, dict[str, Any]]
 
 
 def main(commit: Path) -> None:
-    git = ["git", "-C", commit, "rev-parse", "--short=7", "HEAD"]
+    git = ["git", "-C", commit, "rev-parse", "--short", "HEAD"]
     name = subprocess.run(git, capture_output=True, text=True, check=True).stdout.strip()
     sources = [commit / "README.md", *commit.glob("docs/*.md"), *commit.glob("examples/*.py")]
     pages = [path.read_text(encoding="utf-8") for path in sources]

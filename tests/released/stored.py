@@ -5,6 +5,8 @@
 
 The archive belongs into the release's folder; ``test_stored.py`` opens it with today's package. The
 nodes end as in a power failure, with tasks that run. Their certificates last nineteen years.
+
+A release runs this file, so it imports by the paths that every release has.
 """
 
 from __future__ import annotations
@@ -21,13 +23,14 @@ import trio
 
 from pyswarm import Cluster
 from pyswarm.agent import TaskContext
-from pyswarm.model import to_dict
+from pyswarm.model import Swarm, to_dict
 from pyswarm.runtime import TlsNetwork
 from pyswarm.runtime.daemon.memory import Addresses, Memory
 from pyswarm.runtime.executors import CallableExecutor
 from pyswarm.runtime.raftnode import RaftNode, run_raft
 from pyswarm.runtime import MemoryTransport
 from pyswarm.runtime.storage import FileDirectory, Identity
+from pyswarm.secretstore import Sealer, SecretStore
 
 CERTIFICATE_S = 19 * 365 * 86_400.0
 MANAGER, WORKER, LOCKED = "127.22.12.1:2377", "127.22.12.2:2377", "127.22.12.3:2377"
@@ -130,6 +133,29 @@ async def fill(cluster: Cluster) -> None:
     await web.wait_converged(timeout=WAIT_S)
 
 
+STACK = """
+services:
+  shop: {image: reader, secrets: [key], networks: [front], deploy: {replicas: 2}}
+secrets: {key: {file: key}}
+networks: {front: {}}
+"""
+
+
+async def fill_format_2(cluster: Cluster) -> None:
+    """A stack with a deployment to roll back to, a schedule, and the new forms of constraints."""
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, "stack.yml").write_text(STACK)
+        for key in ("first", "second"):
+            Path(folder, "key").write_text(key)
+            stack = await cluster.stacks.deploy("store", Path(folder, "stack.yml"))
+            await stack.wait_converged(timeout=WAIT_S)
+    await cluster.services.create("nightly", image="finisher", schedule="0 3 29 2 *")
+    picky = await cluster.services.create(
+        "picky", image="reader", constraints=["node.labels.zone in (a, c)"]
+    )
+    await picky.wait_converged(timeout=WAIT_S)
+
+
 async def swarm(directory: Path) -> dict[str, Any]:
     """A manager with a log, a snapshot and a worker; and a backup of it."""
     async with AsyncExitStack() as nodes:
@@ -149,6 +175,8 @@ async def swarm(directory: Path) -> dict[str, Any]:
         worker = await nodes.enter_async_context(joining)
         await (await manager.nodes.get("worker")).label(zone="a")
         await fill(manager)
+        if hasattr(Swarm, "format"):
+            await fill_format_2(manager)
         await manager.backup(directory / "backup")
         known = await facts(manager)
         await worker.crash()
@@ -224,6 +252,14 @@ async def group(directory: Path) -> list[str]:
     return words[0]
 
 
+def secret_store(directory: Path) -> None:
+    """A dump of a ``SecretStore``. Its key is drawn from ``bytes``, so it is all zeros."""
+    store = SecretStore(Sealer(entropy=bytes))
+    store.create("password", b"hunter4")
+    store.grant("password", "web")
+    (directory / "secrets.dump").write_bytes(store.dump())
+
+
 async def main(target: str) -> None:
     with tempfile.TemporaryDirectory() as made:
         directory = Path(made)
@@ -233,6 +269,7 @@ async def main(target: str) -> None:
             "words": await group(directory),
         }
         await processes(directory)
+        secret_store(directory)
         (directory / "facts.json").write_text(json.dumps(known, indent=1))
         with tarfile.open(target, "w:xz") as archive:
             for path in sorted(directory.iterdir()):

@@ -31,14 +31,19 @@ T = TypeVar("T")
 EXAMPLE = HERE.parents[1] / "examples" / "replicated_dict.py"
 
 
-RELEASES = sorted(HERE.glob("*/sources.tar.xz"))
+FORMATS = {"e0c1718": 1, "b048750f": 2}
+"""The format of each release. All but the newest are in the ``long`` set."""
+
+*OLDER, NEWEST = FORMATS
 
 
-@pytest.fixture(scope="module", params=RELEASES, ids=lambda path: path.parent.name)
+@pytest.fixture(
+    scope="module", params=[NEWEST, *(pytest.param(one, marks=pytest.mark.long) for one in OLDER)]
+)
 def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Where the released package is imported from."""
-    directory = tmp_path_factory.mktemp("release")
-    with tarfile.open(request.param) as archive:
+    directory = tmp_path_factory.mktemp("release") / request.param
+    with tarfile.open(HERE / request.param / "sources.tar.xz") as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # from 3.11.4 on
         archive.extractall(directory)
     return directory
@@ -215,6 +220,21 @@ class Upgrade:
             assert await manager.services() == self.made
 
 
+async def use_features_of_format_2(manager: NewManager, *, is_known: bool) -> None:
+    """They work beside a manager that knows them, and are refused beside one that does not."""
+    services = manager.cluster.services
+    if is_known:
+        await services.create("nightly", image="reader", schedule="@daily")
+        await manager.constrain("early")
+        for name in ("nightly", "early"):
+            await (await services.get(name)).remove()
+        return
+    with pytest.raises(FailedPrecondition, match=r"label pyswarm\.schedule is not known to all"):
+        await services.create("nightly", image="reader", schedule="@daily")
+    with pytest.raises(FailedPrecondition, match="is not known to all managers"):
+        await manager.constrain("early")  # the old one would ignore it
+
+
 async def test_a_swarm_is_upgraded_manager_by_manager(release: Path, tmp_path: Path) -> None:
     """Each version leads the other, and each forwards to the other; nothing is lost."""
     async with trio.open_nursery() as nursery:
@@ -245,12 +265,9 @@ async def test_a_swarm_is_upgraded_manager_by_manager(release: Path, tmp_path: P
             await swarm.start(third)
         assert await swarm.leader() != third  # and an old one a new one
         await swarm.all_work()
-        assert await swarm.managers[first].format() < FORMAT
-        with pytest.raises(FailedPrecondition, match=r"label pyswarm\.schedule is not known to all"):
-            services = swarm.managers[first].cluster.services
-            await services.create("nightly", image="reader", schedule="@daily")
-        with pytest.raises(FailedPrecondition, match="is not known to all managers"):
-            await swarm.managers[first].constrain("early")  # the old one would ignore it
+        old_format = await swarm.managers[first].format()
+        assert old_format == FORMATS[release.name]
+        await use_features_of_format_2(swarm.managers[first], is_known=old_format >= 2)
 
         await swarm.stop(third)
         await swarm.start(third, is_new=True)
@@ -320,7 +337,8 @@ async def test_a_raft_group_is_upgraded_member_by_member(release: Path, tmp_path
         lives = Lives(nursery)
 
         async def start_old(id: int) -> None:
-            running = program(release, EXAMPLE, id, "--ports", *ports, "--dir", tmp_path)
+            example = HERE / release.name / "examples" / EXAMPLE.name
+            running = program(release, example, id, "--ports", *ports, "--dir", tmp_path)
             started = members[id] = await lives.begin(id, running)
             assert await started.line() == "ready"
 

@@ -22,6 +22,8 @@ secrets: {key: {file: key}}
 """
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("release", ["e0c1718"], indirect=True)
 async def test_stacks_begin_when_all_managers_know_them(release: Path, tmp_path: Path) -> None:
     file, key = tmp_path / "stack.yml", tmp_path / "key"
     file.write_text(FILE)

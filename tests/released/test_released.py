@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tomllib
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
@@ -54,6 +53,4 @@ COMPARISONS = {
     "commit", [path.parent for path in HERE.glob("*/names")], ids=lambda path: path.name
 )
 def test_what_was_released_is_there(commit: Path, kind: str) -> None:
-    dropped = tomllib.loads((HERE / "dropped.toml").read_text(encoding="utf-8"))
-    allowed = dropped.get(commit.name, {}).get(kind, {})
-    assert set(COMPARISONS[kind](commit)) == set(allowed), "see docs/contributing.md, Compatibility"
+    assert sorted(COMPARISONS[kind](commit)) == [], "nothing that was released may be dropped"

@@ -13,7 +13,9 @@ import pytest
 import trio
 
 from pyswarm import Cluster, Locked
-from pyswarm.errors import AlreadyExists
+from pyswarm.errors import AlreadyExists, InvalidArgument
+from pyswarm.node.explain import service_note
+from pyswarm.secretstore import Sealer, SecretStore
 from pyswarm.runtime.backup import verify
 from pyswarm.daemon.saved_addresses import Addresses, AddressFile
 from pyswarm.ioutil.capabilities import can_make_namespaces
@@ -85,6 +87,34 @@ async def test_a_swarm(stored: Path) -> None:
             assert (await web.refresh()).spec.task.container.env == ("COLOUR=blue",)
             await goes_on(manager, "hunter2")
             assert await manager.check() == []
+
+
+async def test_stacks_schedules_and_constraints(stored: Path) -> None:
+    if "nightly" not in known(stored, "swarm")["services"]:
+        pytest.skip("this release had none of them")
+    async with opened(stored / "manager", MANAGER) as manager, opened(stored / "worker", WORKER) as worker:
+        picky = await manager.services.get("picky")
+        outcome = await picky.wait_converged(timeout=WAIT_S)
+        assert [task.node_id for task in outcome.tasks] == [worker.node_id]
+
+        nightly = await manager.services.get("nightly")
+        assert "runs next at" in service_note(nightly.value)
+
+        stack = await manager.stacks.get("store")
+        await stack.rollback()
+        await stack.wait_converged(timeout=WAIT_S)
+        task, _ = await (await manager.services.get("store_shop")).running()
+        assert [line.text async for line in task.logs()] == ["/run/secrets/key=first"]
+        assert await manager.check() == []
+
+
+def test_a_secret_store(stored: Path) -> None:
+    if not (dump := stored / "secrets.dump").exists():
+        pytest.skip("not recorded for this release")
+    store = SecretStore.load(dump.read_bytes(), Sealer(entropy=bytes))
+    assert store.open("password", "web") == b"hunter4"
+    with pytest.raises(InvalidArgument, match="not authenticated"):
+        SecretStore.load(dump.read_bytes(), store.sealer, require_authenticated=True)
 
 
 async def test_a_locked_manager(stored: Path) -> None:

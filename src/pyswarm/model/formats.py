@@ -28,8 +28,9 @@ from pyswarm.model.replace import replace
 
 T = TypeVar("T")
 
-FORMAT = 2  # the format of this version. Format 1 is that of the versions that report none.
+FORMAT = 3  # the format of this version. Format 1 is that of the versions that report none.
 FORMAT_LABEL = "pyswarm.format"
+SETTINGS_FORMAT = 2  # the format that introduced settings in service labels
 
 
 def introduced(description: NodeDescription) -> NodeDescription:
@@ -81,7 +82,8 @@ def check_within(value: Any, format: int) -> None:
 def _unknown(value: Any, format: int) -> Iterator[str]:
     """Yield the fields and settings of a request that are newer than ``format``."""
     yield from _beyond(value, format)
-    yield from settings_in(value)
+    if format < SETTINGS_FORMAT:
+        yield from settings_in(value)
 
 
 def _beyond(content: Any, format: int) -> Iterator[str]:

@@ -172,10 +172,11 @@ class Simulation:
     def _add_hosts(self, number: int) -> None:
         """Add the first hosts. The founder has the oldest version, which all others can join."""
         skew = self.faults.clock_skew_max_s
+        old_format = self._rng.child("old-format").choice(range(1, FORMAT))
         for place in range(1, number + 1):
             host = self.world.add_host(f"node-{place}")
             host.clock_skew_s = self._rng.uniform(-skew, skew)
-            host.format = FORMAT - 1 if self._rng.chance(self.faults.old) else FORMAT
+            host.format = old_format if self._rng.chance(self.faults.old) else FORMAT
         hosts = self.world.hosts.values()
         next(iter(hosts)).format = min(host.format for host in hosts)
 

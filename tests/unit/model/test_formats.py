@@ -69,4 +69,4 @@ def test_a_setting_that_is_a_label_needs_the_format_too() -> None:
     request = CreateService(service_spec("web", image="web", pause_after=1))
     check_within(request, FORMAT)
     with pytest.raises(FailedPrecondition, match="pause-after is not known"):
-        check_within(request, FORMAT - 1)
+        check_within(request, 1)
