@@ -20,9 +20,9 @@ from typing import Any
 
 from pyswarm.machine import Effect
 from pyswarm.model import Role, Service, TaskState, UpdateState, service_spec
+from pyswarm.model.change import changed
 from pyswarm.model.requests import CreateService, UpdateService
 from pyswarm.node import PersistLog
-from pyswarm.sdk.changes import changed
 from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store
 

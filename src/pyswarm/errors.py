@@ -62,6 +62,11 @@ class InvalidArgument(SwarmError):
     code = "invalid_argument"
 
 
+class UnknownKeyword(InvalidArgument, TypeError):
+    """A function was called with a keyword that it does not accept. The message suggests the
+    nearest one. Like Python's own error, it is also a ``TypeError``."""
+
+
 class NotFound(SwarmError):
     """The object does not exist."""
 

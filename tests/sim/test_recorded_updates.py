@@ -36,9 +36,9 @@ from pyswarm.env import Rng
 from pyswarm.errors import SwarmError
 from pyswarm.machine import Effect
 from pyswarm.model import PortConfig, Protocol, PublishMode, Role, Service, service_spec
+from pyswarm.model.change import changed
 from pyswarm.model.requests import CreateService, UpdateService, UpdateSwarm
 from pyswarm.node import Published
-from pyswarm.sdk.changes import changed
 from pyswarm.sim.executor import ExecutorFaults, SimulatedExecutor
 from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store

@@ -5,8 +5,10 @@ To add a package, add its row. To widen a row is a decision about the architectu
 
 from __future__ import annotations
 
-VOCABULARY = {"errors", "ids", "env", "machine", "moved", "attrs"}  # every package may import these
-RING_0 = {"errors", "ids", "env", "machine", "durations", "notebook", "model", "document"}
+# Every package may import these.
+VOCABULARY = {"errors", "ids", "env", "keywords", "machine", "moved", "attrs"}
+RING_0 = {"errors", "ids", "env", "keywords", "machine", "durations", "notebook"}
+RING_0 |= {"model", "document"}
 RING_1 = {
     *("raft", "store", "scheduler", "orchestrator", "ipam", "ca", "secretstore", "templating"),
     *("dispatch", "agent", "network", "docker.api", "compose"),
@@ -38,6 +40,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "env": set(),
     "ids": {"errors", "env"},
     "machine": {"errors", "ids", "env", "moved", "attrs"},
+    "keywords": {"errors"},
     "moved": set(),
     "durations": {"attrs"},
     "notebook": set(),
@@ -98,6 +101,8 @@ HARMLESS = {
 }
 # fmt: on
 STDLIB_EXCEPTIONS = {
+    ("keywords", "inspect"): "the signatures of functions",
+    ("model", "os.PathLike"): "a path is accepted in place of a string",
     ("env", "os"): "system_entropy, for parts used alone",
     ("env", "random.Random"): "the generator that Rng wraps",
     ("model", "importlib.import_module"): "names that are imported when first used",

@@ -17,8 +17,9 @@ from pyswarm.compose.mounts import Base, mounts
 from pyswarm.compose.resources import SharedResource, undefined
 from pyswarm.compose.services import DEFAULT_NETWORK, NODES_OWN, Use
 from pyswarm.compose.stack import IMAGE, NAMESPACE
-from pyswarm.model.build import environment, service_spec
+from pyswarm.model.build import KEYWORDS, service_spec
 from pyswarm.model.images import ImageReference
+from pyswarm.model.keyword_rules import environment
 from pyswarm.model.references import named
 from pyswarm.model.resources import Limits, ResourceRequirements, Resources
 from pyswarm.model.specs import (
@@ -46,11 +47,6 @@ NO_PLACEMENT = Placement()
 NO_LIMITS, NO_RESOURCES, NO_REQUIREMENTS = Limits(), Resources(), ResourceRequirements()
 
 ALL = "ALL"
-SAME = (
-    *("user", "hostname", "init", "tty", "read_only", "stop_signal", "stop_grace_period"),
-    *("sysctls", "oom_score_adj", "isolation"),
-)
-"""Keys that are the model's own keywords."""
 
 
 @attrs.frozen
@@ -95,6 +91,8 @@ def spec_of(key: str, said: Mapping[str, Any], origin: Origin, shared: Shared) -
     marked = {NAMESPACE: shared.stack}
     added, dropped = _capabilities(said.get("cap_add", ()), said.get("cap_drop", ()))
     found = {
+        # Keys with the name of a keyword have its meaning, unless they are converted below.
+        **{name: content for name, content in said.items() if name in KEYWORDS},
         **deploy.options(wanted),
         "image": _image(said["image"], origin),
         "command": said.get("entrypoint"),
@@ -117,7 +115,6 @@ def spec_of(key: str, said: Mapping[str, Any], origin: Origin, shared: Shared) -
         "configs": _configs(said, shared.configs),
         "ulimits": [one for _, one in sorted(said.get("ulimits", {}).items())],
         "privileges": Privileges(_credentials(said, shared.configs, origin)),
-        **{one: said.get(one) for one in SAME},
     }
     if "dns" in said or "dns_search" in said:
         found["dns"] = DNSConfig(said.get("dns", ()), said.get("dns_search", ()))

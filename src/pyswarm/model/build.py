@@ -1,21 +1,45 @@
-"""Builds a service spec from keywords, as in docker-py and on Docker's command line.
+"""Declares the keywords of a service, and builds a spec from them.
 
 ``service_spec("web", image="nginx", replicas=3, ports=["8080:80"], env={"A": "b"}, memory="512M")``
-returns the nested :class:`~pyswarm.model.specs.ServiceSpec`. Durations are numbers of seconds or
-texts (``"10s"``), sizes are bytes or texts (``"512M"``), environments are dicts or lists. Every
-part can also be given as its spec object.
+returns the nested :class:`~pyswarm.model.ServiceSpec`. The names are those of docker-py and of
+Docker's command line.
+
+:class:`ServiceOptions` is the only list of the keywords. Each entry has the keyword's type, its
+documentation, and a rule that says which fields of the spec it sets. Creating a service, updating
+one, reading a stack file and suggesting the nearest keyword all follow from that entry.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, TypedDict, Unpack
+from collections.abc import Mapping, Sequence
+from os import PathLike
+from typing import Annotated, Any, Protocol, TypeAlias, TypedDict, TypeVar, Unpack, get_type_hints
 
-import attrs
-
-from pyswarm.errors import InvalidArgument
-from pyswarm.model.host_ports import AUTO, auto_order
-from pyswarm.model.label_settings import with_settings
+from pyswarm.keywords import check_keywords
+from pyswarm.model.keyword_rules import (
+    ENDPOINT,
+    LABELS,
+    LOG_DRIVER,
+    MODE,
+    RESTART,
+    ROLLBACK,
+    UPDATE,
+    Options,
+    Rule,
+    config,
+    container,
+    each,
+    environment,
+    generic_resources,
+    label,
+    network,
+    optional,
+    placement,
+    resources,
+    secret,
+    sets,
+)
+from pyswarm.model.label_settings import OVERLAP, PAUSE_AFTER, SCHEDULE, TIMEZONE
 from pyswarm.model.objects import Config, Network, Secret
 from pyswarm.model.parse import (
     parse_bytes,
@@ -24,34 +48,21 @@ from pyswarm.model.parse import (
     parse_healthcheck,
     parse_mount,
     parse_platform,
-    parse_ports,
     parse_preference,
-    parse_reference,
 )
-from pyswarm.model.resources import (
-    GenericResource,
-    Limits,
-    Platform,
-    ResourceRequirements,
-    Resources,
-)
+from pyswarm.model.resources import GenericResource, Platform
+from pyswarm.model.spec_paths import Path, with_values
 from pyswarm.model.specs import (
     ConfigReference,
     ContainerSpec,
     DNSConfig,
-    EndpointSpec,
-    Global,
-    GlobalJob,
     Healthcheck,
     LogDriver,
     Mount,
     NetworkAttachmentConfig,
-    Placement,
     PortConfig,
     Preference,
     Privileges,
-    Replicated,
-    ReplicatedJob,
     RestartPolicy,
     SecretReference,
     ServiceMode,
@@ -63,319 +74,229 @@ from pyswarm.model.specs import (
 from pyswarm.model.states import EndpointMode, FailureAction, RestartCondition, UpdateOrder
 from pyswarm.model.strings import trimmed
 
-Duration = float | str  # seconds, or a text such as ``"1m30s"``
+T_co = TypeVar("T_co", covariant=True)
 
-Size = int | str  # bytes, or a text such as ``"512M"``
+
+class HandleOf(Protocol[T_co]):
+    """A handle, which is accepted in place of the object that it holds."""
+
+    @property
+    def value(self) -> T_co:
+        """The object."""
+        ...
+
+
+Duration: TypeAlias = float | str
+"""A number of seconds, or a string such as ``"1m30s"``."""
+Size: TypeAlias = int | str
+"""A number of bytes, or a string such as ``"512M"``."""
+Environment: TypeAlias = Mapping[str, str | int | PathLike[str] | None] | Sequence[str]
+SecretLike: TypeAlias = str | Secret | HandleOf[Secret] | SecretReference | Mapping[str, object]
+ConfigLike: TypeAlias = str | Config | HandleOf[Config] | ConfigReference | Mapping[str, object]
+NetworkLike: TypeAlias = str | Network | HandleOf[Network] | NetworkAttachmentConfig
 
 
 class ServiceOptions(TypedDict, total=False):
-    """The keywords of :func:`service_spec`."""
+    """The keywords of ``services.create``, ``services.apply`` and :func:`service_spec`.
 
-    image: str
-    command: Sequence[str]
-    args: Sequence[str]
-    env: Mapping[str, str | None] | Sequence[str]
-    dir: str
-    workdir: str
-    user: str
-    groups: Sequence[str]
-    hostname: str
-    labels: Mapping[str, str]
-    container_labels: Mapping[str, str]
-    mounts: Sequence[str | Mount]
-    secrets: Sequence[str | Secret | SecretReference | Mapping[str, Any]]
-    configs: Sequence[str | Config | ConfigReference | Mapping[str, Any]]
-    networks: Sequence[str | Network | NetworkAttachmentConfig]
-    ports: Sequence[int | str | PortConfig]
-    endpoint_mode: EndpointMode | str
-    stop_signal: str
-    stop_grace_period: Duration
-    healthcheck: Healthcheck | Mapping[str, Any] | str
-    tty: bool
-    open_stdin: bool
-    read_only: bool
-    init: bool
-    hosts: Sequence[str]
-    cap_add: Sequence[str]
-    cap_drop: Sequence[str]
-    sysctls: Mapping[str, str]
-    dns: DNSConfig
-    ulimits: Sequence[Ulimit]
-    privileges: Privileges
-    oom_score_adj: int
-    isolation: str
-    mode: str | ServiceMode
-    replicas: int
-    max_concurrent: int
-    constraints: Sequence[str]
-    preferences: Sequence[str | Preference]
-    max_replicas_per_node: int
-    platforms: Sequence[str | Platform]
-    reserve_cpu: float | str
-    reserve_memory: Size
-    generic: Mapping[str, int] | Sequence[GenericResource]
-    limit_cpu: float | str
-    limit_memory: Size
-    limit_pids: int
-    cpu: float | str
-    memory: Size
-    log_driver: str | LogDriver
-    log_options: Mapping[str, str]
-    restart: RestartPolicy | Mapping[str, Any]
-    restart_condition: RestartCondition | str
-    restart_delay: Duration
-    restart_max_attempts: int
-    restart_window: Duration
-    update: UpdateConfig | Mapping[str, Any]
-    update_parallelism: int
-    update_delay: Duration
-    update_failure_action: FailureAction | str
-    update_monitor: Duration
-    update_max_failure_ratio: float
-    update_order: UpdateOrder | str
-    rollback: UpdateConfig | Mapping[str, Any]
-    rollback_parallelism: int
-    rollback_delay: Duration
-    rollback_failure_action: FailureAction | str
-    rollback_monitor: Duration
-    rollback_max_failure_ratio: float
-    rollback_order: UpdateOrder | str
-    force_update: int
-    pause_after: int | None
-    schedule: str | None
-    timezone: str | None
-    overlap: str | None
+    Durations are seconds or strings (``"10s"``), and sizes are bytes or strings (``"512M"``).
+    """
+
+    # If two keywords set the same field, the one that is declared later wins.
+
+    image: Annotated[str, container("image", trimmed)]
+    """The image. The default, ``"host"``, runs a program that is installed on the node."""
+    command: Annotated[Sequence[str | PathLike[str]], container("command")]
+    """The program and its arguments. It replaces the image's entrypoint."""
+    args: Annotated[Sequence[str | PathLike[str]], container("args")]
+    """Further arguments. They replace the image's command."""
+    env: Annotated[Environment, container("env", environment)]
+    """Environment variables: a mapping or ``KEY=VALUE`` strings. None takes the node's value."""
+    workdir: Annotated[str | PathLike[str], container("dir")]
+    """docker-py's name for ``dir``."""
+    dir: Annotated[str | PathLike[str], container("dir")]
+    """The working directory."""
+    user: Annotated[str, container("user", trimmed)]
+    """The user that runs the program: ``NAME``, ``UID`` or ``UID:GID``."""
+    groups: Annotated[Sequence[str], container("groups", trimmed)]
+    """Supplementary groups of the user."""
+    hostname: Annotated[str, container("hostname", trimmed)]
+    """The host name of each task. It may be a template."""
+    labels: Annotated[Mapping[str, str], LABELS]
+    """Labels of the service."""
+    container_labels: Annotated[Mapping[str, str], container("labels")]
+    """Labels of its containers."""
+    mounts: Annotated[Sequence[str | Mount], container("mounts", each("mounts", parse_mount))]
+    """Volumes and bind mounts, such as ``"data:/var/lib/data"`` or ``"./site:/srv:ro"``."""
+    secrets: Annotated[Sequence[SecretLike], container("secrets", each("secrets", secret))]
+    """Secrets that tasks receive as files: names, handles or ``"source=NAME,target=FILE"``."""
+    configs: Annotated[Sequence[ConfigLike], container("configs", each("configs", config))]
+    """Configs that tasks receive as files, in the same forms as ``secrets``."""
+    networks: Annotated[Sequence[NetworkLike], sets("task.networks", each("networks", network))]
+    """The networks that tasks are attached to: names, ids or handles."""
+    ports: Annotated[Sequence[int | str | PortConfig], ENDPOINT]
+    """Published ports, such as ``"8080:80"``, ``"53/udp"`` or ``"80:80@host"``."""
+    endpoint_mode: Annotated[EndpointMode | str, ENDPOINT]
+    """``"vip"`` (the default) gives the service a virtual IP; ``"dnsrr"`` resolves to its tasks."""
+    stop_signal: Annotated[str, container("stop_signal", trimmed)]
+    """The signal that asks a task to stop. The default is SIGTERM."""
+    stop_grace_period: Annotated[Duration, container("stop_grace_period", optional(parse_duration))]
+    """How long a task may take to stop before it is killed. The default is 10 seconds."""
+    healthcheck: Annotated[
+        Healthcheck | Mapping[str, object] | str,
+        container("healthcheck", optional(parse_healthcheck)),
+    ]
+    """A shell command, or the fields of ``Healthcheck``. ``"NONE"`` disables the image's check."""
+    tty: Annotated[bool, container("tty")]
+    """Whether tasks get a pseudo-terminal."""
+    open_stdin: Annotated[bool, container("open_stdin")]
+    """Whether standard input stays open."""
+    read_only: Annotated[bool, container("read_only")]
+    """Whether the root file system is read-only."""
+    init: Annotated[bool, container("init")]
+    """Whether an init process forwards signals and reaps child processes."""
+    hosts: Annotated[Sequence[str], container("hosts", trimmed)]
+    """Additional lines of ``/etc/hosts``: ``"ADDRESS NAME"``."""
+    cap_add: Annotated[Sequence[str], container("capability_add")]
+    """Linux capabilities to add."""
+    cap_drop: Annotated[Sequence[str], container("capability_drop")]
+    """Linux capabilities to drop."""
+    sysctls: Annotated[Mapping[str, str], container("sysctls")]
+    """Kernel parameters of each task's namespaces."""
+    dns: Annotated[DNSConfig, container("dns")]
+    """Name servers, search domains and resolver options."""
+    ulimits: Annotated[Sequence[Ulimit], container("ulimits")]
+    """Resource limits of the process, as in setrlimit(2)."""
+    privileges: Annotated[Privileges, container("privileges")]
+    """Settings for seccomp, AppArmor and SELinux, and ``no_new_privileges``."""
+    oom_score_adj: Annotated[int, container("oom_score_adj")]
+    """From -1000 to 1000. When memory runs out, the kernel kills higher scores first."""
+    isolation: Annotated[str, container("isolation", trimmed)]
+    """The isolation technology of Windows containers."""
+    mode: Annotated[str | ServiceMode, MODE]
+    """``"replicated"`` (the default), ``"global"``, ``"replicated-job"`` or ``"global-job"``."""
+    replicas: Annotated[int, MODE]
+    """The number of tasks, or the number of completions of a job. The default is 1."""
+    max_concurrent: Annotated[int, MODE]
+    """How many tasks of a replicated job run at once. The default is all of them."""
+    constraints: Annotated[Sequence[str], placement("constraints")]
+    """Conditions that a node must meet, such as ``"node.labels.zone==east"``."""
+    preferences: Annotated[
+        Sequence[str | Preference], placement("preferences", each("preferences", parse_preference))
+    ]
+    """Labels to spread tasks over, such as ``"spread=node.labels.zone"``."""
+    max_replicas_per_node: Annotated[int, placement("max_replicas")]
+    """The largest number of tasks on one node. The default, 0, sets no limit."""
+    platforms: Annotated[
+        Sequence[str | Platform], placement("platforms", each("platforms", parse_platform))
+    ]
+    """The platforms that tasks may run on, such as ``"linux/amd64"``."""
+    cpu: Annotated[float | str, resources("nano_cpus", parse_cpus, "limits", "reservations")]
+    """Sets both ``limit_cpu`` and ``reserve_cpu``."""
+    memory: Annotated[Size, resources("memory_bytes", parse_bytes, "limits", "reservations")]
+    """Sets both ``limit_memory`` and ``reserve_memory``."""
+    reserve_cpu: Annotated[float | str, resources("nano_cpus", parse_cpus, "reservations")]
+    """The number of CPUs that a node must have free for each task."""
+    reserve_memory: Annotated[Size, resources("memory_bytes", parse_bytes, "reservations")]
+    """The memory that a node must have free for each task."""
+    generic: Annotated[
+        Mapping[str, int] | Sequence[GenericResource],
+        resources("generic", generic_resources, "reservations"),
+    ]
+    """Other resources that each task reserves, such as ``{"gpu": 1}``."""
+    limit_cpu: Annotated[float | str, resources("nano_cpus", parse_cpus, "limits")]
+    """The largest number of CPUs that a task may use."""
+    limit_memory: Annotated[Size, resources("memory_bytes", parse_bytes, "limits")]
+    """The most memory that a task may use."""
+    limit_pids: Annotated[int, sets("task.resources.limits.pids")]
+    """The largest number of processes in a task."""
+    log_driver: Annotated[str | LogDriver, LOG_DRIVER]
+    """The log driver, such as ``"json-file"`` or ``"none"``."""
+    log_options: Annotated[Mapping[str, str], LOG_DRIVER]
+    """Options of the log driver, such as ``{"max-size": "10m"}``."""
+    restart: Annotated[RestartPolicy | Mapping[str, object], RESTART]
+    """The whole restart policy. The ``restart_…`` keywords override its fields."""
+    restart_condition: Annotated[RestartCondition | str, RESTART]
+    """When an ended task is replaced: ``"any"`` (the default), ``"on-failure"`` or ``"none"``."""
+    restart_delay: Annotated[Duration, RESTART]
+    """The time before the replacement starts. The default is 5 seconds."""
+    restart_max_attempts: Annotated[int, RESTART]
+    """How often a task is replaced at most. The default, 0, sets no limit."""
+    restart_window: Annotated[Duration, RESTART]
+    """The period in which attempts are counted. The default, 0, counts all of them."""
+    update: Annotated[UpdateConfig | Mapping[str, object], UPDATE]
+    """All settings of rolling updates. The ``update_…`` keywords override its fields."""
+    update_parallelism: Annotated[int, UPDATE]
+    """How many tasks are replaced at once. The default is 1, and 0 replaces all."""
+    update_delay: Annotated[Duration, UPDATE]
+    """The pause between two batches of tasks."""
+    update_failure_action: Annotated[FailureAction | str, UPDATE]
+    """What a failed update does: ``"pause"`` (the default), ``"continue"`` or ``"rollback"``."""
+    update_monitor: Annotated[Duration, UPDATE]
+    """How long each new task is watched for failure."""
+    update_max_failure_ratio: Annotated[float, UPDATE]
+    """The fraction of tasks that may fail before the update counts as failed."""
+    update_order: Annotated[UpdateOrder | str, UPDATE]
+    """``"stop-first"`` (the default), ``"start-first"``, or ``"auto"``, which starts the new task
+    first unless the service publishes a fixed host port."""
+    rollback: Annotated[UpdateConfig | Mapping[str, object], ROLLBACK]
+    """All settings of rollbacks. The ``rollback_…`` keywords override its fields."""
+    rollback_parallelism: Annotated[int, ROLLBACK]
+    """Like ``update_parallelism``, for rollbacks."""
+    rollback_delay: Annotated[Duration, ROLLBACK]
+    """Like ``update_delay``, for rollbacks."""
+    rollback_failure_action: Annotated[FailureAction | str, ROLLBACK]
+    """What a failed rollback does: ``"pause"`` (the default) or ``"continue"``."""
+    rollback_monitor: Annotated[Duration, ROLLBACK]
+    """Like ``update_monitor``, for rollbacks."""
+    rollback_max_failure_ratio: Annotated[float, ROLLBACK]
+    """Like ``update_max_failure_ratio``, for rollbacks."""
+    rollback_order: Annotated[UpdateOrder | str, ROLLBACK]
+    """Like ``update_order``, for rollbacks."""
+    force_update: Annotated[int, sets("task.force_update")]
+    """A counter. Changing it replaces every task, even if nothing else changes."""
+    pause_after: Annotated[int | None, label(PAUSE_AFTER)]
+    """The number of replicas after which an update waits for ``resume()`` or ``rollback()``."""
+    schedule: Annotated[str | None, label(SCHEDULE)]
+    """A cron expression that says when a job runs. The default mode is then a replicated job."""
+    timezone: Annotated[str | None, label(TIMEZONE)]
+    """The time zone of the schedule, such as ``"Europe/Berlin"``. The default is UTC."""
+    overlap: Annotated[str | None, label(OVERLAP)]
+    """What happens if a run is due before the previous one has ended: ``"skip"`` (the default),
+    ``"replace"`` or ``"allow"``."""
 
 
 def service_spec(name: str, **options: Unpack[ServiceOptions]) -> ServiceSpec:
     """Build the spec of a service; :class:`ServiceOptions` lists the keywords.
 
-    ``mode`` is ``"replicated"`` (the default), ``"global"``, ``"replicated-job"`` or
-    ``"global-job"``. For a job, ``replicas`` is the number of completions. ``cpu`` and ``memory``
-    set both limit and reservation. Secrets, configs and networks can be given by name; their ids
-    are looked up when the service is created.
+    Secrets, configs and networks can be given by name. Their ids are looked up when the service is
+    created.
 
     Raises:
         InvalidArgument: a value is invalid.
-        TypeError: a keyword does not exist.
+        UnknownKeyword: a keyword does not exist.
     """
-    unknown = [key for key in options if key not in ServiceOptions.__annotations__]
-    if unknown:
-        raise TypeError(f"service_spec() got an unexpected keyword argument {unknown[0]!r}")
+    check_keywords(service_spec, options)
     given: dict[str, Any] = dict(options)
-    return ServiceSpec(
-        name=trimmed(name),
-        task=_task(given),
-        mode=_mode(given),
-        labels=with_settings(given.get("labels", {}), given),
-        update=_update(given, "update"),
-        rollback=_update(given, "rollback"),
-        endpoint=_endpoint(given),
-    )
+    if given.get("schedule"):
+        given.setdefault("mode", "replicated-job")
+    return with_options(ServiceSpec(trimmed(name), _DEFAULT_TASK), given)
 
 
-def _task(given: dict[str, Any]) -> TaskSpec:
-    log_driver = given.get("log_driver")
-    if isinstance(log_driver, str) or "log_options" in given:
-        log_driver = LogDriver(log_driver or "", given.get("log_options", {}))
-    return TaskSpec(
-        container=_container(given),
-        resources=_resources(given),
-        restart=_restart(given),
-        placement=_placement(given),
-        log_driver=log_driver,
-        networks=tuple(network(each) for each in _each(given, "networks")),
-        force_update=given.get("force_update", 0),
-    )
+def with_options(spec: ServiceSpec, options: Options) -> ServiceSpec:
+    """Return ``spec`` changed by keywords of :class:`ServiceOptions`. All other fields stay."""
+    values: dict[Path, object] = {}
+    for key in sorted(options, key=_POSITIONS.__getitem__):
+        rule = KEYWORDS[key]
+        values |= dict.fromkeys(rule.paths, rule.compute(spec, options, key))
+    return with_values(spec, values)
 
 
-def _container(given: dict[str, Any]) -> ContainerSpec:
-    same: tuple[str, ...] = (
-        "user",
-        "groups",
-        "hostname",
-        "stop_signal",
-        "tty",
-        "open_stdin",
-        "read_only",
-        "init",
-    )
-    same += ("hosts", "sysctls", "dns", "ulimits", "privileges", "oom_score_adj", "isolation")
-    chosen = {key: trimmed(given[key]) for key in same if key in given}
-    if given.get("healthcheck") is not None:
-        chosen["healthcheck"] = parse_healthcheck(given["healthcheck"])
-    grace = given.get("stop_grace_period")
-    return ContainerSpec(
-        image=trimmed(given.get("image", "host")),
-        command=_words(given, "command"),
-        args=_words(given, "args"),
-        env=environment(given.get("env", ())),
-        dir=given.get("dir", given.get("workdir", "")),
-        labels=given.get("container_labels", {}),
-        mounts=tuple(parse_mount(each) for each in _each(given, "mounts")),
-        secrets=tuple(secret(each) for each in _each(given, "secrets")),
-        configs=tuple(config(each) for each in _each(given, "configs")),
-        stop_grace_period=None if grace is None else parse_duration(grace),
-        capability_add=_words(given, "cap_add"),
-        capability_drop=_words(given, "cap_drop"),
-        **chosen,
-    )
+KEYWORDS: dict[str, Rule] = {
+    name: hint.__metadata__[0]
+    for name, hint in get_type_hints(ServiceOptions, include_extras=True).items()
+}
+"""The rule of each keyword."""
 
-
-def environment(env: Mapping[str, str | None] | Iterable[str]) -> tuple[str, ...]:
-    """Return ``("K=V", ...)`` for a dict or list. In a dict, None takes the value from the node."""
-    if isinstance(env, Mapping):
-        return tuple(key if text is None else f"{key}={text}" for key, text in env.items())
-    if isinstance(env, str):
-        raise InvalidArgument(f"env must be a dict or a list of K=V, not {env!r}")
-    return tuple(env)
-
-
-def _resources(given: dict[str, Any]) -> ResourceRequirements:
-    cpu, memory = given.get("cpu", 0), given.get("memory", 0)
-    generic = given.get("generic", ())
-    if isinstance(generic, Mapping):
-        generic = tuple(GenericResource(kind, generic[kind]) for kind in sorted(generic))
-    return ResourceRequirements(
-        limits=Limits(
-            parse_cpus(given.get("limit_cpu", cpu)),
-            parse_bytes(given.get("limit_memory", memory)),
-            given.get("limit_pids", 0),
-        ),
-        reservations=Resources(
-            parse_cpus(given.get("reserve_cpu", cpu)),
-            parse_bytes(given.get("reserve_memory", memory)),
-            generic,
-        ),
-    )
-
-
-def _placement(given: dict[str, Any]) -> Placement:
-    return Placement(
-        constraints=_words(given, "constraints"),
-        preferences=tuple(parse_preference(each) for each in _each(given, "preferences")),
-        max_replicas=given.get("max_replicas_per_node", 0),
-        platforms=tuple(parse_platform(each) for each in _each(given, "platforms")),
-    )
-
-
-def _mode(given: dict[str, Any]) -> ServiceMode:
-    mode = given.get("mode", "replicated-job" if given.get("schedule") else "replicated")
-    replicas = given.get("replicas", 1)
-    if mode == "replicated":
-        return Replicated(replicas)
-    if mode == "replicated-job":
-        return ReplicatedJob(given.get("max_concurrent", replicas), replicas)
-    if isinstance(mode, str) and "replicas" in given:
-        raise InvalidArgument(f"replicas can only be used with replicated modes, not {mode!r}")
-    if mode == "global":
-        return Global()
-    if mode == "global-job":
-        return GlobalJob()
-    if isinstance(mode, (Replicated, Global, ReplicatedJob, GlobalJob)):
-        return mode
-    raise InvalidArgument(
-        f"invalid mode {mode!r}: replicated, global, replicated-job or global-job"
-    )
-
-
-def _restart(given: dict[str, Any]) -> RestartPolicy | None:
-    policy = _combined(given, "restart", ("condition", "delay", "max_attempts", "window"))
-    return policy if policy is None or not isinstance(policy, dict) else RestartPolicy(**policy)
-
-
-def _update(given: dict[str, Any], prefix: str) -> UpdateConfig | None:
-    names = tuple(field.name for field in attrs.fields(UpdateConfig))
-    config = _combined(given, prefix, names)
-    if isinstance(config, dict) and config.get("order") == AUTO:
-        config["order"] = auto_order(_endpoint(given))
-    return config if config is None or not isinstance(config, dict) else UpdateConfig(**config)
-
-
-def _combined(given: dict[str, Any], prefix: str, names: tuple[str, ...]) -> Any:
-    """Combine the keyword ``prefix`` with those of its fields: None, an object or a dict."""
-    whole = given.get(prefix)
-    parts = {name: given[f"{prefix}_{name}"] for name in names if f"{prefix}_{name}" in given}
-    if isinstance(whole, Mapping):
-        parts = {**whole, **parts}
-    elif whole is not None:
-        if parts.get("order") == AUTO:
-            parts["order"] = auto_order(_endpoint(given))
-        return attrs.evolve(whole, **_durations(parts))
-    for name in parts:
-        if name not in names:
-            raise InvalidArgument(f"{prefix} has no {name!r}; it has {', '.join(names)}")
-    return _durations(parts) if parts or whole is not None else None
-
-
-def _durations(parts: dict[str, Any]) -> dict[str, Any]:
-    times = ("delay", "window", "monitor")
-    return {
-        name: parse_duration(content) if name in times and content is not None else content
-        for name, content in parts.items()
-    }
-
-
-def _endpoint(given: dict[str, Any]) -> EndpointSpec | None:
-    ports = tuple(port for each in _each(given, "ports") for port in parse_ports(each))
-    mode = given.get("endpoint_mode")
-    if mode is None and not ports:
-        return None
-    return EndpointSpec(EndpointMode.VIP if mode is None else mode, ports)
-
-
-def network(target: Any) -> NetworkAttachmentConfig:
-    """Build a network attachment from a name, id, object or handle."""
-    if isinstance(target, NetworkAttachmentConfig):
-        return target
-    named = isinstance(target, str)
-    return NetworkAttachmentConfig(trimmed(target) if named else _object(target).id)
-
-
-def secret(ref: Any) -> SecretReference:
-    """Build a secret reference from a name, ``source=NAME,target=FILE,…``, object or mapping."""
-    if isinstance(ref, SecretReference):
-        return ref
-    id, name, more = reference(ref)
-    return SecretReference(id, name, **more)
-
-
-def config(ref: Any) -> ConfigReference:
-    """Build a config reference from a name, ``source=NAME,target=FILE,…``, object or mapping."""
-    if isinstance(ref, ConfigReference):
-        return ref
-    id, name, more = reference(ref)
-    return ConfigReference(id, name, **more)
-
-
-def reference(ref: Any) -> tuple[str, str, dict[str, Any]]:
-    """Return the id of a reference (empty: look it up by name), its name, and its other fields."""
-    if isinstance(ref, str):
-        ref = trimmed(ref)
-        if "=" not in ref:
-            return "", ref, {}
-        ref = parse_reference(ref)
-    if isinstance(ref, Mapping):
-        more = dict(ref)
-        return more.pop("id", ""), more.pop("source", more.pop("name", "")), more
-    obj = _object(ref)
-    return obj.id, obj.spec.name, {}
-
-
-def _object(handle: Any) -> Any:
-    obj = getattr(handle, "value", handle)
-    if not isinstance(obj, (Secret, Config, Network)):
-        raise InvalidArgument(f"not a name, an object or a reference: {handle!r}")
-    return obj
-
-
-def _words(given: dict[str, Any], key: str) -> Any:
-    """Return a list of texts, which the spec's class will check."""
-    return given.get(key, ())
-
-
-def _each(given: dict[str, Any], key: str) -> Iterable[Any]:
-    content = given.get(key, ())
-    if isinstance(content, (str, bytes, Mapping)) or not isinstance(content, Iterable):
-        raise InvalidArgument(f"{key} must be a list, not {content!r}")
-    return content
+_POSITIONS = {name: position for position, name in enumerate(KEYWORDS)}
+_DEFAULT_TASK = TaskSpec(ContainerSpec("host"))

@@ -1,124 +1,232 @@
-"""The add and remove options of an update: ``env_add=…``, ``publish_rm=…``, ``secret_add=…``.
+"""Changes a service's spec by keywords: ``update(image="v2", env_add={"A": "1"})``.
 
-Each option changes one list or mapping of a service's spec and leaves the rest alone. Entries are
-identified by a *key*: the name of a variable, the target of a mount, the published port. Adding an
-entry whose key exists replaces it, where Docker does so too. Removals are applied first, so one
-update can rotate a secret: ``secret_rm=["key"]``, ``secret_add=[{"source": "key_v2", "target":
-"key"}]``.
+The keywords of a new service replace their fields, and everything else stays. In addition, Docker's
+add and remove options (``env_add``, ``publish_rm``) change single entries of a list or mapping.
+Entries are identified by a *key*: the name of a variable, the target of a mount, the published
+port. Adding an entry whose key exists replaces it, where Docker does so too. Removals are applied
+first, so one update can rotate a secret: ``secret_rm=["key"]``, ``secret_add=[{"source": "key_v2",
+"target": "key"}]``.
 
-Contradictions are refused before anything changes: an entry both removed and added unchanged, a
+Contradictions are rejected before anything changes: an entry both removed and added unchanged, a
 duplicate, a list given both as a whole and by these options, or the removal of a missing entry.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, TypedDict
+from operator import attrgetter
+from typing import Annotated, Any, TypeAlias, TypedDict, get_type_hints
 
 import attrs
 
 from pyswarm.errors import InvalidArgument, NotFound
-from pyswarm.model import build
-from pyswarm.model.objects import Config, Network, Secret
+from pyswarm.keywords import unknown_keyword
+from pyswarm.model.build import (
+    KEYWORDS,
+    ConfigLike,
+    Duration,
+    Environment,
+    NetworkLike,
+    SecretLike,
+    ServiceOptions,
+    with_options,
+)
+from pyswarm.model.keyword_rules import config, environment, network, reference, secret
 from pyswarm.model.parse import parse_mount, parse_ports, parse_preference
 from pyswarm.model.references import named, renamed
 from pyswarm.model.resources import GenericResource
+from pyswarm.model.spec_paths import Path, value_at, with_values
 from pyswarm.model.specs import (
     ConfigReference,
-    DNSConfig,
-    EndpointSpec,
     Mount,
-    NetworkAttachmentConfig,
     PortConfig,
     Preference,
     SecretReference,
     ServiceSpec,
     Ulimit,
 )
+from pyswarm.model.states import FailureAction, UpdateOrder
 from pyswarm.model.strings import trimmed
 
-Path = tuple[str, ...]
+Names: TypeAlias = Sequence[str] | str
+Pairs: TypeAlias = Mapping[str, str] | Sequence[str] | str
+Preferences: TypeAlias = Sequence[str | Preference] | str | Preference
+Ports: TypeAlias = Sequence[int | str | PortConfig] | int | str | PortConfig
 
 
 class ChangeForms(TypedDict, total=False):
-    """The keywords. A single text counts as a list of one."""
+    """The add and remove options. A single value is accepted in place of a list."""
 
-    env_add: Mapping[str, str | None] | Sequence[str] | str
-    env_rm: Sequence[str] | str
-    label_add: Mapping[str, str] | Sequence[str] | str
-    label_rm: Sequence[str] | str
-    container_label_add: Mapping[str, str] | Sequence[str] | str
-    container_label_rm: Sequence[str] | str
-    sysctl_add: Mapping[str, str] | Sequence[str] | str
-    sysctl_rm: Sequence[str] | str
-    constraint_add: Sequence[str] | str
-    constraint_rm: Sequence[str] | str
-    placement_pref_add: Sequence[str | Preference] | str | Preference
-    placement_pref_rm: Sequence[str | Preference] | str | Preference
-    publish_add: Sequence[int | str | PortConfig] | int | str | PortConfig
-    publish_rm: Sequence[int | str | PortConfig] | int | str | PortConfig
-    mount_add: Sequence[str | Mount] | str | Mount
-    mount_rm: Sequence[str] | str
-    network_add: Sequence[str | Network | NetworkAttachmentConfig] | str
-    network_rm: Sequence[str | Network] | str
-    secret_add: Sequence[str | Secret | SecretReference | Mapping[str, Any]] | str
-    secret_rm: Sequence[str | Secret] | str
-    config_add: Sequence[str | Config | ConfigReference | Mapping[str, Any]] | str
-    config_rm: Sequence[str | Config] | str
-    group_add: Sequence[str] | str
-    group_rm: Sequence[str] | str
-    host_add: Sequence[str] | str
-    host_rm: Sequence[str] | str
-    dns_add: Sequence[str] | str
-    dns_rm: Sequence[str] | str
-    dns_search_add: Sequence[str] | str
-    dns_search_rm: Sequence[str] | str
-    dns_option_add: Sequence[str] | str
-    dns_option_rm: Sequence[str] | str
-    ulimit_add: Sequence[str | Ulimit] | str | Ulimit
-    ulimit_rm: Sequence[str] | str
-    generic_resource_add: Mapping[str, int] | Sequence[str | GenericResource] | str
-    generic_resource_rm: Sequence[str] | str
+    env_add: Annotated[
+        Environment | str, ListOption("environment variable", "env", _variable, _variable_name)
+    ]
+    """Environment variables to set."""
+    env_rm: Names
+    """Names of environment variables to remove."""
+    label_add: Annotated[Pairs, ListOption("label", "labels", _pair, _first, is_mapping=True)]
+    """Labels of the service to set."""
+    label_rm: Names
+    """Keys of labels to remove."""
+    container_label_add: Annotated[
+        Pairs, ListOption("container label", "container_labels", _pair, _first, is_mapping=True)
+    ]
+    """Labels of the containers to set."""
+    container_label_rm: Names
+    """Keys of container labels to remove."""
+    sysctl_add: Annotated[Pairs, ListOption("sysctl", "sysctls", _pair, _first, is_mapping=True)]
+    """Kernel parameters to set."""
+    sysctl_rm: Names
+    """Names of kernel parameters to remove."""
+    constraint_add: Annotated[Names, ListOption("constraint", "constraints")]
+    """Constraints to add."""
+    constraint_rm: Names
+    """Constraints to remove."""
+    placement_pref_add: Annotated[
+        Preferences,
+        ListOption(
+            "placement preference", "preferences", _one(parse_preference), removed=parse_preference
+        ),
+    ]
+    """Placement preferences to add."""
+    placement_pref_rm: Preferences
+    """Placement preferences to remove."""
+    publish_add: Annotated[
+        Ports,
+        ListOption(
+            "published port",
+            "ports",
+            parse_ports,
+            _port_key,
+            _removed_port,
+            field="ports",
+            is_value=False,
+            replaces=False,
+        ),
+    ]
+    """Ports to publish."""
+    publish_rm: Ports
+    """Ports to stop publishing, by their target port and protocol."""
+    mount_add: Annotated[
+        Sequence[str | Mount] | str | Mount,
+        ListOption("mount", "mounts", _one(parse_mount), _target, _removed_mount, is_value=False),
+    ]
+    """Mounts to add. Each replaces a mount with the same target."""
+    mount_rm: Names
+    """Targets of mounts to remove."""
+    network_add: Annotated[
+        Sequence[NetworkLike] | NetworkLike,
+        ListOption(
+            "network",
+            "networks",
+            _one(network),
+            _target,
+            _removed_network,
+            is_value=False,
+            replaces=False,
+        ),
+    ]
+    """Networks to attach."""
+    network_rm: Sequence[NetworkLike] | NetworkLike
+    """Networks to detach."""
+    secret_add: Annotated[Sequence[SecretLike] | SecretLike, _references("secret", secret)]
+    """Secrets to add."""
+    secret_rm: Sequence[SecretLike] | SecretLike
+    """Secrets to remove."""
+    config_add: Annotated[Sequence[ConfigLike] | ConfigLike, _references("config", config)]
+    """Configs to add."""
+    config_rm: Sequence[ConfigLike] | ConfigLike
+    """Configs to remove."""
+    group_add: Annotated[Names, ListOption("group", "groups")]
+    """Supplementary groups to add."""
+    group_rm: Names
+    """Supplementary groups to remove."""
+    host_add: Annotated[Names, ListOption("host entry", "hosts")]
+    """Lines to add to ``/etc/hosts``."""
+    host_rm: Names
+    """Lines to remove from ``/etc/hosts``."""
+    dns_add: Annotated[Names, ListOption("name server", "dns", field="nameservers")]
+    """Name servers to add."""
+    dns_rm: Names
+    """Name servers to remove."""
+    dns_search_add: Annotated[Names, ListOption("search domain", "dns", field="search")]
+    """Search domains to add."""
+    dns_search_rm: Names
+    """Search domains to remove."""
+    dns_option_add: Annotated[Names, ListOption("DNS option", "dns", field="options")]
+    """Resolver options to add."""
+    dns_option_rm: Names
+    """Resolver options to remove."""
+    ulimit_add: Annotated[
+        Sequence[str | Ulimit] | str | Ulimit,
+        ListOption("ulimit", "ulimits", _ulimit, attrgetter("name")),
+    ]
+    """Resource limits to set, such as ``"nofile=1024:2048"``."""
+    ulimit_rm: Names
+    """Names of resource limits to remove."""
+    generic_resource_add: Annotated[
+        Mapping[str, int] | Sequence[str | GenericResource] | str,
+        ListOption("generic resource", "generic", _generic, attrgetter("kind")),
+    ]
+    """Generic resources to reserve, such as ``"gpu=2"``."""
+    generic_resource_rm: Names
+    """Kinds of generic resources to stop reserving."""
 
 
-@attrs.frozen
-class ListOption:
-    """One list or mapping of a spec that can be changed: its content, its place and its keys.
+class ServiceChanges(ServiceOptions, ChangeForms, total=False):
+    """The keywords of ``service.update``: those of a new service, the add and remove options, and
+    short names for the settings of the rolling update."""
 
-    ``is_value``: the key is the whole entry, or an added entry replaces the one with its key.
-    Removing and adding the same key is then always a contradiction.
+    parallelism: int
+    """Short for ``update_parallelism``."""
+    delay: Duration
+    """Short for ``update_delay``."""
+    failure_action: FailureAction | str
+    """Short for ``update_failure_action``."""
+    monitor: Duration
+    """Short for ``update_monitor``."""
+    max_failure_ratio: float
+    """Short for ``update_max_failure_ratio``."""
+    order: UpdateOrder | str
+    """Short for ``update_order``."""
+    force: bool
+    """Replace every task even if nothing else changes, which also spreads the tasks again."""
+
+
+def changed(
+    spec: ServiceSpec,
+    changes: Mapping[str, Any],
+    *,
+    network_id: Callable[[str], str] = lambda name: name,
+) -> ServiceSpec:
+    """Return ``spec`` changed by keywords of :class:`ServiceChanges`.
+
+    ``network_id`` returns the id of a network from its name or id.
+
+    Raises:
+        InvalidArgument: a value is invalid, or two keywords contradict each other.
+        NotFound: an entry to remove does not exist.
+        UnknownKeyword: a keyword does not exist.
     """
+    for key in changes:
+        if key not in ServiceChanges.__annotations__:
+            raise unknown_keyword("update", key, ServiceChanges.__annotations__)
+    plain, forms = split_forms(changes)
+    force = plain.pop("force", False)
+    if not isinstance(force, bool):
+        raise InvalidArgument(f"force must be True or False, not {force!r}")
+    options = {key if key in KEYWORDS else f"update_{key}": plain[key] for key in plain}
+    spec = with_options(apply_forms(spec, forms, network_id=network_id), options)
+    if force:
+        spec = with_options(spec, {"force_update": spec.task.force_update + 1})
+    return spec
 
-    what: str
-    path: Path
-    whole: str
-    parse: Callable[[Any], Iterable[Any]]
-    key: Callable[[Any], Any]
-    removed: Callable[[Any], Any] = lambda item: item
-    is_value: bool = True
-    is_mapping: bool = False
-    replaces: bool = True
 
-    def entries(self, item: Any) -> tuple[Any, ...]:
-        """Convert an argument to entries. Raises ``InvalidArgument`` if it is invalid."""
-        try:
-            return tuple(self.parse(item))
-        except (TypeError, ValueError, AttributeError):
-            raise InvalidArgument(f"invalid {self.what}: {type(item).__name__}") from None
-
-    def removal_key(self, item: Any) -> Any:
-        """Return the key of an entry to remove."""
-        try:
-            key = self.removed(item)
-            dict.fromkeys((key,))  # raises TypeError unless it is hashable
-        except (TypeError, ValueError, AttributeError):
-            raise InvalidArgument(f"invalid {self.what}: {type(item).__name__}") from None
-        return key
+# -- the add and remove options
 
 
 def _text(item: Any) -> tuple[str]:
     if not isinstance(item, str) or not item:
-        raise InvalidArgument(f"expected a text, not {item!r}")
+        raise InvalidArgument(f"expected a string, not {item!r}")
     return (item,)
 
 
@@ -134,7 +242,7 @@ def _pair(item: Any) -> tuple[tuple[str, str]]:
 
 def _variable(item: Any) -> tuple[str, ...]:
     if isinstance(item, tuple):
-        item = build.environment({item[0]: item[1]})[0]
+        item = environment({item[0]: item[1]})[0]
     if not isinstance(item, str) or not item.partition("=")[0]:
         raise InvalidArgument(f"expected NAME=VALUE, not {item!r}")
     return (item,)
@@ -159,11 +267,11 @@ def _removed_name(item: Any) -> str:
         return named(item).name
     if isinstance(item, str):
         return trimmed(item)
-    return str(build.reference(item)[1])
+    return str(reference(item)[1])
 
 
 def _removed_network(item: Any) -> str:
-    return build.network(item).target
+    return network(item).target
 
 
 def _ulimit(item: Any) -> tuple[Ulimit]:
@@ -199,70 +307,81 @@ def _first(pair: Any) -> Any:
     return pair[0]
 
 
-CONTAINER = ("task", "container")
-PLACEMENT = ("task", "placement")
-_DNS = (*CONTAINER, "dns")
+def _one(parse: Callable[[Any], object]) -> Callable[[Any], tuple[object]]:
+    return lambda item: (parse(item),)
+
+
+def _variable_name(item: str) -> str:
+    return item.partition("=")[0]
+
+
+def _target(item: Any) -> Any:
+    return item.target
+
+
+@attrs.frozen
+class ListOption:
+    """A list or mapping of a spec whose entries can be added and removed.
+
+    ``keyword`` is the keyword that replaces the whole list, or the part whose ``field`` it is.
+    ``parse`` converts an argument to entries, ``key`` returns the key of an entry, and ``removed``
+    returns the key that an argument of the remove option names.
+
+    ``is_value`` means that the key is the whole entry, or that an added entry replaces the one with
+    its key. Removing and adding the same key is then always a contradiction.
+    """
+
+    what: str
+    keyword: str
+    parse: Callable[[Any], Iterable[Any]] = _text
+    key: Callable[[Any], Any] = _itself
+    removed: Callable[[Any], Any] = _itself
+    field: str = ""
+    is_value: bool = True
+    is_mapping: bool = False
+    replaces: bool = True
+
+    @property
+    def path(self) -> Path:
+        """The path of the list in the spec."""
+        (path,) = KEYWORDS[self.keyword].paths
+        return (*path, self.field) if self.field else path
+
+    def entries(self, item: Any) -> tuple[Any, ...]:
+        """Convert an argument to entries. Raises ``InvalidArgument`` if it is invalid."""
+        try:
+            return tuple(self.parse(item))
+        except (TypeError, ValueError, AttributeError):
+            raise InvalidArgument(f"invalid {self.what}: {type(item).__name__}") from None
+
+    def removal_key(self, item: Any) -> Any:
+        """Return the key of an entry to remove."""
+        try:
+            key = self.removed(item)
+            dict.fromkeys((key,))  # raises TypeError unless it is hashable
+        except (TypeError, ValueError, AttributeError):
+            raise InvalidArgument(f"invalid {self.what}: {type(item).__name__}") from None
+        return key
+
+
+def _references(kind: str, parse: Callable[[Any], object]) -> ListOption:
+    return ListOption(
+        kind,
+        f"{kind}s",
+        _one(parse),
+        lambda ref: named(ref).name,
+        _removed_name,
+        is_value=False,
+        replaces=False,
+    )
+
 
 LIST_OPTIONS: dict[str, ListOption] = {
-    "env": ListOption(
-        "environment variable",
-        (*CONTAINER, "env"),
-        "env",
-        _variable,
-        lambda item: item.partition("=")[0],
-    ),
-    "label": ListOption("label", ("labels",), "labels", _pair, _first, is_mapping=True),
-    "container_label": ListOption(
-        "container label", (*CONTAINER, "labels"), "container_labels", _pair, _first,
-        is_mapping=True,
-    ),
-    "sysctl": ListOption(
-        "sysctl", (*CONTAINER, "sysctls"), "sysctls", _pair, _first, is_mapping=True
-    ),
-    "constraint": ListOption(
-        "constraint", (*PLACEMENT, "constraints"), "constraints", _text, _itself
-    ),
-    "placement_pref": ListOption(
-        "placement preference", (*PLACEMENT, "preferences"), "preferences",
-        lambda item: (parse_preference(item),), _itself, parse_preference,
-    ),
-    "publish": ListOption(
-        "published port", ("endpoint", "ports"), "ports", parse_ports, _port_key, _removed_port,
-        is_value=False, replaces=False,
-    ),
-    "mount": ListOption(
-        "mount", (*CONTAINER, "mounts"), "mounts", lambda item: (parse_mount(item),),
-        lambda mount: mount.target, _removed_mount, is_value=False,
-    ),
-    "network": ListOption(
-        "network", ("task", "networks"), "networks", lambda item: (build.network(item),),
-        lambda config: config.target, _removed_network, is_value=False, replaces=False,
-    ),
-    "secret": ListOption(
-        "secret", (*CONTAINER, "secrets"), "secrets", lambda item: (build.secret(item),),
-        lambda ref: named(ref).name, _removed_name, is_value=False, replaces=False,
-    ),
-    "config": ListOption(
-        "config", (*CONTAINER, "configs"), "configs", lambda item: (build.config(item),),
-        lambda ref: named(ref).name, _removed_name, is_value=False, replaces=False,
-    ),
-    "group": ListOption("group", (*CONTAINER, "groups"), "groups", _text, _itself),
-    "host": ListOption("host entry", (*CONTAINER, "hosts"), "hosts", _text, _itself),
-    "dns": ListOption("name server", (*_DNS, "nameservers"), "dns", _text, _itself),
-    "dns_search": ListOption("search domain", (*_DNS, "search"), "dns", _text, _itself),
-    "dns_option": ListOption("DNS option", (*_DNS, "options"), "dns", _text, _itself),
-    "ulimit": ListOption(
-        "ulimit", (*CONTAINER, "ulimits"), "ulimits", _ulimit, lambda limit: limit.name
-    ),
-    "generic_resource": ListOption(
-        "generic resource", ("task", "resources", "reservations", "generic"), "generic",
-        _generic, lambda resource: resource.kind,
-    ),
-}  # fmt: skip
-"""Name → option. The keywords of :class:`ChangeForms` are these names with ``_add`` and ``_rm``."""
-
-ABSENT: dict[Path, Any] = {("endpoint",): EndpointSpec(), _DNS: DNSConfig()}
-"""The value of an optional part of a spec before its first entry."""
+    name.removesuffix("_add"): hint.__metadata__[0]
+    for name, hint in get_type_hints(ChangeForms, include_extras=True).items()
+    if name.endswith("_add")
+}
+"""The options by their names without ``_add`` and ``_rm``."""
 
 
 def split_forms(options: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
@@ -272,7 +391,7 @@ def split_forms(options: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, A
     forms = {key: content for key, content in options.items() if key in ChangeForms.__annotations__}
     plain = {key: content for key, content in options.items() if key not in forms}
     for key in forms:
-        whole = LIST_OPTIONS[_name(key)].whole
+        whole = LIST_OPTIONS[_name(key)].keyword
         if whole in plain:
             raise InvalidArgument(
                 f"{whole} and {key} contradict each other",
@@ -306,7 +425,7 @@ def apply_forms(
 def form_networks(forms: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the names or ids of the networks in ``network_add`` and ``network_rm``."""
     keys = ("network_add", "network_rm")
-    return tuple(build.network(item).target for key in keys for item in _items(forms.get(key, ())))
+    return tuple(network(item).target for key in keys for item in _items(forms.get(key, ())))
 
 
 def _name(key: str) -> str:
@@ -314,7 +433,7 @@ def _name(key: str) -> str:
 
 
 def _items(content: Any) -> list[Any]:
-    """Return the argument as a list: the pairs of a mapping, or a single text or object."""
+    """Return the argument as a list: the pairs of a mapping, or a single string or object."""
     if isinstance(content, Mapping):
         return [content] if "source" in content or "name" in content else list(content.items())
     if isinstance(content, (str, bytes, int)) or not isinstance(content, Iterable):
@@ -339,8 +458,7 @@ def _changed(
         else:
             kept.append(item)
     content = dict(kept) if form.is_mapping else tuple(kept)
-    result: ServiceSpec = put(spec, form.path, content)
-    return result
+    return with_values(spec, {form.path: content})
 
 
 def _check(
@@ -384,13 +502,9 @@ def _plain(ref: Any, name: str) -> Any:
 
 
 def _present(spec: ServiceSpec, form: ListOption) -> list[Any]:
-    content: Any = spec
-    for depth, name in enumerate(form.path):
-        content = getattr(content, name)
-        if content is None:
-            if form.path[: depth + 1] == CONTAINER:
-                raise InvalidArgument(f"service {spec.name} has no containers to change")
-            return []
+    if "container" in form.path and spec.task.container is None:
+        raise InvalidArgument(f"service {spec.name} has no containers to change")
+    content = value_at(spec, form.path) or {}
     return list(content.items() if form.is_mapping else content)
 
 
@@ -400,14 +514,3 @@ def _shown(key: Any) -> str:
     if isinstance(key, tuple):
         return f"{key[0]}/{key[1]}"
     return str(key)
-
-
-def put(value: Any, path: Path, content: Any, _above: Path = ()) -> Any:
-    """Return ``value`` with ``content`` at ``path``, creating missing parts."""
-    name, *rest = path
-    if rest:
-        inner = getattr(value, name)
-        if inner is None:
-            inner = ABSENT[(*_above, name)]
-        content = put(inner, tuple(rest), content, (*_above, name))
-    return attrs.evolve(value, **{name: content})

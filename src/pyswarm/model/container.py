@@ -6,12 +6,11 @@ import attrs
 
 from pyswarm.model.labels import Labels, no_labels
 from pyswarm.model.states import MountType
-from pyswarm.model.value import value
+from pyswarm.model.value import Spec
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class Healthcheck:
+@attrs.frozen(weakref_slot=False, repr=False)
+class Healthcheck(Spec):
     """A health check: ``("CMD", …)`` or ``("CMD-SHELL", text)``. 0 means Docker's default."""
 
     test: tuple[str, ...] = ()
@@ -26,9 +25,8 @@ PROPAGATIONS = ("rprivate", "private", "rshared", "shared", "rslave", "slave")
 """The words of mount(8). The first is the default."""
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class BindOptions:
+@attrs.frozen(weakref_slot=False, repr=False)
+class BindOptions(Spec):
     """Options for mounting a directory of the node."""
 
     propagation: str = ""
@@ -38,9 +36,8 @@ class BindOptions:
     read_only_force_recursive: bool = False
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class VolumeOptions:
+@attrs.frozen(weakref_slot=False, repr=False)
+class VolumeOptions(Spec):
     """Options for a volume that does not exist yet. ``subpath`` is the part of it to mount."""
 
     no_copy: bool = False
@@ -50,9 +47,8 @@ class VolumeOptions:
     subpath: str = ""
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class TmpfsOptions:
+@attrs.frozen(weakref_slot=False, repr=False)
+class TmpfsOptions(Spec):
     """A directory in memory: its size (0: unlimited) and mode (0: 1777)."""
 
     size_bytes: int = 0
@@ -60,9 +56,8 @@ class TmpfsOptions:
     options: str = ""
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class Mount:
+@attrs.frozen(weakref_slot=False, repr=False)
+class Mount(Spec):
     """A mount at ``target`` in a task: a volume, a directory of the node (bind), or memory."""
 
     target: str
@@ -75,9 +70,8 @@ class Mount:
     tmpfs: TmpfsOptions | None = None
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class SecretReference:
+@attrs.frozen(weakref_slot=False, repr=False)
+class SecretReference(Spec):
     """A secret as a file of a task. ``target`` is in ``/run/secrets``; default: its name."""
 
     secret_id: str
@@ -88,9 +82,8 @@ class SecretReference:
     mode: int = 0o444
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class ConfigReference:
+@attrs.frozen(weakref_slot=False, repr=False)
+class ConfigReference(Spec):
     """A config as a file of a task. ``target`` is relative to ``/``; default: its name."""
 
     config_id: str
@@ -102,9 +95,8 @@ class ConfigReference:
     runtime: bool = False
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class DNSConfig:
+@attrs.frozen(weakref_slot=False, repr=False)
+class DNSConfig(Spec):
     """The contents of a task's ``/etc/resolv.conf``."""
 
     nameservers: tuple[str, ...] = ()
@@ -112,9 +104,8 @@ class DNSConfig:
     options: tuple[str, ...] = ()
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class Ulimit:
+@attrs.frozen(weakref_slot=False, repr=False)
+class Ulimit(Spec):
     """A limit of getrlimit(2) for a task, by its short name (``nofile``); -1: unlimited."""
 
     name: str
@@ -122,9 +113,8 @@ class Ulimit:
     hard: int
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class CredentialSpec:
+@attrs.frozen(weakref_slot=False, repr=False)
+class CredentialSpec(Spec):
     """A managed Windows account, from one of three sources."""
 
     file: str = ""
@@ -132,9 +122,8 @@ class CredentialSpec:
     config: str = ""
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class SELinuxContext:
+@attrs.frozen(weakref_slot=False, repr=False)
+class SELinuxContext(Spec):
     """The SELinux label of a task."""
 
     disable: bool = False
@@ -144,9 +133,8 @@ class SELinuxContext:
     level: str = ""
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class Privileges:
+@attrs.frozen(weakref_slot=False, repr=False)
+class Privileges(Spec):
     """Kernel privileges that a task has in addition to the usual ones, or lacks."""
 
     credential_spec: CredentialSpec | None = None
@@ -157,9 +145,8 @@ class Privileges:
     no_new_privileges: bool = False
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class ContainerSpec:
+@attrs.frozen(weakref_slot=False, repr=False)
+class ContainerSpec(Spec):
     """The program to run: ``command`` replaces the image's entrypoint, ``args`` its command."""
 
     image: str

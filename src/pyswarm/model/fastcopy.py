@@ -22,7 +22,7 @@ def twin_of(cls: type) -> type:
     twin = _twins.get(cls)
     if twin is None:
         slots = vars(cls)["__slots__"]
-        twin = type(f"Mutable{cls.__name__}", (), {"__slots__": slots})
+        twin = type(f"Mutable{cls.__name__}", cls.__bases__, {"__slots__": slots})
         _twins[cls] = twin
     return twin
 

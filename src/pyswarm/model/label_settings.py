@@ -6,12 +6,11 @@ older version keep them. In Python each setting also has a keyword.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from difflib import get_close_matches
-from typing import Any
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.labels import FrozenDict, Labels
+from pyswarm.model.labels import Labels
 from pyswarm.model.schedule import Schedule, known_schedule, parse_schedule
 from pyswarm.model.specs import GlobalJob, ReplicatedJob, ServiceSpec
 
@@ -26,32 +25,17 @@ OVERLAP = "pyswarm.schedule.overlap"
 
 OVERLAPS = ("skip", "replace", "allow")
 
-KEYWORDS: dict[str, str] = {
-    "pause_after": PAUSE_AFTER,
-    "schedule": SCHEDULE,
-    "timezone": TIMEZONE,
-    "overlap": OVERLAP,
-}
-"""Keyword → label."""
+SETTINGS: tuple[str, ...] = (PAUSE_AFTER, SCHEDULE, TIMEZONE, OVERLAP)
+"""All labels that are settings."""
 
 _JOBS = (ReplicatedJob, GlobalJob)
 _FAMILIES = ("pyswarm.update.", SCHEDULE)
 """Labels with these prefixes are settings: a mistyped one is refused, as it would do nothing."""
 
 
-def with_settings(labels: Labels, options: Mapping[str, Any]) -> Labels:
-    """Return ``labels`` with the settings among the keywords ``options``; None removes one."""
-    chosen = {KEYWORDS[key]: options[key] for key in KEYWORDS if key in options}
-    if not chosen:
-        return labels
-    kept = {key: text for key, text in labels.items() if key not in chosen}
-    kept.update({key: str(content) for key, content in chosen.items() if content is not None})
-    return FrozenDict(kept)
-
-
 def own_settings(labels: Labels) -> dict[str, str]:
     """Return the ``labels`` that are settings."""
-    return {key: text for key, text in labels.items() if key in KEYWORDS.values()}
+    return {key: text for key, text in labels.items() if key in SETTINGS}
 
 
 def settings_in(body: object) -> Iterator[str]:
@@ -83,7 +67,7 @@ def overlap_of(spec: ServiceSpec) -> str:
 
 def check_settings(spec: ServiceSpec) -> None:
     """Raise ``InvalidArgument`` for a setting with a wrong name, value or kind of service."""
-    known = sorted(KEYWORDS.values())
+    known = sorted(SETTINGS)
     for name in spec.labels:
         if name.startswith(_FAMILIES) and name not in known:
             near = get_close_matches(name, known, n=1, cutoff=0.0)[0]

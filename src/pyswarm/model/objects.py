@@ -14,6 +14,7 @@ import attrs
 from pyswarm.model.labels import Labels, no_labels
 from pyswarm.model.progress import JobStatus as JobStatus, UpdateStatus as UpdateStatus
 from pyswarm.model.resources import GenericResource, Platform, Resources
+from pyswarm.model.serializable import Serializable
 from pyswarm.model.specs import (
     ConfigSpec,
     EndpointSpec,
@@ -97,7 +98,7 @@ class Endpoint:
 
 @value
 @attrs.frozen(weakref_slot=False)
-class Service:
+class Service(Serializable):
     """A service: its current spec, the previous one for a rollback, and the state of both."""
 
     id: str
@@ -125,7 +126,7 @@ class Service:
 
 @value
 @attrs.frozen(weakref_slot=False)
-class TaskStatus:
+class TaskStatus(Serializable):
     """The observed state of a task."""
 
     state: TaskState
@@ -150,7 +151,7 @@ class Failure:
 
 @trusted_value
 @attrs.frozen(weakref_slot=False)
-class Task:
+class Task(Serializable):
     """One attempt to fill a slot. The fields are flat because tasks are many and change often.
 
     ``slot`` counts from 1; it is 0 for a global service, whose slots are nodes. ``start_after`` is
@@ -286,7 +287,7 @@ class ManagerStatus:
 
 @value
 @attrs.frozen(weakref_slot=False)
-class Node:
+class Node(Serializable):
     """A node. ``role`` is the observed role, ``spec.desired_role`` the one that users want."""
 
     id: str
@@ -329,7 +330,7 @@ ENCRYPTED_OPTION = "encrypted"
 
 @value
 @attrs.frozen(weakref_slot=False)
-class Network:
+class Network(Serializable):
     """A network: ``ipam`` was allocated, ``driver_state`` chosen by the driver (VXLAN id)."""
 
     id: str
@@ -349,12 +350,12 @@ class Network:
 
 @value
 @attrs.frozen(weakref_slot=False)
-class Secret:
+class Secret(Serializable):
     """A secret, with its sealed payload. ``version_of``: see the request ``CreateSecret``."""
 
     id: str
     spec: SecretSpec
-    payload: Sealed | None = None
+    payload: Sealed | None = attrs.field(default=None, repr=False)
     version: int = 0
     created_at: float = 0.0
     updated_at: float = 0.0
@@ -364,12 +365,12 @@ class Secret:
 
 @value
 @attrs.frozen(weakref_slot=False)
-class Config:
+class Config(Serializable):
     """A config, with its sealed payload, which is shown to all who may read configs."""
 
     id: str
     spec: ConfigSpec
-    payload: Sealed | None = None
+    payload: Sealed | None = attrs.field(default=None, repr=False)
     version: int = 0
     created_at: float = 0.0
     updated_at: float = 0.0
@@ -387,7 +388,7 @@ class SealingKey:
 
 @value
 @attrs.frozen(weakref_slot=False)
-class Swarm:
+class Swarm(Serializable):
     """The settings and state of the whole swarm; there is one such object."""
 
     id: str
@@ -423,7 +424,7 @@ class VolumePublishStatus:
 
 @value
 @attrs.frozen(weakref_slot=False)
-class Volume:
+class Volume(Serializable):
     """A CSI cluster volume, and the nodes it is published on."""
 
     id: str
@@ -441,7 +442,7 @@ class Volume:
 
 @value
 @attrs.frozen(weakref_slot=False)
-class Extension:
+class Extension(Serializable):
     """A kind of custom objects, which :class:`Resource` holds."""
 
     id: str
@@ -453,7 +454,7 @@ class Extension:
 
 @value
 @attrs.frozen(weakref_slot=False)
-class Resource:
+class Resource(Serializable):
     """A custom object."""
 
     id: str
@@ -465,7 +466,7 @@ class Resource:
 
 @trusted_value
 @attrs.frozen(weakref_slot=False)
-class RequestRecord:
+class RequestRecord(Serializable):
     """The record of an applied request, by which a retry is recognised; kept for 10 minutes.
 
     ``written`` lists what it wrote as (kind, id, version). ``error`` is its encoded error if it

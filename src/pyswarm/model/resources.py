@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import attrs
 
-from pyswarm.model.value import value
+from pyswarm.model.value import Spec
 
 NANO = 1_000_000_000  # Nano-CPUs in one CPU
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class GenericResource:
+@attrs.frozen(weakref_slot=False, repr=False)
+class GenericResource(Spec):
     """A number of units of a kind (``count``), or named units of it (``names``)."""
 
     kind: str
@@ -19,9 +18,8 @@ class GenericResource:
     names: tuple[str, ...] = ()
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class Resources:
+@attrs.frozen(weakref_slot=False, repr=False)
+class Resources(Spec):
     """Amounts of nano-CPUs, memory in bytes, and generic resources in order of kind."""
 
     nano_cpus: int = 0
@@ -29,9 +27,8 @@ class Resources:
     generic: tuple[GenericResource, ...] = ()
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class Limits:
+@attrs.frozen(weakref_slot=False, repr=False)
+class Limits(Spec):
     """The most that a task may use; 0 means no limit. The scheduler ignores limits."""
 
     nano_cpus: int = 0
@@ -39,9 +36,8 @@ class Limits:
     pids: int = 0
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class ResourceRequirements:
+@attrs.frozen(weakref_slot=False, repr=False)
+class ResourceRequirements(Spec):
     """Limits and reservations of a task. The scheduler counts reservations only."""
 
     limits: Limits = Limits()
@@ -50,9 +46,8 @@ class ResourceRequirements:
     memory_swappiness: int | None = None
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class Platform:
+@attrs.frozen(weakref_slot=False, repr=False)
+class Platform(Spec):
     """Operating system and architecture (``arm/v7`` with a variant). In a spec, empty means any."""
 
     os: str = ""

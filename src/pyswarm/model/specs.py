@@ -27,6 +27,7 @@ from pyswarm.model.container import (
 )
 from pyswarm.model.labels import Labels as Labels, no_labels
 from pyswarm.model.resources import Platform, ResourceRequirements
+from pyswarm.model.serializable import Variant
 from pyswarm.model.states import (
     Availability,
     EndpointMode,
@@ -38,20 +39,18 @@ from pyswarm.model.states import (
     Role,
     UpdateOrder,
 )
-from pyswarm.model.value import at_least, value
+from pyswarm.model.value import Spec, at_least
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class AttachmentSpec:
+@attrs.frozen(weakref_slot=False, repr=False)
+class AttachmentSpec(Spec):
     """The runtime of a task that only attaches a stand-alone container to a network."""
 
     container_id: str
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class GenericSpec:
+@attrs.frozen(weakref_slot=False, repr=False)
+class GenericSpec(Spec):
     """A custom runtime of an application that embeds pyswarm."""
 
     kind: str
@@ -59,9 +58,8 @@ class GenericSpec:
     payload: bytes = attrs.field(default=b"", repr=False)
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class RestartPolicy:
+@attrs.frozen(weakref_slot=False, repr=False)
+class RestartPolicy(Spec):
     """The rules for replacing ended tasks. ``None`` means Swarm's default (any, 5 s, no limit)."""
 
     condition: RestartCondition = RestartCondition.ANY
@@ -70,17 +68,15 @@ class RestartPolicy:
     window: float = 0.0
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class Preference:
+@attrs.frozen(weakref_slot=False, repr=False)
+class Preference(Spec):
     """Spread tasks over the values of ``node.labels.KEY`` or ``engine.labels.KEY``."""
 
     spread: str
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class Placement:
+@attrs.frozen(weakref_slot=False, repr=False)
+class Placement(Spec):
     """Constraints and preferences for nodes, and the most tasks on each node (0: no limit)."""
 
     constraints: tuple[str, ...] = ()
@@ -89,18 +85,16 @@ class Placement:
     platforms: tuple[Platform, ...] = ()
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class LogDriver:
+@attrs.frozen(weakref_slot=False, repr=False)
+class LogDriver(Spec):
     """The driver for the output of tasks; without a name, the default of swarm or node applies."""
 
     name: str = ""
     options: Labels = no_labels
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class NetworkAttachmentConfig:
+@attrs.frozen(weakref_slot=False, repr=False)
+class NetworkAttachmentConfig(Spec):
     """A network to attach a task to. ``target`` is its id, or a name that the request resolves."""
 
     target: str
@@ -109,18 +103,16 @@ class NetworkAttachmentConfig:
     driver_options: Labels = no_labels
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class ResourceReference:
+@attrs.frozen(weakref_slot=False, repr=False)
+class ResourceReference(Spec):
     """An object that a task uses, by id and kind."""
 
     resource_id: str
     resource_type: str
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class TaskSpec:
+@attrs.frozen(weakref_slot=False, repr=False)
+class TaskSpec(Spec):
     """The spec of each task of a service. Exactly one runtime is set.
 
     ``given`` names parts that the request had without content, such as ``Placement``. As in Docker,
@@ -140,9 +132,8 @@ class TaskSpec:
     given: tuple[str, ...] = ()
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class Replicated:
+@attrs.frozen(weakref_slot=False, repr=False)
+class Replicated(Spec, Variant):
     """A fixed number of tasks, in slots from 1."""
 
     replicas: int = attrs.field(
@@ -150,15 +141,13 @@ class Replicated:
     )
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class Global:
+@attrs.frozen(weakref_slot=False, repr=False)
+class Global(Spec, Variant):
     """One task on each node that fits."""
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class ReplicatedJob:
+@attrs.frozen(weakref_slot=False, repr=False)
+class ReplicatedJob(Spec, Variant):
     """A job in slots. ``total_completions`` None: as many as may run at once."""
 
     max_concurrent: int = attrs.field(
@@ -169,9 +158,8 @@ class ReplicatedJob:
     )
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class GlobalJob:
+@attrs.frozen(weakref_slot=False, repr=False)
+class GlobalJob(Spec, Variant):
     """A job with one task on each node that fits."""
 
 
@@ -186,9 +174,8 @@ MODE_WORDS: dict[type, str] = {
 """How users write the modes."""
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class UpdateConfig:
+@attrs.frozen(weakref_slot=False, repr=False)
+class UpdateConfig(Spec):
     """The settings of a rolling update or rollback. ``parallelism`` 0: all slots at once.
 
     ``monitor`` None: 30 s for an update, 5 s for a rollback.
@@ -202,9 +189,8 @@ class UpdateConfig:
     order: UpdateOrder = UpdateOrder.STOP_FIRST
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class PortConfig:
+@attrs.frozen(weakref_slot=False, repr=False)
+class PortConfig(Spec):
     """A published port. ``published_port`` 0: the swarm chooses (in ingress mode 30000-32767)."""
 
     target_port: int = attrs.field(metadata=at_least(0))
@@ -214,18 +200,16 @@ class PortConfig:
     name: str = ""
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class EndpointSpec:
+@attrs.frozen(weakref_slot=False, repr=False)
+class EndpointSpec(Spec):
     """The ways to a service: a virtual IP or its tasks' addresses, and its published ports."""
 
     mode: EndpointMode = EndpointMode.VIP
     ports: tuple[PortConfig, ...] = ()
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class ServiceSpec:
+@attrs.frozen(weakref_slot=False, repr=False)
+class ServiceSpec(Spec):
     """The spec of a service: its name, the spec of its tasks, and how many of them to run."""
 
     name: str
@@ -237,9 +221,8 @@ class ServiceSpec:
     endpoint: EndpointSpec | None = None
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class IPAMConfig:
+@attrs.frozen(weakref_slot=False, repr=False)
+class IPAMConfig(Spec):
     """A subnet of a network, as requested or as allocated, in text form."""
 
     subnet: str = ""
@@ -248,9 +231,8 @@ class IPAMConfig:
     reserved: Labels = no_labels
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class IPAMOptions:
+@attrs.frozen(weakref_slot=False, repr=False)
+class IPAMOptions(Spec):
     """The subnets of a network; without any it gets one from the swarm's pools. ``options`` are for
     the driver; the built-in one has none, but keeps and shows them."""
 
@@ -259,9 +241,8 @@ class IPAMOptions:
     options: Labels = no_labels
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class NetworkSpec:
+@attrs.frozen(weakref_slot=False, repr=False)
+class NetworkSpec(Spec):
     """The spec of a network. ``ingress``: for published ports. ``internal``: no outside access."""
 
     name: str
@@ -276,18 +257,16 @@ class NetworkSpec:
     config_from: str = ""
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class Driver:
+@attrs.frozen(weakref_slot=False, repr=False)
+class Driver(Spec):
     """A plugin by name, with its options."""
 
     name: str
     options: Labels = no_labels
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class SecretSpec:
+@attrs.frozen(weakref_slot=False, repr=False)
+class SecretSpec(Spec):
     """The spec of a secret, whose sealed payload is kept apart. ``templating_options`` are for the
     driver ``templating``; the built-in one has none, but keeps and shows them."""
 
@@ -298,9 +277,8 @@ class SecretSpec:
     templating_options: Labels = no_labels
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class ConfigSpec:
+@attrs.frozen(weakref_slot=False, repr=False)
+class ConfigSpec(Spec):
     """The spec of a config, without its payload. Unlike Docker, pyswarm has drivers for configs."""
 
     name: str
@@ -310,9 +288,8 @@ class ConfigSpec:
     templating_options: Labels = no_labels
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class NodeSpec:
+@attrs.frozen(weakref_slot=False, repr=False)
+class NodeSpec(Spec):
     """The settings of a node. ``name`` is free text; lists show the host name."""
 
     name: str = ""
@@ -322,9 +299,8 @@ class NodeSpec:
     availability: Availability = Availability.ACTIVE
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class ExternalCA:
+@attrs.frozen(weakref_slot=False, repr=False)
+class ExternalCA(Spec):
     """An external CA that signs in place of the swarm's, under the root ``ca_cert`` (PEM)."""
 
     url: str
@@ -333,9 +309,8 @@ class ExternalCA:
     ca_cert: bytes = b""
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class CAConfig:
+@attrs.frozen(weakref_slot=False, repr=False)
+class CAConfig(Spec):
     """The settings for certificates. A new root, or a new ``force_rotate``, starts a rotation."""
 
     node_cert_expiry: float = 2160 * 3600.0
@@ -345,9 +320,8 @@ class CAConfig:
     force_rotate: int = 0
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class RaftSettings:
+@attrs.frozen(weakref_slot=False, repr=False)
+class RaftSettings(Spec):
     """The settings of Raft. The ticks are only stored, for compatibility with Docker."""
 
     snapshot_interval: int = attrs.field(default=10_000, metadata=at_least(0))
@@ -357,9 +331,8 @@ class RaftSettings:
     election_tick: int = 10
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class SwarmSpec:
+@attrs.frozen(weakref_slot=False, repr=False)
+class SwarmSpec(Spec):
     """The settings of the swarm. Its name is always ``default``."""
 
     name: str = "default"
@@ -372,9 +345,8 @@ class SwarmSpec:
     default_log_driver: LogDriver | None = None
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class VolumeAccessMode:
+@attrs.frozen(weakref_slot=False, repr=False)
+class VolumeAccessMode(Spec):
     """``scope``: single-node or multi-node. ``sharing``: none, read-only, one-writer or all."""
 
     scope: str = "single-node"
@@ -384,9 +356,8 @@ class VolumeAccessMode:
     mount_flags: tuple[str, ...] = ()
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class VolumeSpec:
+@attrs.frozen(weakref_slot=False, repr=False)
+class VolumeSpec(Spec):
     """A CSI cluster volume."""
 
     name: str
@@ -402,9 +373,8 @@ class VolumeSpec:
     availability: Availability = Availability.ACTIVE
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class ExtensionSpec:
+@attrs.frozen(weakref_slot=False, repr=False)
+class ExtensionSpec(Spec):
     """A kind of custom objects, which has this name."""
 
     name: str
@@ -412,9 +382,8 @@ class ExtensionSpec:
     labels: Labels = no_labels
 
 
-@value
-@attrs.frozen(weakref_slot=False)
-class ResourceSpec:
+@attrs.frozen(weakref_slot=False, repr=False)
+class ResourceSpec(Spec):
     """A custom object; ``kind`` is the name of an extension."""
 
     name: str

@@ -1,20 +1,20 @@
-"""The class decorators of the model: type checks at construction, and a compact ``repr``.
+"""Type checks at construction, and a compact ``repr``, for the classes of the model.
 
-``@value`` goes above ``@attrs.frozen``. When the first object is created, it generates a
-constructor from the annotations of the fields. The constructor
+The checks follow from the annotations of the fields. A constructor
 
 * raises :class:`~pyswarm.errors.InvalidArgument` for a wrong type, with class, field and value
   (without the value if the field is hidden in ``repr``);
 * converts convenient types: a list to a tuple, a dict to labels, a word to an enum
-  (``"stop-first"``), an integer to a duration in seconds;
-* is fast: a check is one comparison of classes, and the fields are set on the mutable twin (see
-  :mod:`pyswarm.model.replace`).
+  (``"stop-first"``), a path to a string, an integer to a duration in seconds.
 
-``@trusted_value`` omits the checks, but still freezes mappings. It is for classes of which pyswarm
-itself creates hundreds of thousands. Rules for several fields together are in
-:mod:`pyswarm.model.validate`.
+Specs are plain attrs classes that derive from :class:`Spec`. Objects, requests and messages are
+created for every task and every heartbeat, so ``@value`` (above ``@attrs.frozen``) replaces their
+constructor by a generated one: a check is one comparison of classes, and the fields are set on the
+mutable twin (see :mod:`pyswarm.model.fastcopy`). ``@trusted_value`` omits the checks, but still
+freezes mappings.
 
-A field can have further rules as metadata: ``at_least(0, "Docker's message")``.
+A field can have further rules as metadata: ``at_least(0, "Docker's message")``. Rules for several
+fields together are in :mod:`pyswarm.model.validate`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,9 @@ import types
 import typing
 from collections.abc import Callable, Mapping
 from enum import Enum, IntEnum
+from functools import cache, wraps
 from math import isfinite
+from os import PathLike
 from typing import Any, TypeVar
 
 import attrs
@@ -31,6 +33,7 @@ import attrs
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.fastcopy import twin_of
 from pyswarm.model.labels import FrozenDict, no_labels
+from pyswarm.model.serializable import Serializable
 from pyswarm.model.states import UNKNOWN_WORDS
 
 T = TypeVar("T")
@@ -42,8 +45,33 @@ NAMED_CLASSES_MAX = 5  # the most accepted classes that an error lists
 _become = object.__setattr__
 
 
+class Spec(Serializable):
+    """The base of specs: it checks and converts the fields after attrs has set them."""
+
+    __slots__ = ()
+
+    def __attrs_post_init__(self) -> None:
+        cls: Any = type(self)
+        for name, default, convert in _field_checks(cls):
+            given = getattr(self, name)
+            if given is not default:
+                _become(self, name, convert(given))
+
+    def __repr__(self) -> str:
+        return value_repr(self)
+
+
+@cache
+def _field_checks(cls: Any) -> tuple[tuple[str, object, Convert], ...]:
+    hints = typing.get_type_hints(cls)
+    return tuple(
+        (field.name, field.default, _field_converter(cls, field, hints[field.name]))
+        for field in attrs.fields(cls)
+    )
+
+
 def value(cls: type[T]) -> type[T]:
-    """Decorate a class of the model: its constructor checks types."""
+    """Give a frequently created class a fast constructor that checks types."""
     return _prepare(cls, checked=True)
 
 
@@ -68,8 +96,9 @@ def since(format: int) -> dict[str, Any]:
 
 
 def _prepare(cls: type[T], *, checked: bool) -> type[T]:
+    @wraps(cls.__init__)  # the generated one has the same signature
     def first_init(self: Any, *args: Any, **kwargs: Any) -> None:
-        init = _constructor(cls, checked)
+        init = wraps(first_init)(_constructor(cls, checked))
         setattr(cls, "__init__", init)  # noqa: B010
         init(self, *args, **kwargs)
 
@@ -146,7 +175,6 @@ def _constructor(cls: Any, checked: bool) -> Callable[..., None]:
     lines += ["    self.__class__ = Class"]
     exec("\n".join(lines), scope)
     init: Callable[..., None] = scope["__init__"]
-    init.__qualname__ = f"{cls.__qualname__}.__init__"
     return init
 
 
@@ -193,7 +221,7 @@ def _field_converter(cls: type, field: Any, hint: Any) -> Convert:
         try:
             result = convert(content)
         except WrongKindError as wrong:
-            raise _refusal(where, content if is_shown else None, wrong) from None
+            raise _refusal(where, content, wrong, is_shown=is_shown) from None
         limit = metadata.get("at_least")
         if limit is not None and result is not None and result < limit:
             sentence = metadata["sentence"] or f"{where} must be at least {limit}, not {result}"
@@ -210,15 +238,18 @@ class WrongKindError(Exception):
         super().__init__(wanted)
         self.wanted = wanted
         self.sentence = sentence
+        self.indexes: tuple[int, ...] = ()  # of the wrong element, if the value is a list
 
 
-def _refusal(where: str, content: Any, wrong: WrongKindError) -> InvalidArgument:
-    shown = "" if content is None else f", not {repr(content)[:SHOWN_CHARACTERS_MAX]}"
-    text = wrong.sentence or f"{where} must be {wrong.wanted}{shown}"
+def _refusal(where: str, content: Any, wrong: WrongKindError, *, is_shown: bool) -> InvalidArgument:
     details = {"field": where}
-    if content is not None:
+    for index in wrong.indexes:
+        where, content = f"{where}[{index}]", content[index]
+    text = f"{where} must be {wrong.wanted}"
+    if is_shown:
         details["value"] = repr(content)[:SHOWN_CHARACTERS_MAX]
-    return InvalidArgument(text, details=details)
+        text += f", not {details['value']}"
+    return InvalidArgument(wrong.sentence or text, details=details)
 
 
 # -- converters for annotations
@@ -243,6 +274,8 @@ def converter(hint: Any) -> Convert:
 def _string(content: Any) -> str:
     if isinstance(content, str) and not isinstance(content, Enum):
         return str(content)
+    if isinstance(content, PathLike) and isinstance(path := content.__fspath__(), str):
+        return path
     raise WrongKindError("a string")
 
 
@@ -369,10 +402,15 @@ def _tuple(arguments: tuple[Any, ...]) -> Convert:
     def convert(content: Any) -> tuple[Any, ...]:
         if not isinstance(content, (tuple, list)):
             raise WrongKindError("a list")
-        if is_list:
-            return tuple(map(inner[0], content)) if content else ()
-        if len(content) != len(inner):
+        if not is_list and len(content) != len(inner):
             raise WrongKindError(f"a list of {len(inner)}")
-        return tuple([check(part) for check, part in zip(inner, content, strict=True)])
+        converted: list[Any] = []
+        try:
+            for part in content:
+                converted.append(inner[0 if is_list else len(converted)](part))
+        except WrongKindError as wrong:
+            wrong.indexes = (len(converted), *wrong.indexes)
+            raise
+        return tuple(converted)
 
     return convert

@@ -12,7 +12,7 @@ from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequen
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.model import Replicated, ReplicatedJob, Service, ServiceSpec, Task
 from pyswarm.model.build import ServiceOptions, service_spec
-from pyswarm.model.change import form_networks
+from pyswarm.model.change import ServiceChanges, changed, form_networks
 from pyswarm.model.references import (
     Reference,
     named,
@@ -27,7 +27,6 @@ from pyswarm.node.explain import explain_service
 from pyswarm.node.lookup import find
 from pyswarm.runtime.usage import TaskUsage
 from pyswarm.scheduler.explain import Explanation
-from pyswarm.sdk.changes import Changes, changed
 from pyswarm.sdk.convergence import Outcome, Progress, Watcher, chained
 from pyswarm.sdk.handles import Collection, Handle, retry_on_conflict
 from pyswarm.sdk.logs import LogOptions, TaskLine, read_logs
@@ -77,7 +76,9 @@ class ServiceHandle(Handle[Service]):
         await self._change(change)
 
     @chained
-    async def update(self, spec: ServiceSpec | None = None, **changes: Unpack[Changes]) -> None:
+    async def update(
+        self, spec: ServiceSpec | None = None, **changes: Unpack[ServiceChanges]
+    ) -> None:
         """Give the service a new spec, or change keywords of the one it has.
 
         ``update(image="v2", parallelism=2)`` changes the present spec, also if others set it, and

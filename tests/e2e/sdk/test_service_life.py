@@ -19,10 +19,10 @@ from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, N
 from pyswarm.executors import CallableExecutor, ProcessExecutor
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.model import TaskState, UpdateState
+from pyswarm.model.change import changed
 from pyswarm.node.explain import service_note
 from pyswarm.runtime.secret_drivers import DriverRequest
 from pyswarm.sdk import Blocked, Converged, Failed
-from pyswarm.sdk.changes import changed
 from pyswarm.testing import LocalSwarm
 from swarms import IMAGES, WAIT_S, one_node, until
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import copy
+import inspect
 import pickle
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import attrs
@@ -95,7 +97,11 @@ NAN, INF = float("nan"), float("inf")
             lambda: ContainerSpec("x", command="sh"),
             "command must be a list, not 'sh'",
         ),
-        (lambda: ContainerSpec("x", env=["A=b", 4]), "ContainerSpec.env must be a string"),
+        (
+            lambda: ContainerSpec("x", env=["A=b", 4]),
+            "ContainerSpec.env[1] must be a string, not 4",
+        ),
+        (lambda: ContainerSpec(None), "ContainerSpec.image must be a string, not None"),
         (lambda: ContainerSpec("x", env={"A=b"}), "ContainerSpec.env must be a list"),
         (lambda: ContainerSpec(b"x"), "ContainerSpec.image must be a string, not b'x'"),
         (lambda: ContainerSpec("x", tty=1), "ContainerSpec.tty must be true or false, not 1"),
@@ -105,8 +111,11 @@ NAN, INF = float("nan"), float("inf")
         (lambda: ServiceSpec("x", TaskSpec(), mode="global"), "must be a Replicated or Global or"),
         (lambda: Limits(nano_cpus=0.5), "Limits.nano_cpus must be an integer, not 0.5"),
         (lambda: Node("n", role="king"), 'invalid Role: "king"'),
-        (lambda: requests.SetNodeStates((("n", 9, ""),)), "SetNodeStates.states must be one of"),
-        (lambda: requests.SetNodeStates((("n", 1),)), "SetNodeStates.states must be a list of 3"),
+        (lambda: requests.SetNodeStates((("n", 9, ""),)), "SetNodeStates.states[0][1] must be one"),
+        (
+            lambda: requests.SetNodeStates((("n", 1),)),
+            "SetNodeStates.states[0] must be a list of 3",
+        ),
     ],
 )
 def test_nonsense_is_refused(make: Callable[[], Any], text: str) -> None:
@@ -145,6 +154,11 @@ def test_what_is_convenient_is_taken() -> None:
     assert port(80, protocol="udp").protocol is Protocol.UDP
     restart: Any = RestartPolicy
     assert restart("on-failure").condition is RestartCondition.ON_FAILURE
+
+
+def test_a_path_is_accepted_for_a_string() -> None:
+    spec = ContainerSpec("x", command=[Path("/bin/cat"), "-n"], dir=Path("/srv"))
+    assert (spec.command, spec.dir) == (("/bin/cat", "-n"), "/srv")
 
 
 def test_labels_cannot_be_changed_from_outside() -> None:
@@ -199,6 +213,13 @@ def test_every_class_is_a_value(cls: Any) -> None:
     assert cls.__hash__ is not None
     for field in attrs.fields(cls):
         assert field.default.__class__ not in (dict, list, set), field.name
+
+
+@pytest.mark.parametrize("cls", _values(), ids=lambda cls: cls.__name__)
+def test_the_signature_of_every_class_has_its_fields(cls: Any) -> None:
+    parameters = inspect.signature(cls).parameters
+    assert list(parameters) == [field.name for field in attrs.fields(cls)]
+    assert all(one.annotation is not one.empty for one in parameters.values())
 
 
 def test_values_are_frozen_hashable_and_copied_by_the_standard_ways() -> None:

@@ -8,8 +8,8 @@ import pytest
 
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import Availability, Service, Task, UpdateOrder, replace, service_spec
+from pyswarm.model.change import changed
 from pyswarm.model.requests import CreateService, UpdateService
-from pyswarm.sdk.changes import changed
 
 from .desk import Desk
 

@@ -8,9 +8,9 @@ import attrs
 import pytest
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.build import ServiceOptions, service_spec
-from pyswarm.model.label_settings import KEYWORDS
-from pyswarm.sdk.changes import GROUPS, PATHS, SHORT, changed
+from pyswarm.model import LogDriver
+from pyswarm.model.build import service_spec
+from pyswarm.model.change import changed
 
 FULL = service_spec(
     "web",
@@ -133,9 +133,17 @@ def test_what_is_refused() -> None:
     assert changed(FULL, {}) == FULL
 
 
-def test_every_keyword_of_a_new_service_is_known() -> None:
-    """A keyword that is added to services must be added here."""
-    for key in ServiceOptions.__annotations__:
-        assert key in PATHS or key in KEYWORDS or key.partition("_")[0] in GROUPS, key
-    for key in SHORT.values():
-        assert key in ServiceOptions.__annotations__
+def test_a_keyword_of_another_mode_keeps_the_replicas() -> None:
+    assert changed(FULL, {"max_concurrent": 2}).mode == FULL.mode
+    assert changed(FULL, {"mode": "replicated"}).mode == FULL.mode
+
+
+def test_a_log_driver_object_replaces_the_driver_and_its_options() -> None:
+    assert changed(FULL, {"log_driver": LogDriver("none")}).task.log_driver == LogDriver("none")
+    assert changed(FULL, {"log_driver": "local"}).task.log_driver.options == {"max-size": "1m"}
+
+
+@pytest.mark.parametrize("keyword", ["update_order", "rollback_order"])
+def test_the_automatic_order_sees_a_port_that_the_same_call_adds(keyword: str) -> None:
+    new = changed(FULL, {keyword: "auto", "publish_add": "90:90@host"})
+    assert str(get(new, keyword.replace("_", "."))) == "stop-first"

@@ -1,0 +1,68 @@
+"""Rejects misspelt keyword arguments, and suggests the keyword that was probably meant.
+
+Python's own error has no suggestion before 3.13, and ``**options: Unpack[…]`` is not checked at run
+time at all. The accepted keywords are read from the function's signature, so they are not listed a
+second time.
+"""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Callable, Collection, Mapping
+from functools import cache
+from types import FunctionType
+from typing import cast
+
+from pyswarm.errors import UnknownKeyword
+
+LISTED_MAX = 16  # a longer list of keywords in a hint is harder to search than the reference
+
+
+def check_keywords(
+    function: Callable[..., object], given: Mapping[str, object], name: str = ""
+) -> None:
+    """Raise :class:`~pyswarm.errors.UnknownKeyword` if ``function`` does not accept every keyword
+    in ``given``. The error calls the function ``name``, by default its qualified name."""
+    if not given:
+        return
+    accepted = _accepted_keywords(getattr(function, "__func__", function))
+    if accepted is None or given.keys() <= accepted.keys():
+        return
+    wrong = next(keyword for keyword in given if keyword not in accepted)
+    raise unknown_keyword(name or function.__qualname__, wrong, accepted)
+
+
+def unknown_keyword(function: str, keyword: str, accepted: Collection[str]) -> UnknownKeyword:
+    """Return the error for a call of ``function`` with a ``keyword`` that it does not accept."""
+    from difflib import get_close_matches
+
+    message = f"{function}() got an unexpected keyword argument {keyword!r}"
+    if nearest := get_close_matches(keyword, accepted, n=1):
+        message += f". Did you mean {nearest[0]!r}?"
+    if len(accepted) > LISTED_MAX:
+        hint = "The API reference lists its keywords."
+    else:
+        hint = f"It accepts {', '.join(accepted) or 'no keywords'}."
+    return UnknownKeyword(message, hint=hint, details={"keyword": keyword})
+
+
+@cache
+def _accepted_keywords(function: Callable[..., object]) -> dict[str, None] | None:
+    """Return the keywords in the order of their declaration, or None if any name is accepted."""
+    function = cast("FunctionType", inspect.unwrap(function))
+    names: list[str] = []
+    for one in inspect.signature(function).parameters.values():
+        if one.kind is one.VAR_KEYWORD:
+            # The annotation is a string, and the others may name classes that are not imported.
+            typed = re.fullmatch(r"Unpack\[([\w.]+)\]", str(one.annotation))
+            if typed is None:
+                return None
+            first, *rest = typed[1].split(".")
+            options = function.__globals__[first]
+            for name in rest:
+                options = getattr(options, name)
+            names += options.__annotations__
+        elif one.kind in (one.POSITIONAL_OR_KEYWORD, one.KEYWORD_ONLY):
+            names.append(one.name)
+    return dict.fromkeys(name for name in names if name not in ("self", "cls"))

@@ -1,0 +1,257 @@
+"""The rules by which the keywords of a service set the fields of its spec.
+
+:class:`~pyswarm.model.ServiceOptions` gives each keyword one :class:`Rule`. Most rules convert the
+argument and store it in one field (:func:`sets`). Keywords that depend on each other, such as
+``mode`` and ``replicas``, share a rule that computes a whole part of the spec from all of them and
+from the part's current value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, TypeAlias
+
+import attrs
+
+from pyswarm.errors import InvalidArgument, shown
+from pyswarm.model.host_ports import AUTO, auto_order
+from pyswarm.model.label_settings import own_settings
+from pyswarm.model.objects import Config, Network, Secret
+from pyswarm.model.parse import parse_duration, parse_ports, parse_reference
+from pyswarm.model.resources import GenericResource
+from pyswarm.model.spec_paths import Path, value_at
+from pyswarm.model.specs import (
+    MODE_WORDS,
+    ConfigReference,
+    EndpointSpec,
+    Global,
+    GlobalJob,
+    LogDriver,
+    NetworkAttachmentConfig,
+    Replicated,
+    ReplicatedJob,
+    RestartPolicy,
+    SecretReference,
+    ServiceMode,
+    ServiceSpec,
+    UpdateConfig,
+)
+from pyswarm.model.states import EndpointMode
+from pyswarm.model.strings import trimmed
+
+Options: TypeAlias = Mapping[str, Any]
+Convert: TypeAlias = Callable[[Any], object]
+
+
+@attrs.frozen
+class Rule:
+    """The fields that a keyword sets, and how their new value is computed.
+
+    ``compute`` receives the current spec, all arguments of the call, and the keyword's own name.
+    """
+
+    paths: tuple[Path, ...]
+    compute: Callable[[ServiceSpec, Options, str], object]
+
+
+# -- keywords that set their fields alone
+
+
+def _unchanged(argument: object) -> object:
+    return argument
+
+
+def _converting(convert: Convert, *paths: Path) -> Rule:
+    return Rule(paths, lambda spec, options, key: convert(options[key]))
+
+
+def sets(path: str, convert: Convert = _unchanged) -> Rule:
+    """Return the rule that stores the converted argument at a dotted path of the spec."""
+    return _converting(convert, tuple(path.split(".")))
+
+
+def container(field: str, convert: Convert = _unchanged) -> Rule:
+    """Return the rule for a field of ``ContainerSpec``."""
+    return sets(f"task.container.{field}", convert)
+
+
+def placement(field: str, convert: Convert = _unchanged) -> Rule:
+    """Return the rule for a field of ``Placement``."""
+    return sets(f"task.placement.{field}", convert)
+
+
+def resources(field: str, convert: Convert, *parts: str) -> Rule:
+    """Return the rule for a field of the task's ``limits``, its ``reservations``, or both."""
+    return _converting(convert, *(("task", "resources", part, field) for part in parts))
+
+
+def label(name: str, convert: Convert = str) -> Rule:
+    """Return the rule for a setting that is stored as a label of the service. None removes it."""
+    return _converting(optional(convert), ("labels", name))
+
+
+# -- conversions of arguments
+
+
+def optional(convert: Convert) -> Convert:
+    """Return a conversion like ``convert`` that lets None pass."""
+    return lambda argument: None if argument is None else convert(argument)
+
+
+def each(keyword: str, convert: Convert) -> Convert:
+    """Return the conversion of a list whose elements ``convert`` converts."""
+    return lambda argument: tuple(map(convert, _elements(keyword, argument)))
+
+
+def _elements(keyword: str, argument: object) -> Iterable[Any]:
+    if isinstance(argument, (str, bytes, Mapping)) or not isinstance(argument, Iterable):
+        raise InvalidArgument(f"{keyword} must be a list, not {shown(argument)}")
+    return argument
+
+
+def environment(env: Mapping[str, object] | Iterable[str]) -> tuple[str, ...]:
+    """Return ``("K=V", ...)`` for a dict or list. In a dict, None takes the value from the node."""
+    if isinstance(env, Mapping):
+        return tuple(key if text is None else f"{key}={text}" for key, text in env.items())
+    if isinstance(env, str) or not isinstance(env, Iterable):
+        raise InvalidArgument(f"env must be a dict or a list of K=V, not {shown(env)}")
+    return tuple(env)
+
+
+def generic_resources(generic: object) -> object:
+    """Convert ``{"gpu": 2}`` to resources in the order of their kinds."""
+    if isinstance(generic, Mapping):
+        return tuple(GenericResource(kind, generic[kind]) for kind in sorted(generic))
+    return generic
+
+
+def network(target: Any) -> NetworkAttachmentConfig:
+    """Build a network attachment from a name, id, object or handle."""
+    if isinstance(target, NetworkAttachmentConfig):
+        return target
+    named = isinstance(target, str)
+    return NetworkAttachmentConfig(trimmed(target) if named else _object(target).id)
+
+
+def secret(ref: Any) -> SecretReference:
+    """Build a secret reference from a name, ``source=NAME,target=FILE,…``, object or mapping."""
+    if isinstance(ref, SecretReference):
+        return ref
+    id, name, more = reference(ref)
+    return SecretReference(id, name, **more)
+
+
+def config(ref: Any) -> ConfigReference:
+    """Build a config reference from a name, ``source=NAME,target=FILE,…``, object or mapping."""
+    if isinstance(ref, ConfigReference):
+        return ref
+    id, name, more = reference(ref)
+    return ConfigReference(id, name, **more)
+
+
+def reference(ref: Any) -> tuple[str, str, dict[str, Any]]:
+    """Return the id of a reference (empty: look it up by name), its name, and its other fields."""
+    if isinstance(ref, str):
+        ref = trimmed(ref)
+        if "=" not in ref:
+            return "", ref, {}
+        ref = parse_reference(ref)
+    if isinstance(ref, Mapping):
+        more = dict(ref)
+        return more.pop("id", ""), more.pop("source", more.pop("name", "")), more
+    obj = _object(ref)
+    return obj.id, obj.spec.name, {}
+
+
+def _object(handle: Any) -> Any:
+    obj = getattr(handle, "value", handle)
+    if not isinstance(obj, (Secret, Config, Network)):
+        raise InvalidArgument(f"not a name, an object or a reference: {handle!r}")
+    return obj
+
+
+# -- keywords that set a part of the spec together
+
+
+def _labels(spec: ServiceSpec, options: Options, key: str) -> object:
+    """Replace the user's labels, and keep those that are settings."""
+    labels = options[key]
+    if not isinstance(labels, Mapping):
+        raise InvalidArgument(
+            f"labels must be a mapping of strings to strings, not {shown(labels)}"
+        )
+    return {**own_settings(spec.labels), **labels}
+
+
+def _mode(spec: ServiceSpec, options: Options, key: str) -> ServiceMode:
+    current = spec.mode
+    mode = options.get("mode", MODE_WORDS[type(current)])
+    if isinstance(mode, ServiceMode):
+        return mode
+    if mode == "replicated":
+        return Replicated(options.get("replicas", getattr(current, "replicas", 1)))
+    if mode == "replicated-job":
+        completions = getattr(current, "total_completions", None)
+        replicas = options.get("replicas", 1 if completions is None else completions)
+        at_once = options.get("max_concurrent", getattr(current, "max_concurrent", replicas))
+        return ReplicatedJob(at_once, replicas)
+    if mode not in ("global", "global-job"):
+        raise InvalidArgument(
+            f"invalid mode {mode!r}: replicated, global, replicated-job or global-job"
+        )
+    if "replicas" in options:
+        raise InvalidArgument(f"replicas can only be used with replicated modes, not {mode!r}")
+    return Global() if mode == "global" else GlobalJob()
+
+
+def _endpoint(spec: ServiceSpec, options: Options, key: str) -> EndpointSpec | None:
+    current = spec.endpoint
+    listed = options.get("ports", current.ports if current else ())
+    ports = tuple(port for one in _elements("ports", listed) for port in parse_ports(one))
+    mode = options.get("endpoint_mode", current.mode if current else None)
+    if mode is None and not ports:
+        return None
+    return EndpointSpec(EndpointMode.VIP if mode is None else mode, ports)
+
+
+def _log_driver(spec: ServiceSpec, options: Options, key: str) -> object:
+    driver = options.get("log_driver", spec.task.log_driver)
+    if not isinstance(driver, LogDriver | None):  # a name keeps the current options
+        driver = attrs.evolve(spec.task.log_driver or LogDriver(), name=driver)
+    if "log_options" in options:
+        return attrs.evolve(driver or LogDriver(), options=options["log_options"])
+    return driver
+
+
+def _group(cls: type[RestartPolicy | UpdateConfig], *path: str) -> Rule:
+    """Return the rule for a keyword such as ``update``, and for those of its fields
+    (``update_delay``). Fields that are not named keep their values."""
+    prefix, names = path[-1], tuple(attrs.fields_dict(cls))
+
+    def compute(spec: ServiceSpec, options: Options, key: str) -> object:
+        whole = options.get(prefix, value_at(spec, path))
+        fields = {one: options[f"{prefix}_{one}"] for one in names if f"{prefix}_{one}" in options}
+        if isinstance(whole, Mapping):
+            fields = {**whole, **fields}
+            whole = cls()
+        if not fields or not isinstance(whole, cls | None):
+            return whole  # the spec rejects a value of the wrong type
+        for name, content in fields.items():
+            if name not in names:
+                raise InvalidArgument(f"{prefix} has no {name!r}; it has {', '.join(names)}")
+            if name in ("delay", "window", "monitor") and content is not None:
+                fields[name] = parse_duration(content)
+        if fields.get("order") == AUTO:
+            fields["order"] = auto_order(_endpoint(spec, options, key))
+        return attrs.evolve(whole or cls(), **fields)
+
+    return Rule((path,), compute)
+
+
+LABELS: Rule = Rule((("labels",),), _labels)
+MODE: Rule = Rule((("mode",),), _mode)
+ENDPOINT: Rule = Rule((("endpoint",),), _endpoint)
+LOG_DRIVER: Rule = Rule((("task", "log_driver"),), _log_driver)
+RESTART: Rule = _group(RestartPolicy, "task", "restart")
+UPDATE: Rule = _group(UpdateConfig, "update")
+ROLLBACK: Rule = _group(UpdateConfig, "rollback")
