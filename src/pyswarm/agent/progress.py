@@ -28,8 +28,6 @@ from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskState
 from pyswarm.model.step_notes import noted
 
-NODE_RESTARTED = "node restarted"
-
 
 @attrs.frozen
 class Step:

@@ -19,7 +19,6 @@ import attrs
 from pyswarm.agent.executor import Exited, TaskFailed, TaskGone, TaskRejected, TemporaryFailure
 from pyswarm.agent.files import Dependencies
 from pyswarm.agent.progress import (
-    NODE_RESTARTED,
     STEPS,
     advanced,
     broken,
@@ -41,6 +40,7 @@ from pyswarm.agent.vocabulary import (
 )
 from pyswarm.errors import SwarmError
 from pyswarm.machine import Effect
+from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.objects import NodeDescription, Task, TaskStatus
 from pyswarm.model.session import Assignments
 from pyswarm.model.specs import PortConfig

@@ -13,6 +13,18 @@ from pyswarm.model.states import TaskState
 
 STEADY_S = 300.0  # a failure after running this long counts as the first in a row
 
+NODE_RESTARTED = "node restarted"
+"""The error of a task that did not survive a restart of its node."""
+
+NODE_UNFIT = "assigned node no longer meets constraints"
+"""The error of a task that was rejected because its node changed."""
+
+
+def ended_by_itself(task: Task) -> bool:
+    """Return whether the task exited or could not start, as opposed to losing its node."""
+    is_own = task.state in (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
+    return is_own and task.err not in (NODE_RESTARTED, NODE_UNFIT)
+
 
 def failures_in_row(task: Task) -> int:
     """Return how many tasks failed in a row, up to this ended one; 0 if it did not fail, or if its

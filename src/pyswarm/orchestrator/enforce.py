@@ -12,6 +12,7 @@ current ones: so relaxing a constraint loses no tasks. The rolling update applie
 from __future__ import annotations
 
 from pyswarm.env import Rng
+from pyswarm.model.backoff import NODE_UNFIT
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import Availability, TaskState
@@ -21,7 +22,6 @@ from pyswarm.scheduler.node import Free, offered
 from pyswarm.store import Change, Changes, Reader, Transaction
 
 MESSAGE = "task rejected by constraint enforcer"
-ERROR = "assigned node no longer meets constraints"
 
 
 class Enforcer:
@@ -60,7 +60,7 @@ class Enforcer:
             unfit = () if node is None else unfit_tasks(tx, node)
             for task in unfit:
                 rejected = replace(
-                    task, state=TaskState.REJECTED, message=MESSAGE, err=ERROR, status_at=now
+                    task, state=TaskState.REJECTED, message=MESSAGE, err=NODE_UNFIT, status_at=now
                 )
                 tx.update(rejected, because("unfit", node_id))
             del self._due[node_id]

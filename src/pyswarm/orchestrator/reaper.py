@@ -3,8 +3,8 @@
 It has three duties. It marks the tasks of a deleted service for removal. It deletes a task marked
 for removal once the task has stopped, or if it never reached a node. And it limits how many tasks
 each slot keeps, the running one included: to the swarm's history limit, or to ``max_attempts`` + 1
-if the restart policy has a limit, because restarts are counted from the tasks that are kept. The
-oldest ended tasks go first; during a rolling update the update's own tasks go last, because its
+if the restart policy has a limit. The tasks that count against that limit are never deleted. Of the
+others, the oldest go first; during a rolling update the update's own tasks go last, because its
 progress is read from them.
 
 Swarm collects tasks for 250 ms to delete them in batches; here a turn is a batch already. The
@@ -22,6 +22,7 @@ from pyswarm.orchestrator.backlog import Backlog
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.task import (
     DEFAULT_POLICY,
+    attempts_used,
     has_ended,
     is_job,
     is_pinned,
@@ -177,13 +178,23 @@ def _trim_slot(tx: Transaction, name: SlotName) -> bool:
         tasks = [task for task in tasks if task.state is not TaskState.COMPLETE]
     if limit is None or len(tasks) <= limit:
         return True
-    ended = [task for task in tasks if _is_history(task)]
+    needed = _needed_for_restarts(service, tasks)
+    ended = [task for task in tasks if _is_history(task) and task.id not in needed]
     ended.sort(key=lambda task: (_counts_for_update(task, service), reported_at(task)))
     for task in ended[: len(tasks) - limit]:
         if tx.room <= 0:
             return False
         tx.delete("task", task.id, because("history", limit))
     return True
+
+
+def _needed_for_restarts(service: Service, tasks: list[Task]) -> list[str]:
+    """Return the ids of the tasks from which a slot's restart attempts are counted."""
+    attempts = _max_attempts(service)
+    if not attempts:
+        return []
+    newest = max(reversed(tasks), key=lambda task: task.created_at)
+    return [task.id for task in (newest, *attempts_used(newest, tasks)[:attempts])]
 
 
 def _is_history(task: Task) -> bool:

@@ -8,8 +8,8 @@ task longer than a minute after the successor was created or taken over by an up
 
 All state is in the tasks. ``origin`` marks a restart, ``start_after`` is the end of the delay, and
 ``replaces`` is the task to wait for. A successor that ends while it waits gets its own successor
-only when its delay is over, so a crash loop keeps to the delay. Restarts are counted from the tasks
-in the store, which is why the reaper keeps ``max_attempts`` + 1 of them.
+only when its delay is over, so a crash loop keeps to the delay. Attempts are counted from the tasks
+in the store that ended by themselves, so a drain or the loss of a node uses up none.
 
 The first tasks of a service that starts after others wait in the same way (``firststart``).
 

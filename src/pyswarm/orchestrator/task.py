@@ -13,6 +13,7 @@ import attrs
 
 from pyswarm.env import Rng
 from pyswarm.ids import new_id
+from pyswarm.model.backoff import ended_by_itself
 from pyswarm.model.draining import MOVES_FORMAT, stays_for_successor
 from pyswarm.model.objects import Endpoint, Failure, Node, Service, Task
 from pyswarm.model.references import named, names_in, references, with_names
@@ -164,22 +165,23 @@ def _wanted_endpoint(service: Service) -> Endpoint:
     return _BARE_ENDPOINT if wanted is DEFAULT_ENDPOINT_SPEC else Endpoint(spec=wanted)
 
 
-def restarts_so_far(task: Task, slot_tasks: Iterable[Task]) -> list[Task]:
-    """Return the restarts in this slot that count against ``max_attempts``, newest first.
+def attempts_used(task: Task, slot_tasks: Iterable[Task]) -> list[Task]:
+    """Return the other tasks of this slot that count against ``max_attempts``, newest first.
 
-    These are the latest RESTARTED tasks of the task's own spec version, back to the first of
-    another origin: a task created by an update, or by scaling, resets the count.
+    A task counts if it ended by itself; one that lost its node does not. The count covers the
+    task's own spec version, and begins anew with a task that an update or scaling created.
     """
     same = sorted(
         (other for other in slot_tasks if other.spec_version == task.spec_version),
         key=lambda other: other.created_at,
     )
-    run: list[Task] = []
+    used: list[Task] = []
     for other in reversed(same):
+        if other.id != task.id and ended_by_itself(other):
+            used.append(other)
         if other.origin is not TaskOrigin.RESTARTED:
             break
-        run.append(other)
-    return run
+    return used
 
 
 def should_restart(task: Task, slot_tasks: Iterable[Task]) -> bool:
@@ -196,14 +198,14 @@ def should_restart(task: Task, slot_tasks: Iterable[Task]) -> bool:
         policy.condition is RestartCondition.ON_FAILURE or task.job_iteration is not None
     ):
         return False
-    if policy.max_attempts == 0:
+    if policy.max_attempts == 0 or not ended_by_itself(task):
         return True
-    restarts = restarts_so_far(task, slot_tasks)
+    used = attempts_used(task, slot_tasks)
     if policy.window:
         until = reported_at(task)
         since = until - policy.window
-        restarts = [other for other in restarts if since < other.created_at <= until]
-    return len(restarts) < policy.max_attempts
+        used = [other for other in used if since < reported_at(other) <= until]
+    return len(used) < policy.max_attempts
 
 
 def updatable(slot_tasks: Sequence[Task], service: Service) -> list[Task]:
