@@ -39,6 +39,7 @@ from pyswarm.orchestrator.ports import IngressPorts, is_ingress
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.recent import Age
 from pyswarm.orchestrator.task import endpoint_spec
+from pyswarm.scheduler.group import succeeds_stopped_task
 from pyswarm.store import Change, Changes, Reader, Transaction
 
 PENDING_MESSAGE = "pending task scheduling"
@@ -79,7 +80,8 @@ class Allocator:
         self._dirty: dict[str, dict[str, None]] = {
             kind: {} for kind in ("network", "service", "node", "task")
         }
-        self._tasks: Backlog[Age] = Backlog()  # the dirty tasks, oldest first
+        # The dirty tasks: first those that an update waits for, then the oldest.
+        self._tasks: Backlog[tuple[bool, Age]] = Backlog()
         self._stuck: dict[Missing, dict[tuple[str, str], None]] = {}
 
     @classmethod
@@ -402,9 +404,10 @@ class Allocator:
         tx.update(replace(node, attachments=tuple(attachments)), because("balancer-address"))
 
     def _serve_tasks(self, tx: Transaction) -> None:
-        self._tasks.update(_age(task) for task in self._take("task", tx))
-        while tx.room > 0 and (age := self._tasks.pop()) is not None:
-            task = tx.task(age[-1])
+        dirty = self._take("task", tx)
+        self._tasks.update((not succeeds_stopped_task(task), _age(task)) for task in dirty)
+        while tx.room > 0 and (entry := self._tasks.pop()) is not None:
+            task = tx.task(entry[1][-1])
             if task is None or task.state is not TaskState.NEW:
                 continue
             if task.desired_state < TaskState.SHUTDOWN:

@@ -7,6 +7,11 @@ seconds it still counts against ``parallelism``. When no slot is dirty, busy or 
 monitoring period begins: ``monitor`` seconds or, if ``delay`` is not shorter, ``delay`` + 1
 seconds.
 
+A dirty slot whose task has no place (no node or no address) is UNPLACED. Nothing runs there, so it
+gets a task of the new spec at once, outside ``parallelism``, and the update does not wait for it.
+A busy slot does hold up the update when its new task finds no place: the new spec may fit nowhere,
+and going on would stop every task. The exception is a slot whose node was drained or lost.
+
 All of this is read from the tasks, so a new leader continues where the old one stopped, with the
 same deadlines. A task that this update created has the origin UPDATED, the service's spec version,
 and a creation time after the update's ``started_at``. An older task that the update kept has the
@@ -31,7 +36,10 @@ from pyswarm.orchestrator.global_ import occupants, wants_task_on
 from pyswarm.orchestrator.task import (
     Outdated,
     has_ended,
+    has_stopped,
     is_global,
+    is_invalid_node,
+    is_unplaced,
     is_wanted,
     reported_at,
     slot_key,
@@ -52,6 +60,7 @@ class SlotPhase(Enum):
 
     SETTLED = "settled"
     DIRTY = "dirty"
+    UNPLACED = "unplaced"
     BUSY = "busy"
     UP = "up"
 
@@ -95,11 +104,17 @@ def progress(service: Service, reader: Reader) -> tuple[int, int]:
     return status.slots_done, status.slots_total
 
 
+def _lost_its_node(task: Task, reader: Reader) -> bool:
+    """Return whether a new task has no place because its predecessor's node was drained or lost."""
+    old = reader.task(task.replaces) if task.state is TaskState.PENDING and task.err else None
+    return old is not None and has_stopped(old, reader) and is_invalid_node(reader.node(old.node_id))
+
+
 class Rollout:
     """The state of one service's update; a cache of its tasks."""
 
     __slots__ = (
-        *("_delayed", "_dirty", "_heap", "_new", "_pause_after"),
+        *("_delayed", "_dirty", "_heap", "_new", "_pause_after", "_unplaced"),
         *("busy", "outdated", "service", "settings", "up"),
     )
 
@@ -116,6 +131,7 @@ class Rollout:
         for task in reader.tasks_of_service(service.id):
             slots.setdefault(slot_key(task), []).append(task)
         self._dirty: dict[Key, None] = {}
+        self._unplaced: dict[Key, None] = {}
         for key, tasks in slots.items():
             self._place(key, tasks, reader)
         self._heap = list(self._dirty)
@@ -129,12 +145,13 @@ class Rollout:
     @property
     def dirty(self) -> int:
         """The number of slots that the update has not taken yet."""
-        return len(self._dirty)
+        return len(self._dirty) + len(self._unplaced)
 
     def refresh(self, key: Key, reader: Reader) -> None:
         """Read the tasks of one slot again."""
         tasks = reader.tasks_of_slot(self.service.id, *key)
         self._dirty.pop(key, None)
+        self._unplaced.pop(key, None)
         self._place(key, tasks, reader)
         if key in self._dirty:
             heappush(self._heap, key)
@@ -146,6 +163,8 @@ class Rollout:
         self._delayed.discard(key)
         if phase is SlotPhase.DIRTY:
             self._dirty[key] = None
+        elif phase is SlotPhase.UNPLACED:
+            self._unplaced[key] = None
         elif phase is SlotPhase.BUSY:
             self.busy[key] = None
         elif phase is SlotPhase.UP:
@@ -168,13 +187,15 @@ class Rollout:
                 made = self.has_created(task)
                 return SlotPhase.UP, came_up if made else max(came_up, task.start_after)
             if is_wanted(task):
-                return SlotPhase.BUSY, 0.0
+                return SlotPhase.SETTLED if _lost_its_node(task, reader) else SlotPhase.BUSY, 0.0
         found = live_tasks(tasks, self.service, reader)
         if len(found) > 1:  # a moving task and its successor count as one
             ids = {task.id for task in found}
             found = [task for task in found if task.takes_over not in ids]
         if len(found) > 1 or (found and self.outdated(found[0], reader)):
-            return SlotPhase.DIRTY, 0.0
+            # Until an update is approved, only its first slots may get the new spec.
+            is_unplaced_slot = not self._pause_after and all(map(is_unplaced, found))
+            return SlotPhase.UNPLACED if is_unplaced_slot else SlotPhase.DIRTY, 0.0
         return SlotPhase.SETTLED, 0.0
 
     @property
@@ -212,7 +233,11 @@ class Rollout:
         return not task.running_at or reported_at(task) - task.running_at <= self.settings.monitor
 
     def next_slot(self, now: float) -> Key | None:
-        """Return the lowest dirty slot; None if there is none, or ``parallelism`` is reached."""
+        """Return the lowest dirty slot; None if there is none, or ``parallelism`` is reached.
+
+        If no slot has a place, the first one is taken like a dirty slot, so that the update
+        monitors at least one task of the new spec.
+        """
         self._delayed.pop_due(now)
         workers = self.settings.parallelism
         if workers and len(self.busy) + len(self._delayed) >= workers:
@@ -223,12 +248,22 @@ class Rollout:
             if self._heap[0] in self._dirty:
                 return self._heap[0]
             heappop(self._heap)
-        return None
+        return None if self.busy or self.up else min(self._unplaced, default=None)
+
+    def unplaced_slots(self) -> list[Key]:
+        """Return the outdated slots that wait for a place, lowest first."""
+        return sorted(self._unplaced)
+
+    @property
+    def is_waiting_for_tasks(self) -> bool:
+        """Whether the update takes no further slot until a new task has come up."""
+        is_full = 0 < self.settings.parallelism <= len(self.busy)
+        return is_full or (self.is_held and bool(self.busy))
 
     def is_idle(self, now: float) -> bool:
         """Return whether only the final monitoring period is left, or the one before a pause."""
         self._delayed.pop_due(now)
-        takes_more = self._dirty and not self.is_held
+        takes_more = self.dirty and not self.is_held
         return not takes_more and not self.busy and not len(self._delayed)
 
     def ends_at(self) -> float:

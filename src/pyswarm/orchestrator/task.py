@@ -83,6 +83,11 @@ def is_wanted(task: Task) -> bool:
     return task.desired_state <= TaskState.RUNNING
 
 
+def is_unplaced(task: Task) -> bool:
+    """Return whether the task still waits for its addresses or for a node."""
+    return task.state <= TaskState.PENDING and task.desired_state <= TaskState.COMPLETE
+
+
 def may_hold_node(task: Task) -> bool:
     """Return whether some part of the task may still be on its node."""
     return bool(task.node_id) and TaskState.ASSIGNED <= task.state <= TaskState.RUNNING

@@ -182,6 +182,11 @@ class Updates:
             taken[key] = None
             _update_slot(tx, rollout, key, now, rng)
             rollout.refresh(key, tx)
+        for key in rollout.unplaced_slots():
+            if tx.room <= 0:
+                return False
+            _replace_unplaced(tx, rollout.service, key, rng)
+            rollout.refresh(key, tx)
         self._complete_or_wait(tx, rollout, now)
         return True
 
@@ -367,6 +372,18 @@ def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: R
     tx.create(new, reason)
     if not start_first:
         _stop(tx, found, new)
+
+
+def _replace_unplaced(tx: Transaction, service: Service, key: Key, rng: Rng) -> None:
+    """Let a slot that waits for a place wait with the new spec, like a replica added just now."""
+    tasks = tx.tasks_of_slot(service.id, *key)
+    stopping = predecessor(tasks, tx)
+    desired = TaskState.READY if stopping else TaskState.RUNNING
+    new = new_task(
+        tx, service, rng, slot=key[0], node_id=key[1], desired=desired, replaces=stopping
+    )
+    tx.create(new, because("update-slot", key[0] or key[1]))
+    _stop(tx, [task for task in tasks if is_wanted(task)], new)
 
 
 def _keep_task(

@@ -6,6 +6,7 @@ Filters and strategies get the group instead of a task, because its tasks do not
 from __future__ import annotations
 
 from pyswarm.model.objects import Task
+from pyswarm.model.states import TaskOrigin
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.shape import Level, Shape, levels_of
 
@@ -16,6 +17,17 @@ GroupKey = tuple[str, int, str]
 def group_key(task: Task) -> GroupKey:
     """Return the key of a task's group; a task without a spec version has a group of its own."""
     return (task.service_id, task.spec_version, "" if task.spec_version else task.id)
+
+
+def succeeds_stopped_task(task: Task) -> bool:
+    """Return whether an update stopped another task to make room for this one. Such a task is
+    served before other waiting tasks, because the update cannot continue until it runs."""
+    return bool(task.replaces) and task.origin is TaskOrigin.UPDATED
+
+
+def _placement_order(task: Task) -> tuple[bool, int, float, str]:
+    is_ordinary = not task.replaces or not succeeds_stopped_task(task)  # most need no call
+    return is_ordinary, task.slot, task.created_at, task.id
 
 
 class TaskGroup:
@@ -81,9 +93,9 @@ class TaskGroup:
                 self.oldest = ages.count(self.age)
 
     def in_order(self) -> dict[str, Task]:
-        """Return the tasks by slot: if not all can be placed, the lowest slots are."""
+        """Return the tasks in the order in which they are placed, if not all can be."""
         if not self.sorted:
-            ordered = sorted(self.tasks.values(), key=lambda t: (t.slot, t.created_at, t.id))
+            ordered = sorted(self.tasks.values(), key=_placement_order)
             self.tasks = {task.id: task for task in ordered}
             self.sorted = True
         return self.tasks

@@ -352,6 +352,7 @@ class ClusterState:
         """Return whether both versions of a waiting task have the same needs."""
         return (
             old.spec_version == new.spec_version
+            and (old.origin, old.replaces) == (new.origin, new.replaces)  # these decide its turn
             and (old.spec is new.spec or old.spec == new.spec)
             and (old.endpoint is new.endpoint or old.endpoint == new.endpoint)
             and (old.networks is new.networks or old.networks == new.networks)
