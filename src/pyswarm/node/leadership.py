@@ -40,6 +40,7 @@ from pyswarm.orchestrator.leases import Leases
 from pyswarm.orchestrator.order import RECONCILERS, StoreReconciler, rebuild
 from pyswarm.orchestrator.schedules import Schedules, run_due
 from pyswarm.raft import Replica
+from pyswarm.scheduler.node import RECONNECTING, is_up
 from pyswarm.store import TURN_CHANGES_MAX, Change, Commit, Store, Transaction, expire_requests
 
 QUEUE_MAX = 10_000
@@ -55,7 +56,8 @@ HALF_A_TURN = TURN_BYTES_MAX // 2 + 1
 """The size counted for such a part, so that each turn has only one, with small requests beside
 it."""
 
-UNKNOWN_MESSAGE = 'Node moved to "unknown" state due to leadership change in cluster'
+UNHEARD = f"{RECONNECTING}, and has not answered the new leader"
+"""The message of a manager whose failure may have caused the election; it gets no new tasks."""
 
 
 class _Deciding(NamedTuple):
@@ -118,7 +120,7 @@ class Leadership:
         for first in range(0, len(nodes), UNSETTLED_PER_TURN):
             part = nodes[first : first + UNSETTLED_PER_TURN]
             self._queue.appendleft(
-                Work(partial(_unsettle, node_ids=part), _nobody, size=HALF_A_TURN)
+                Work(partial(_unsettle, node_ids=part, replica=self._replica), _nobody, size=HALF_A_TURN)
             )
 
     def _build(self, now: float) -> None:
@@ -457,12 +459,20 @@ def _nobody(value: Any, error: SwarmError | None) -> None:
     """Ignore the outcome."""
 
 
-def _unsettle(tx: Transaction, node_ids: Iterable[str]) -> None:
-    """Set nodes to *unknown* until they report, except those that are down."""
+def _unsettle(tx: Transaction, node_ids: Iterable[str], replica: Replica) -> None:
+    """Set nodes to *unknown* until they report. The scheduler goes on using them, except for the
+    managers that Raft has not heard from in this term."""
+    heard = [one.id for one in replica.status().followers if one.heard_ticks_ago is not None]
     for node_id in node_ids:
         node = tx.node(node_id)
-        if node is not None and node.state not in (NodeState.DOWN, NodeState.UNKNOWN):
-            tx.update(
-                replace(node, state=NodeState.UNKNOWN, message=UNKNOWN_MESSAGE),
-                Reason("new-leader"),
-            )
+        if node is None or node.state is NodeState.DOWN:
+            continue
+        if node.manager is not None and node.manager.member_id not in (replica.id, *heard):
+            message = UNHEARD
+        elif is_up(node) or node.message == UNHEARD:
+            message = RECONNECTING
+        else:
+            continue  # it has joined, but never opened a session
+        if (node.state, node.message) != (NodeState.UNKNOWN, message):
+            unknown = replace(node, state=NodeState.UNKNOWN, message=message)
+            tx.update(unknown, Reason("new-leader"))

@@ -93,6 +93,7 @@ def _is_relevant(change: Change) -> bool:
     old, new = change.old, change.new
     return bool(
         old.state is not new.state
+        or old.message != new.message
         or old.role is not new.role
         or old.addr != new.addr
         or (old.spec is not new.spec and old.spec != new.spec)

@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from typing import Protocol
 
 from pyswarm.model.resources import NANO
-from pyswarm.model.states import Availability, NodeState
+from pyswarm.model.states import Availability
 from pyswarm.scheduler.group import TaskGroup
-from pyswarm.scheduler.node import NodeInfo
+from pyswarm.scheduler.node import NodeInfo, is_up
 from pyswarm.scheduler.shape import has_plugin, platform_matches
 
 
@@ -61,7 +61,7 @@ class ReadyFilter:
 
     def missing(self, node: NodeInfo, group: TaskGroup) -> str:
         reasons = []
-        if node.node.state is not NodeState.READY:
+        if not is_up(node.node):
             reasons.append(f"is {node.node.state}")
         if node.node.spec.availability is not Availability.ACTIVE:
             reasons.append(f"has availability {node.node.spec.availability}")

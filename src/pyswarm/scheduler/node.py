@@ -23,6 +23,9 @@ from pyswarm.scheduler.constraint import IPAddress, parse_ip
 
 Port = tuple[str, int]  # a host port: protocol and number
 
+RECONNECTING = 'Node moved to "unknown" state due to leadership change in cluster'
+"""The message of a node that a new leader has not heard from yet, and expects to reconnect."""
+
 ClassKey = tuple[object, ...]
 Free = int | tuple[str, ...]
 """What is free of a generic resource: a number, or the free named values in order."""
@@ -43,6 +46,17 @@ def is_invalid_node(node: Node | None) -> bool:
     """Return whether tasks must leave this node: it is gone, down or drained, not just paused."""
     return (
         node is None or node.state is NodeState.DOWN or node.spec.availability is Availability.DRAIN
+    )
+
+
+def is_up(node: Node) -> bool:
+    """Return whether a node is ready, or was ready before an election and is about to reconnect.
+
+    Workers need seconds to find a new leader. Tasks created meanwhile would otherwise all go to the
+    nodes that were quickest, and stay there.
+    """
+    return node.state is NodeState.READY or (
+        node.state is NodeState.UNKNOWN and node.message == RECONNECTING
     )
 
 
@@ -118,7 +132,7 @@ class NodeInfo:
         """Replace the node by its new version, and compute again what its tasks leave free."""
         self.node = node
         self.class_id = class_id
-        self.ready = node.state is NodeState.READY and node.spec.availability is Availability.ACTIVE
+        self.ready = is_up(node) and node.spec.availability is Availability.ACTIVE
         self.address: IPAddress | None = parse_ip(node.addr) if node.addr else None
         offer = self.offer
         self.nano_cpus: int = offer.nano_cpus
