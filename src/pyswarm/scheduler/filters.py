@@ -1,22 +1,24 @@
 """The filters that decide whether a node can take a task, in Swarm's order and words.
 
-A node is rejected by the first filter it fails, and counted only there. The scheduler does not run
-these objects for every node: pools and shapes give the same answers faster. They serve for
-explanations and as examples of custom filters, which *are* called for every node that is about to
-be chosen. Pass custom filters as ``filters=`` to :class:`~pyswarm.scheduler.scheduler.Scheduler` or
+A node is rejected by the first filter it fails, and counted only there. Most built-in filters
+depend only on a task's shape, so the scheduler skips those that the shape does not concern and
+caches the results. Custom filters are called for every node that is about to be chosen. Pass them
+as ``filters=`` to :class:`~pyswarm.scheduler.scheduler.Scheduler` or
 :func:`~pyswarm.scheduler.plan.plan`.
 """
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Iterator
+from operator import attrgetter
 from typing import Protocol
 
 from pyswarm.model.resources import NANO
 from pyswarm.model.states import Availability
 from pyswarm.scheduler.group import TaskGroup
 from pyswarm.scheduler.node import NodeInfo, is_up
-from pyswarm.scheduler.shape import has_plugin, platform_matches
+from pyswarm.scheduler.shape import NodeTest, Shape, has_plugin
 
 
 class Filter(Protocol):
@@ -48,13 +50,25 @@ def _counted(sentence: str, nodes: int) -> str:
     return sentence.format("1 node" if nodes == 1 else f"{nodes} nodes")
 
 
-class ReadyFilter:
+class ShapeFilter(ABC):
+    """A built-in filter whose answer is the same for all tasks of one shape."""
+
+    @abstractmethod
+    def test_for(self, shape: Shape) -> NodeTest | None:
+        """Return the test that a node must pass for ``shape``; None if every node passes."""
+
+    def check(self, node: NodeInfo, group: TaskGroup) -> bool:
+        test = self.test_for(group.shape)
+        return test is None or test(node)
+
+
+class ReadyFilter(ShapeFilter):
     """Passes nodes that are ready and active."""
 
     name = "ready"
 
-    def check(self, node: NodeInfo, group: TaskGroup) -> bool:
-        return node.ready
+    def test_for(self, shape: Shape) -> NodeTest | None:
+        return attrgetter("ready")
 
     def explain(self, nodes: int) -> str:
         return _counted("{} not available for new tasks", nodes)
@@ -84,13 +98,14 @@ def show_cpus(nano_cpus: int) -> str:
     return f"{cpus:.1f}" if round(cpus, 1) == cpus else f"{cpus:g}"
 
 
-class ResourceFilter:
+class ResourceFilter(ShapeFilter):
     """Passes nodes on which the resources that the task reserves are free."""
 
     name = "resources"
 
-    def check(self, node: NodeInfo, group: TaskGroup) -> bool:
-        return group.shape.has_room(node)
+    def test_for(self, shape: Shape) -> NodeTest | None:
+        needs = shape.needs
+        return shape.has_room if needs.nano_cpus or needs.memory_bytes or needs.generic else None
 
     def explain(self, nodes: int) -> str:
         return _counted("insufficient resources on {}", nodes)
@@ -115,13 +130,13 @@ class ResourceFilter:
         return "; ".join(lacks)
 
 
-class PluginFilter:
+class PluginFilter(ShapeFilter):
     """Passes nodes with the volume, network and log drivers that the task uses."""
 
     name = "plugins"
 
-    def check(self, node: NodeInfo, group: TaskGroup) -> bool:
-        return all(has_plugin(node.node, need) for need in group.shape.needs.plugins)
+    def test_for(self, shape: Shape) -> NodeTest | None:
+        return shape.has_plugins if shape.needs.plugins else None
 
     def explain(self, nodes: int) -> str:
         return _counted("missing plugin on {}", nodes)
@@ -131,18 +146,13 @@ class PluginFilter:
         return f"{node.name} lacks {', '.join(map(str, wanted))}"
 
 
-class ConstraintFilter:
+class ConstraintFilter(ShapeFilter):
     """Passes nodes that meet every placement constraint."""
 
     name = "constraints"
 
-    def check(self, node: NodeInfo, group: TaskGroup) -> bool:
-        shape = group.shape
-        return (
-            shape.named(node)
-            and all(c.matches(node.node) for c in shape.constraints)
-            and shape.neighbours_fit(node)
-        )
+    def test_for(self, shape: Shape) -> NodeTest | None:
+        return shape.meets_constraints if shape.needs.constraints or shape.party else None
 
     def explain(self, nodes: int) -> str:
         return _counted("scheduling constraints not satisfied on {}", nodes)
@@ -168,14 +178,13 @@ class ConstraintFilter:
             yield f"{node.name} has {other.name}, which must not be beside {party.name}"
 
 
-class PlatformFilter:
+class PlatformFilter(ShapeFilter):
     """Passes nodes with one of the platforms that the task runs on."""
 
     name = "platform"
 
-    def check(self, node: NodeInfo, group: TaskGroup) -> bool:
-        wanted = group.shape.needs.platforms
-        return not wanted or any(platform_matches(p, node.node) for p in wanted)
+    def test_for(self, shape: Shape) -> NodeTest | None:
+        return shape.has_platform if shape.needs.platforms else None
 
     def explain(self, nodes: int) -> str:
         return _counted("unsupported platform on {}", nodes)
@@ -189,13 +198,13 @@ class PlatformFilter:
         return f"needs {wanted}, {node.name} is {shown}"
 
 
-class HostPortFilter:
+class HostPortFilter(ShapeFilter):
     """Passes nodes on which the task's host ports are free."""
 
     name = "ports"
 
-    def check(self, node: NodeInfo, group: TaskGroup) -> bool:
-        return group.shape.ports_free(node)
+    def test_for(self, shape: Shape) -> NodeTest | None:
+        return shape.ports_free if shape.needs.ports else None
 
     def explain(self, nodes: int) -> str:
         return _counted("host-mode port already in use on {}", nodes)

@@ -188,7 +188,7 @@ class Scheduler(ClusterState):
         verdict = first_rejection(info, group.shape)
         if verdict != PASSES:
             return FILTERS[verdict]
-        if group.max_replicas and group.count_on(info) >= group.max_replicas:
+        if group.max_replicas and not FILTERS[REPLICAS].check(info, group):
             return FILTERS[REPLICAS]
         for extra in self.filters:
             if not extra.check(info, group):

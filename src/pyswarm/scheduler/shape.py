@@ -8,7 +8,7 @@ replicas per node, answers alike for both.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 import attrs
 
@@ -25,8 +25,10 @@ from pyswarm.scheduler.node import NodeInfo, Port, host_ports
 BUILT_IN_NETWORKS = ("overlay", "bridge", "host", "null")
 """Network drivers that pyswarm's own nodes have without listing a plugin."""
 
-# The verdict on a class of nodes: it fits, or the first class-wide filter that rejects it.
-FITS, NO_PLUGIN, NO_CONSTRAINT, NO_PLATFORM = range(4)
+# The verdict on a class of nodes: it fits, or one bit for each thing that it lacks.
+FITS, NO_PLUGIN, NO_CONSTRAINT, NO_PLATFORM = 0, 1, 2, 4
+
+NodeTest = Callable[[NodeInfo], bool]
 
 
 @attrs.frozen
@@ -158,6 +160,7 @@ class Shape:
         "dynamic",
         "party",
         "classes",
+        "tests",
     )
 
     def __init__(self, needs: Needs) -> None:
@@ -175,23 +178,40 @@ class Shape:
         )
         """Whether placing a task on a node can make it unfit for this shape."""
         self.classes: dict[int, int] = {}
+        self.tests: tuple[tuple[int, NodeTest], ...] | None = None
+        """The tests of the built-in filters that concern this shape; see ``first_rejection``."""
 
     def class_fit(self, info: NodeInfo) -> int:
-        """Return the verdict on the node's class: FITS, or the first filter that rejects it."""
+        """Return the verdict on the node's class: FITS, or the bits of what it lacks."""
         found = self.classes.get(info.class_id)
         if found is None:
             found = self.classes[info.class_id] = self._judge(info.node)
         return found
 
     def _judge(self, node: Node) -> int:
+        lacks = FITS
         if not all(has_plugin(node, need) for need in self.needs.plugins):
-            return NO_PLUGIN
+            lacks |= NO_PLUGIN
         if not all(constraint.matches(node) for constraint in self.constraints):
-            return NO_CONSTRAINT
+            lacks |= NO_CONSTRAINT
         wanted = self.needs.platforms
         if wanted and not any(platform_matches(platform, node) for platform in wanted):
-            return NO_PLATFORM
-        return FITS
+            lacks |= NO_PLATFORM
+        return lacks
+
+    def has_plugins(self, info: NodeInfo) -> bool:
+        """Return whether the node has every plugin that the task needs."""
+        return not self.class_fit(info) & NO_PLUGIN
+
+    def has_platform(self, info: NodeInfo) -> bool:
+        """Return whether the node has one of the task's platforms."""
+        return not self.class_fit(info) & NO_PLATFORM
+
+    def meets_constraints(self, info: NodeInfo) -> bool:
+        """Return whether the node and the tasks on it meet every placement constraint."""
+        if self.class_fit(info) & NO_CONSTRAINT:
+            return False
+        return self.named(info) and self.neighbours_fit(info)
 
     def named(self, info: NodeInfo) -> bool:
         """Return whether the node meets the constraints on id, host name and address."""

@@ -11,28 +11,26 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from pyswarm.scheduler.changelog import ChangeLog
-from pyswarm.scheduler.filters import FILTERS, Filter
+from pyswarm.scheduler.filters import FILTERS, Filter, ShapeFilter
 from pyswarm.scheduler.node import NodeInfo
-from pyswarm.scheduler.shape import NO_CONSTRAINT, NO_PLATFORM, NO_PLUGIN, Shape
+from pyswarm.scheduler.shape import Shape
 
-READY, RESOURCES, PLUGINS, CONSTRAINTS, PLATFORM, PORTS, REPLICAS = range(len(FILTERS))
 PASSES = len(FILTERS)
+REPLICAS = PASSES - 1  # the index of the one built-in filter that depends on the service
 
 
 def first_rejection(info: NodeInfo, shape: Shape) -> int:
     """Return the index in :data:`FILTERS` of the first filter that rejects the node; or PASSES."""
-    if not info.ready:
-        return READY
-    if not shape.has_room(info):
-        return RESOURCES
-    fit = shape.class_fit(info)
-    if fit == NO_PLUGIN:
-        return PLUGINS
-    if fit == NO_CONSTRAINT or not shape.named(info) or not shape.neighbours_fit(info):
-        return CONSTRAINTS
-    if fit == NO_PLATFORM:
-        return PLATFORM
-    return PASSES if shape.ports_free(info) else PORTS
+    if shape.tests is None:
+        shape.tests = tuple(
+            (index, test)
+            for index, one in enumerate(FILTERS)
+            if isinstance(one, ShapeFilter) and (test := one.test_for(shape)) is not None
+        )
+    for index, test in shape.tests:
+        if not test(info):
+            return index
+    return PASSES
 
 
 class Verdicts:

@@ -238,6 +238,8 @@ class Asked:
         self.scheduler = scheduler
         for name in ("has_room", "class_fit", "named", "admits", "ports_free", "fits"):
             self._spy(monkeypatch, name)
+        for shape in scheduler.shapes.values():
+            shape.tests = None  # they were bound before the spies were set
 
     def _spy(self, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
         method = getattr(Shape, name)
