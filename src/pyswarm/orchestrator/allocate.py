@@ -15,11 +15,11 @@ that of the most recently created holder (``recent``), so a new leader chooses t
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from pyswarm.env import Rng
-from pyswarm.errors import SwarmError
+from pyswarm.errors import NotFound, SwarmError
 from pyswarm.model.objects import (
     Endpoint,
     Network,
@@ -30,7 +30,7 @@ from pyswarm.model.objects import (
     VirtualIP,
 )
 from pyswarm.model.replace import replace
-from pyswarm.model.specs import NetworkAttachmentConfig
+from pyswarm.model.specs import EndpointSpec, NetworkAttachmentConfig
 from pyswarm.model.states import EndpointMode, TaskState
 from pyswarm.orchestrator.address_usage import NetworkLeases, is_managed
 from pyswarm.orchestrator.backlog import Backlog
@@ -136,28 +136,55 @@ class Allocator:
         if dirty["task"] or self._tasks:
             self._serve_tasks(tx)
 
-    def obstacle(self, view: Reader, task: Task) -> SwarmError | None:
-        """Return the error that keeps a NEW task from its addresses or ports, if there is one.
+    def obstacle(self, view: Reader, task: Task, gone: Iterable[Task] = ()) -> SwarmError | None:
+        """Return the error that keeps a NEW task from its addresses or ports, if there is one, even
+        after the tasks in ``gone`` have released theirs.
 
-        The check may leave leases behind: call it only on a rebuilt allocator that is thrown away.
+        The check changes the leases: call it only on a rebuilt allocator that is thrown away.
         """
+        for other in gone:
+            self._on_task(other, None)
         service = view.service(task.service_id)
         try:
             if service is not None:
                 holder = f"service {service.id}"
+                if not self._ingress and _uses_ingress(endpoint_spec(service)):
+                    raise NotFound("the ingress network is missing", hint="create one")
+                for config in service.spec.task.networks:
+                    self._leases_of(view, config.target)
                 for network_id in self._vip_networks(view, service) or ():
                     leases = self._networks.get(network_id)
                     if leases is not None and not leases.holds(holder):
                         leases.allocate(holder, _age(service), first_only=True)
                 self._ports.allocate(service, _age(service))
             holder = f"task {task.id}"
-            for config in task.spec.networks:
-                leases = self._networks.get(config.target)
+            for config in self._networks_of(task, task.endpoint):
+                leases = self._leases_of(view, config.target)
                 if leases is not None and not leases.holds(holder):
                     leases.allocate(holder, _age(task), config.addresses)
         except SwarmError as error:
             return error
         return None
+
+    def _networks_of(
+        self, task: Task, endpoint: Endpoint | None
+    ) -> tuple[NetworkAttachmentConfig, ...]:
+        """Return the networks on which a task with this endpoint needs an address."""
+        if endpoint is not None and _uses_ingress(endpoint.spec):
+            return (NetworkAttachmentConfig(self._ingress), *task.spec.networks)
+        return task.spec.networks
+
+    def _leases_of(self, view: Reader, network_id: str) -> NetworkLeases | None:
+        """Return a network's leases; None if it is node-local. Raises ``NotFound`` if it was
+        removed or has no subnet."""
+        network, leases = view.network(network_id), self._networks.get(network_id)
+        if network is None:
+            hint = "update the service to use a network that exists"
+            raise NotFound(f"network {network_id or 'ingress'} not found", hint=hint)
+        if leases is None and is_managed(network):
+            hint = "remove another network to free a subnet"
+            raise NotFound(f"network {network.spec.name} has no subnet", hint=hint)
+        return leases
 
     # -- what changed
 
@@ -461,10 +488,7 @@ class Allocator:
         self, tx: Transaction, task: Task, endpoint: Endpoint | None
     ) -> tuple[NetworkAttachment, ...] | None:
         """Return the task's addresses on all its networks; None while one is unavailable."""
-        configs = task.spec.networks
-        spec = endpoint.spec if endpoint is not None else None
-        if spec is not None and spec.mode is EndpointMode.VIP and any(map(is_ingress, spec.ports)):
-            configs = (NetworkAttachmentConfig(self._ingress), *configs)
+        configs = self._networks_of(task, endpoint)
         if not configs:
             return ()
         holder = f"task {task.id}"
@@ -472,12 +496,9 @@ class Allocator:
         attachments: list[NetworkAttachment] = []
         added: dict[str, NetworkLeases] = {}
         for config in configs:
-            network = tx.network(config.target)
-            leases = self._networks.get(config.target)
             addresses: tuple[str, ...] = ()
             try:
-                if network is None or (leases is None and is_managed(network)):
-                    raise SwarmError(f"network {config.target} is missing")
+                leases = self._leases_of(tx, config.target)
                 if leases is not None and config.target not in added:
                     addresses = leases.allocate(holder, age, config.addresses)
                     added[config.target] = leases
@@ -488,6 +509,10 @@ class Allocator:
                 return None
             attachments.append(NetworkAttachment(config.target, addresses, config.aliases))
         return tuple(attachments)
+
+
+def _uses_ingress(spec: EndpointSpec | None) -> bool:
+    return spec is not None and spec.mode is EndpointMode.VIP and any(map(is_ingress, spec.ports))
 
 
 def _asks_for_leases(service: Service) -> bool:
