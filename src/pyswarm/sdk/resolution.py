@@ -57,7 +57,12 @@ async def resolve(member: Member, name: str) -> Resolved:
     own, id = member.node.names.names, member.node_id
     if member.is_manager:
         return await member.read(lambda store: _found(seen(store, wanted), own, id, wanted, store))
-    return await member.read(lambda _: _found(own, own, id, wanted, None), stale=True)
+
+    async def look_up() -> Resolved:  # a worker has no store to read
+        member.check_alive()
+        return _found(own, own, id, wanted, None)
+
+    return await member.loop.run(look_up)
 
 
 def seen(store: Reader, name: str) -> Names:
