@@ -9,7 +9,7 @@ from pyswarm.errors import (
     PermissionDenied,
     Unimplemented,
 )
-from pyswarm.ipam import check_ipam_config
+from pyswarm.ipam import Subnet, check_ipam_config
 from pyswarm.machine import Reason
 from pyswarm.model import Network, NetworkSpec, TaskState
 from pyswarm.model.objects import PREDEFINED_LABEL
@@ -17,10 +17,14 @@ from pyswarm.model.requests import CreateNetwork, RemoveNetwork
 from pyswarm.model.validate import validate_name
 from pyswarm.node.context import Context
 from pyswarm.node.lookup import free_id
+from pyswarm.orchestrator.address_usage import contains
 from pyswarm.store import Reader, Transaction
 
 PREDEFINED = ("bridge", "host")
 INGRESS = "ingress"
+
+IPAM_DRIVERS = ("default",)
+"""The IPAM drivers that a network may name. A network that names none gets the first."""
 
 
 def create_network(tx: Transaction, request: CreateNetwork, context: Context) -> Network:
@@ -59,12 +63,26 @@ def _created(tx: Transaction, spec: NetworkSpec, context: Context) -> Network:
 
 
 def _check_ipam(spec: NetworkSpec) -> None:
-    """Check that the requested subnets, ranges and gateways fit together."""
+    """Check that the driver exists, and that subnets, ranges and addresses fit together."""
+    if spec.ipam.driver and spec.ipam.driver not in IPAM_DRIVERS:
+        raise InvalidArgument(
+            f"error during lookup of plugin {spec.ipam.driver}: there is no such IPAM driver",
+            hint=f"leave the driver out, or use one of: {', '.join(IPAM_DRIVERS)}",
+        )
     for config in spec.ipam.configs:
         if config.subnet:
             check_ipam_config(config.subnet, config.gateway or None, config.range or None)
+            subnet = Subnet(config.subnet)
+            for name, address in config.reserved.items():
+                if address and not contains(subnet, address):
+                    raise InvalidArgument(
+                        f"ipam configuration: subnet {config.subnet} does not contain the "
+                        f"auxiliary address {name}={address}"
+                    )
         elif config.gateway or config.range:
             raise InvalidArgument("ipam configuration: a gateway or range needs its subnet")
+        elif config.reserved:
+            raise InvalidArgument("ipam configuration: an auxiliary address needs its subnet")
 
 
 def _check_ingress(tx: Transaction, spec: NetworkSpec, context: Context) -> None:

@@ -9,6 +9,7 @@ what is leased, and also where the search for a free address continues.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.ipam import AddressesExhausted, AddressInUse, Subnet
@@ -27,14 +28,19 @@ def is_managed(network: Network) -> bool:
 class NetworkLeases:
     """The leases of one network. A holder is named by the kind and id of its object."""
 
-    __slots__ = ("_families", "_held", "_recent", "id")
+    __slots__ = ("_families", "_held", "_recent", "_reserved", "id")
 
     def __init__(self, network: Network) -> None:
         self.id = network.id
         self._families: dict[bool, list[Subnet]] = {}  # False: IPv4, True: IPv6
+        self._reserved: dict[str, None] = {}  # auxiliary addresses, with their prefix lengths
         for config in sorted(network.ipam, key=lambda config: ":" in config.subnet):
             subnet = Subnet(config.subnet, config.gateway or None, config.range or None)
             self._families.setdefault(":" in config.subnet, []).append(subnet)
+            for address in config.reserved.values():
+                # It may be the gateway, or invalid in a network that an older version stored.
+                with suppress(AddressInUse, InvalidArgument):
+                    self._reserved[subnet.with_prefix(subnet.allocate(address))] = None
         self._held: dict[str, tuple[str, ...]] = {}
         self._recent: Recent[tuple[str, ...]] = Recent()
 
@@ -45,7 +51,8 @@ class NetworkLeases:
         self._recent.set(holder, age, tuple(addresses))
         if leased and holder not in self._held:
             for address in addresses:
-                self._subnet_of(address).allocate(address)
+                if address not in self._reserved:  # older versions gave these out
+                    self._subnet_of(address).allocate(address)
             self._held[holder] = tuple(addresses)
 
     @property
@@ -86,7 +93,8 @@ class NetworkLeases:
         """Free the holder's addresses, while its object still exists. True if it had any."""
         addresses = self._held.pop(holder, ())
         for address in addresses:
-            self._subnet_of(address).release(address)
+            if address not in self._reserved:
+                self._subnet_of(address).release(address)
         return bool(addresses)
 
     def forget(self, holder: str) -> bool:
@@ -109,7 +117,7 @@ class NetworkLeases:
     def _subnet_of(self, address: str) -> Subnet:
         every = [subnet for subnets in self._families.values() for subnet in subnets]
         for subnet in every:
-            if _contains(subnet, address):
+            if contains(subnet, address):
                 return subnet
         return every[0]  # which raises the error that names the address
 
@@ -124,11 +132,12 @@ def _search_from(subnets: Sequence[Subnet], last: Sequence[str]) -> None:
     for subnet in subnets:
         subnet.search_after(subnet.cidr.partition("/")[0])
         for address in last:
-            if _contains(subnet, address):
+            if contains(subnet, address):
                 subnet.search_after(address)
 
 
-def _contains(subnet: Subnet, address: str) -> bool:
+def contains(subnet: Subnet, address: str) -> bool:
+    """Return whether ``address`` is valid and lies in the subnet's range of addresses."""
     try:
         _ = address in subnet
     except InvalidArgument:
