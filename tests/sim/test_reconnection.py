@@ -7,8 +7,8 @@ import heapq
 import attrs
 import pytest
 
-from pyswarm.model import NodeState, Role
-from pyswarm.model.requests import UpdateSwarm
+from pyswarm.model import ContainerSpec, NodeState, Replicated, Role, ServiceSpec, TaskSpec
+from pyswarm.model.requests import CreateService, UpdateSwarm
 from pyswarm.sim.world import SimulatedHost, World
 
 PERIOD_S = 1.0
@@ -108,3 +108,17 @@ def test_a_computer_that_stands_still_costs_no_node(pause_s: float) -> None:
         world.run(0.1)
         nodes = [store_of(leader).node(host.node_id) for host in world.up()]
         assert not [node.id for node in nodes if node.state is NodeState.DOWN]
+
+
+def test_a_service_created_right_after_an_election_reaches_every_living_node() -> None:
+    """The workers have not reconnected yet, and the lost leader is not known to be down."""
+    world = swarm_of(1, managers=3, workers=3)
+    world.crash(world.leader())
+    assert world.run_until(lambda: world.leader() is not None, 30.0)
+    leader = world.leader()
+    spec = ServiceSpec("web", TaskSpec(ContainerSpec("simulated", command=("run",))), Replicated(5))
+    world.request(leader, CreateService(spec), lambda value, error: None)
+    assert world.run_until(lambda: store_of(leader).count("task") == 5, 5.0)
+    assert any(name.startswith("worker") for name in fallen(leader, world.up()))
+    places = sorted(task.node_id for task in store_of(leader).tasks())
+    assert places == sorted(host.node_id for host in world.up())

@@ -120,7 +120,11 @@ class Leadership:
         for first in range(0, len(nodes), UNSETTLED_PER_TURN):
             part = nodes[first : first + UNSETTLED_PER_TURN]
             self._queue.appendleft(
-                Work(partial(_unsettle, node_ids=part, replica=self._replica), _nobody, size=HALF_A_TURN)
+                Work(
+                    partial(_unsettle, node_ids=part, replica=self._replica),
+                    _nobody,
+                    size=HALF_A_TURN,
+                )
             )
 
     def _build(self, now: float) -> None:

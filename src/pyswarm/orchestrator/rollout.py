@@ -10,7 +10,7 @@ seconds.
 A dirty slot whose task has no place (no node or no address) is UNPLACED. Nothing runs there, so it
 gets a task of the new spec at once, outside ``parallelism``, and the update does not wait for it.
 A busy slot does hold up the update when its new task finds no place: the new spec may fit nowhere,
-and going on would stop every task. The exception is a slot whose node was drained or lost.
+and going on would stop every task. If its node was drained or lost, it becomes UNPLACED instead.
 
 All of this is read from the tasks, so a new leader continues where the old one stopped, with the
 same deadlines. A task that this update created has the origin UPDATED, the service's spec version,
@@ -107,7 +107,9 @@ def progress(service: Service, reader: Reader) -> tuple[int, int]:
 def _lost_its_node(task: Task, reader: Reader) -> bool:
     """Return whether a new task has no place because its predecessor's node was drained or lost."""
     old = reader.task(task.replaces) if task.state is TaskState.PENDING and task.err else None
-    return old is not None and has_stopped(old, reader) and is_invalid_node(reader.node(old.node_id))
+    return (
+        old is not None and has_stopped(old, reader) and is_invalid_node(reader.node(old.node_id))
+    )
 
 
 class Rollout:
@@ -187,7 +189,7 @@ class Rollout:
                 made = self.has_created(task)
                 return SlotPhase.UP, came_up if made else max(came_up, task.start_after)
             if is_wanted(task):
-                return SlotPhase.SETTLED if _lost_its_node(task, reader) else SlotPhase.BUSY, 0.0
+                return SlotPhase.UNPLACED if _lost_its_node(task, reader) else SlotPhase.BUSY, 0.0
         found = live_tasks(tasks, self.service, reader)
         if len(found) > 1:  # a moving task and its successor count as one
             ids = {task.id for task in found}
@@ -251,7 +253,7 @@ class Rollout:
         return None if self.busy or self.up else min(self._unplaced, default=None)
 
     def unplaced_slots(self) -> list[Key]:
-        """Return the outdated slots that wait for a place, lowest first."""
+        """Return the UNPLACED slots, lowest first."""
         return sorted(self._unplaced)
 
     @property

@@ -8,6 +8,7 @@ from pyswarm import Cluster, blocking
 from pyswarm.errors import NotFound, Unavailable
 from pyswarm.runtime import MemoryNetwork
 from pyswarm.storage import MemoryDirectory
+from pyswarm.testing import LocalSwarm
 from swarms import executor, one_node, until
 
 
@@ -95,3 +96,16 @@ def test_scripts_resolve_names_too() -> None:
         service = cluster.services.create("db", image="sleeper", networks=["back"])
         service.wait_converged()
         assert cluster.resolve("db").address.startswith("127.")
+
+
+async def test_a_worker_resolves_the_names_on_its_networks() -> None:
+    async with LocalSwarm(managers=1, workers=1, executor=lambda name: executor()) as swarm:
+        (manager,), (worker,) = swarm.managers, swarm.workers
+        await manager.networks.create("back")
+        service = await manager.services.create(
+            "db", image="sleeper", replicas=2, networks=["back"]
+        )
+        await service.wait_converged(timeout=20)
+        assert (await worker.resolve("db")).addresses == (await manager.resolve("db")).addresses
+        with pytest.raises(NotFound, match="did you mean db"):
+            await worker.resolve("dbb")

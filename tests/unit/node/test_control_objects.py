@@ -132,6 +132,16 @@ NETWORKS: dict[str, Refusal] = {
         InvalidArgument,
         "ipam configuration: subnet 10.1.0.0/24 does not contain gateway 10.2.0.1",
     ),
+    "unknown IPAM driver": (
+        network(ipam=IPAMOptions("register")),
+        InvalidArgument,
+        "error during lookup of plugin register: there is no such IPAM driver",
+    ),
+    "auxiliary address outside": (
+        network(ipam=IPAMOptions(configs=(IPAMConfig("10.1.0.0/24", reserved={"a": "10.2.0.5"}),))),
+        InvalidArgument,
+        "ipam configuration: subnet 10.1.0.0/24 does not contain the auxiliary address a=10.2.0.5",
+    ),
     "gateway without subnet": (
         network(ipam=ipam("", "10.2.0.1")),
         InvalidArgument,

@@ -332,3 +332,28 @@ def test_service_is_shared_not_copied() -> None:
     world = World()
     service: Service = world.service(world.create(a_spec(replicas=3)))
     assert all(task.spec is service.spec.task for task in world.tasks(service.id))
+
+
+def test_auxiliary_addresses_are_never_given_out() -> None:
+    world = World(1)
+    config = IPAMConfig("192.168.0.0/29", reserved={"router": "192.168.0.1", "nas": "192.168.0.3"})
+    world.network("small", ipam=IPAMOptions(configs=(config,)))
+    world.create(a_spec(replicas=5, networks=on("small")))
+    given = [one.addresses[0] for task in world.tasks() for one in task.networks]
+    assert given == ["192.168.0.4/29", "192.168.0.5/29", "192.168.0.6/29"]  # .2 is the virtual IP
+
+
+def test_an_auxiliary_address_that_an_older_version_gave_out_is_not_given_again() -> None:
+    world = World(1)
+    network = world.network("small", ipam=IPAMOptions(configs=(IPAMConfig("192.168.0.0/29"),)))
+    service_id = world.create(a_spec(replicas=1, networks=on("small")))
+    (config,) = network.ipam
+    stored = attrs.evolve(network, ipam=(attrs.evolve(config, reserved={"nas": "192.168.0.3"}),))
+    world.turn(lambda tx: tx.update(stored, WHY))
+    world.rebuild()
+    assert world.tasks()[0].networks[0].addresses == ("192.168.0.3/29",)
+    world.remove(service_id)
+    world.run(5)
+    world.create(a_spec(replicas=5, networks=on("small")))
+    given = [one.addresses[0] for task in world.tasks() for one in task.networks]
+    assert len(given) == 3 and "192.168.0.3/29" not in given

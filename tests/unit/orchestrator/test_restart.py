@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.model.specs import RestartPolicy
+from pyswarm.model.specs import Placement, RestartPolicy
 from pyswarm.model.states import Availability, NodeState, RestartCondition, TaskOrigin, TaskState
 from pyswarm.node.explain import explain_task
 
@@ -88,6 +88,34 @@ def test_max_attempts_counts_restarts() -> None:
     ]  # fmt: skip
     world.rebuild()
     world.run(60)
+    assert len(world.tasks(service_id)) == 3
+
+
+@pytest.mark.parametrize("loss", ["drain", "down", "node restarted", "constraint"])
+def test_losing_the_node_neither_uses_nor_returns_an_attempt(loss: str) -> None:
+    world = World(2)
+    policy, placement = RestartPolicy(delay=0.5, max_attempts=2), Placement(("node.labels.a!=b",))
+    service_id = world.create(a_spec(replicas=1, restart=policy, placement=placement))
+    world.run(2)
+    for _ in range(3):
+        for _ in range(3):
+            (task,) = world.live(service_id)
+            if loss == "node restarted":
+                world.report(task, TaskState.FAILED, loss)
+            changes = {
+                "drain": {"availability": Availability.DRAIN},
+                "down": {"state": NodeState.DOWN},
+                "constraint": {"labels": {"a": "b"}},
+            }
+            world.node(task.node_id, **changes.get(loss, {}))
+            world.run(2)
+            world.node(
+                task.node_id, availability=Availability.ACTIVE, state=NodeState.READY, labels={}
+            )
+        (task,) = world.live(service_id)
+        world.report(task, TaskState.FAILED, "task: non-zero exit (1)")
+        world.run(2)
+    assert not world.live(service_id), "the third failure is one too many"
     assert len(world.tasks(service_id)) == 3
 
 
