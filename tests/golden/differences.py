@@ -1,8 +1,8 @@
 """Where we answer a recorded request of the Engine API otherwise than Docker did, and why.
 
 Each entry names recorded cases (of errors.jsonl; a pattern is matched in full), what is answered
-here (status, and the text where it is a refusal), and the reason. docs/docker-cli.md shows the
-reasons.
+here (status, and the text where it is a refusal), and the reason. docs/docker-compatibility.md
+describes them for users.
 """
 
 from __future__ import annotations

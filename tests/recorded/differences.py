@@ -1,8 +1,8 @@
 """Where the recorded calls and ours differ, and why: the one table.
 
 What differs in every run is taken out before two outputs are compared (:data:`EVERYWHERE`); single
-calls that differ are listed by number, with the reason. All of it is shown by
-``docs/docker-cli.md``; to write that anew: ``pytest tests/recorded --rewrite``.
+calls that differ are listed by number, with the reason. If users can notice a difference, also
+describe it in ``docs/docker-compatibility.md``.
 """
 
 from __future__ import annotations
@@ -10,8 +10,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 import attrs
-
-from golden import differences as requests
 
 EVERYWHERE: Mapping[str, str] = {
     "ids, times, tokens, keys, digests, certificates": "they are drawn anew in every swarm",
@@ -158,24 +156,3 @@ DIFFERENCES: tuple[Difference, ...] = (
 
 KNOWN: Mapping[int, str] = {number: one.reason for one in DIFFERENCES for number in one.all()}
 """Reason by number."""
-
-
-def table() -> str:
-    """All of it, as docs/docker-cli.md shows it."""
-    lines = ["| in every call | why |", "| --- | --- |"]
-    lines += [f"| {what} | {why} |" for what, why in EVERYWHERE.items()]
-    lines += ["", "| recorded calls | why they differ |", "| --- | --- |"]
-    lines += [f"| {_shown(one.numbers)} | {one.reason} |" for one in DIFFERENCES]
-    lines += ["", "| recorded requests | status here | why they differ |", "| --- | --- | --- |"]
-    for one in requests.DIFFERENCES:
-        case = one.case.replace("|", "\\|") + (f" with `{one.body}`" if one.body else "")
-        lines.append(f"| {case} | {one.status} | {one.reason} |")
-    lines += [
-        f"| {case.strip()} | not replayed | {reason} |"
-        for case, reason in requests.NOT_REPLAYED.items()
-    ]
-    return "\n".join(lines)
-
-
-def _shown(numbers: tuple[int | tuple[int, int], ...]) -> str:
-    return ", ".join(str(one) if isinstance(one, int) else f"{one[0]}-{one[1]}" for one in numbers)

@@ -1,4 +1,4 @@
-"""Each line of the threat tables names tests, and those exist."""
+"""Each case in the security model names tests, and those tests exist."""
 
 from __future__ import annotations
 
@@ -11,19 +11,16 @@ PAGE = REPOSITORY / "docs" / "security.md"
 NAME = re.compile(r"`(tests/[\w/]+\.py)::(\w+)`")
 
 
-def rows() -> list[str]:
-    """The rows of all tables, without their heads."""
-    found = []
-    for table in re.findall(r"```\{list-table\}\n(.*?)```", PAGE.read_text(), re.DOTALL):
-        found += re.split(r"^\* - ", table, flags=re.MULTILINE)[2:]
-    return found
+def cases() -> list[str]:
+    """The text of each case, starting with its heading."""
+    return re.split(r"^### ", PAGE.read_text(), flags=re.MULTILINE)[1:]
 
 
-def test_every_line_names_tests_that_exist() -> None:
-    assert len(rows()) >= 15
-    for row in rows():
-        names = NAME.findall(row)
-        assert names, f"no test for: {row.splitlines()[0]}"
+def test_every_case_names_tests_that_exist() -> None:
+    assert len(cases()) >= 15
+    for case in cases():
+        names = NAME.findall(case)
+        assert names, f"no test for: {case.splitlines()[0]}"
         for path, name in names:
             tree = ast.parse((REPOSITORY / path).read_text())
             functions = (ast.FunctionDef, ast.AsyncFunctionDef)
@@ -32,6 +29,6 @@ def test_every_line_names_tests_that_exist() -> None:
 
 
 def test_all_that_can_be_stolen_is_there() -> None:
-    text = " ".join(row.splitlines()[0] for row in rows())
+    text = " ".join(case.splitlines()[0] for case in cases())
     for thing in ("worker", "manager", "token", "backup", "disk", "unlock key"):
         assert thing in text

@@ -1,4 +1,4 @@
-"""Chapters of the administrator's guide (``docs/guide.md``) by the docker CLI, on two daemons: what
+"""Chapters of Docker's guide for swarm administrators, run by the docker CLI, on two daemons: what
 an update, a label or a reader that goes away does on the other node."""
 
 from __future__ import annotations

@@ -13,17 +13,23 @@ from pyswarm.executors.process.logfiles import LOG_FILES_MAX, LOG_SIZE_BYTES_MAX
 
 PAGE = Path(__file__).parents[3] / "docs" / "executors.md"
 TEXT = PAGE.read_text(encoding="utf-8")
+TERMS = {
+    Support.HONOURED: "supported",
+    Support.AS_ROOT: "root only",
+    Support.CARRIED: "ignored",
+    Support.REFUSED: "rejected",
+}
 
 
 def table() -> str:
     """What the executors declare, as the page shows it."""
-    heads = ["field", *(f"`{name}`" for name in EXECUTORS)]
+    heads = ["Field", *(f"`{name}`" for name in EXECUTORS)]
     rows = []
     for name in names():
-        rows.append([f"`{name}`", *(str(one[name]) for one in EXECUTORS.values())])
+        rows.append([f"`{name}`", *(TERMS[one[name]] for one in EXECUTORS.values())])
         if name == "mounts.type":
             rows += [
-                [f"`{name}` `{kind}`", *(str(Support.REFUSED) for _ in EXECUTORS)]
+                [f"`{name}` `{kind}`", *(TERMS[Support.REFUSED] for _ in EXECUTORS)]
                 for kind in UNKNOWN_MOUNTS
             ]
     lines = [heads, ["---"] * len(heads), *rows]

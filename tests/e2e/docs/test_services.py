@@ -10,18 +10,18 @@ from pyswarm.model.defaults import RESTART_DELAY, ROLLBACK_MONITOR, TASK_HISTORY
 from pyswarm.runtime.secret_drivers import DRIVER_SECONDS_MAX
 
 PAGE = Path(__file__).parents[3] / "docs" / "services.md"
-TEXT = PAGE.read_text(encoding="utf-8")
+TEXT = " ".join(PAGE.read_text(encoding="utf-8").split())
 
 
 def test_its_numbers_are_ours() -> None:
     assert f"| monitor | {UPDATE_MONITOR:g} s; {ROLLBACK_MONITOR:g} s |" in TEXT
-    assert f"`restart_delay` {RESTART_DELAY:g} s" in TEXT
+    assert f"`restart_delay` | {RESTART_DELAY:g} s" in TEXT
     assert f"A slot keeps {TASK_HISTORY} tasks" in TEXT
     assert f"`interval` {INTERVAL_SECONDS:g} s, `timeout` {TIMEOUT_SECONDS:g} s" in TEXT
     assert f"`retries` {RETRIES}" in TEXT
     assert f"`start_interval` {START_INTERVAL_SECONDS:g} s" in TEXT
     assert DRIVER_SECONDS_MAX == 4.0
-    assert "it has four seconds" in TEXT
+    assert "times out after four seconds" in TEXT
 
 
 def test_every_form_is_named() -> None:

@@ -1,4 +1,4 @@
-"""``docs/stacks.md`` has the keys as the tables in the code have them; ``--rewrite`` renews it."""
+"""``docs/compose-file.md`` lists the keys that the code defines; ``--rewrite`` updates it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 from pyswarm.compose.files import FILE
 from pyswarm.compose.keys import Ignored, Key, Keys, Refused
 
-PAGE = Path(__file__).parents[3] / "docs" / "stacks.md"
+PAGE = Path(__file__).parents[3] / "docs" / "compose-file.md"
 TABLES = re.compile(r"(?<=<!-- keys -->\n).*?(?=<!-- end of keys -->)", re.DOTALL)
 HEADINGS = {
     "a file": {key: one for key, one in FILE.items() if key != "services"},

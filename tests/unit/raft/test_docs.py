@@ -16,11 +16,16 @@ from pyswarm.raftnode import SNAPSHOT_ENTRIES, RaftNode, run_raft
 from pyswarm.storage import MemoryStorage
 from pyswarm.storage.wal import SEGMENT_BYTES
 
-PAGE = " ".join((Path(__file__).parents[3] / "docs" / "raft.md").read_text().split())
+DOCS = Path(__file__).parents[3] / "docs"
+PAGE = " ".join(
+    word
+    for name in ("raft", "raftnode", "storage")
+    for word in (DOCS / f"{name}.md").read_text().split()
+)
 
 
 def test_the_machine_in_slices_becomes_what_it_was() -> None:
-    page = (Path(__file__).parents[3] / "docs" / "raftnode.md").read_text()
+    page = (DOCS / "raftnode.md").read_text()
     scope: dict[str, Any] = {}
     exec(
         compile(re.findall(r"```python\n(.*?)```", page, re.S)[1], "docs/raftnode.md", "exec"),
@@ -35,7 +40,7 @@ def test_the_machine_in_slices_becomes_what_it_was() -> None:
 
 
 async def test_the_transport_of_unix_sockets_carries_a_group() -> None:
-    page = (Path(__file__).parents[3] / "docs" / "raftnode.md").read_text()
+    page = (DOCS / "raftnode.md").read_text()
     counter, _, transport = re.findall(r"```python\n(.*?)```", page, re.S)
     scope: dict[str, Any] = {}
     exec(compile(counter.split("async def main")[0] + transport, "docs/raftnode.md", "exec"), scope)
@@ -69,4 +74,4 @@ def test_the_numbers_are_the_codes() -> None:
     assert f"near {config.max_uncommitted_bytes // 1024**2} MiB" in PAGE
     assert f"segments of {SEGMENT_BYTES // 1024**2} MiB" in PAGE
     assert f"{BUCKET_SECONDS[0] * 1e6} µs" in PAGE
-    assert f"but for {SLOW_FOLLOWER_ENTRIES} entries" in PAGE
+    assert f"except for {SLOW_FOLLOWER_ENTRIES} entries" in PAGE

@@ -1,4 +1,4 @@
-"""The tables of docs/engine-api.md say what the code does."""
+"""The tables of docs/docker-compatibility.md say what the code does."""
 
 from __future__ import annotations
 
@@ -7,20 +7,24 @@ from pathlib import Path
 from pyswarm.docker.api import gojson, routes, versions
 from pyswarm.ioutil import httpserver
 
-TEXT = (Path(__file__).parents[4] / "docs" / "engine-api.md").read_text(encoding="utf-8")
+PAGE = Path(__file__).parents[4] / "docs" / "docker-compatibility.md"
+TEXT = PAGE.read_text(encoding="utf-8")
 
 
 def test_its_numbers_are_ours() -> None:
-    assert f"{httpserver.HEAD_BYTES_MAX // 1024} KiB, and {httpserver.HEAD_TIMEOUT_S:g} s" in TEXT
     assert (
-        f"| {httpserver.BODY_BYTES_MAX // 2**20} MiB, and {httpserver.BODY_TIMEOUT_S:g} s; " in TEXT
+        f"{httpserver.HEAD_BYTES_MAX // 1024} KiB, within {httpserver.HEAD_TIMEOUT_S:g} s" in TEXT
     )
-    assert f"{httpserver.BODIES_BYTES_MAX // 2**20} MiB of all requests" in TEXT
+    assert (
+        f"| {httpserver.BODY_BYTES_MAX // 2**20} MiB, within {httpserver.BODY_TIMEOUT_S:g} s; "
+        in TEXT
+    )
+    assert f"{httpserver.BODIES_BYTES_MAX // 2**20} MiB across all requests" in TEXT
     assert f"| {gojson.DEPTH_MAX}, {gojson.DIGITS_MAX} |" in TEXT
-    assert f"| query parameters | {routes.QUERY_FIELDS_MAX} |" in TEXT
-    assert f"item of a stream | {httpserver.SEND_TIMEOUT_S:g} s" in TEXT
-    assert f"between two requests | {httpserver.IDLE_TIMEOUT_S:g} s" in TEXT
-    assert f"| connections | {httpserver.CONNECTIONS_MAX:,} |" in TEXT
+    assert f"| Query parameters | {routes.QUERY_FIELDS_MAX} |" in TEXT
+    assert f"stream item | {httpserver.SEND_TIMEOUT_S:g} s" in TEXT
+    assert f"between requests | {httpserver.IDLE_TIMEOUT_S:g} s" in TEXT
+    assert f"| Connections | {httpserver.CONNECTIONS_MAX:,} |" in TEXT
     text = versions.version_text
     first, last = text(versions.MIN_VERSION), text(versions.MAX_VERSION)
-    assert f"API versions {first} to {last} are spoken" in TEXT
+    assert f"API versions {first} to {last} are supported" in TEXT

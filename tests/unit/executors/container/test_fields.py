@@ -23,15 +23,16 @@ from pyswarm.model.specs import BindOptions, CredentialSpec, Healthcheck, Privil
 from pyswarm.model.states import MountType
 
 PAGE = Path(__file__).parents[4] / "docs" / "containers.md"
+TERMS = {Support.HONOURED: "supported", Support.CARRIED: "ignored", Support.REFUSED: "rejected"}
 
 
 def table() -> str:
-    lines = ["| field | Docker | Podman |", "| --- | --- | --- |"]
+    lines = ["| Field | Docker | Podman |", "| --- | --- | --- |"]
     for name in [*names(), *(name for name in SINCE if name not in HONOURS)]:
         if since := SINCE.get(name):
-            lines.append(f"| `{name}` | honoured from {RELEASES[since]} on | refused |")
+            lines.append(f"| `{name}` | supported since {RELEASES[since]} | rejected |")
         else:
-            lines.append(f"| `{name}` | {HONOURS[name]} | {HONOURS[name]} |")
+            lines.append(f"| `{name}` | {TERMS[HONOURS[name]]} | {TERMS[HONOURS[name]]} |")
     return "\n".join(lines)
 
 
