@@ -9,6 +9,7 @@ from pyswarm.compose.entry import Entry
 from pyswarm.compose.keys import IgnoredKey, Key, Keys
 from pyswarm.compose.values import name, text
 from pyswarm.document import ScalarNode
+from pyswarm.model.limits import PORTS
 from pyswarm.model.parse import PORT_MAX, parse_ports
 from pyswarm.model.specs import PortConfig
 from pyswarm.model.states import Protocol, PublishMode
@@ -44,8 +45,8 @@ def ports(entry: Entry) -> tuple[PortConfig, ...]:
         some = item.attempt(_one) or ()
         found.update(dict.fromkeys(some))
         count += len(some)
-        if count > PORT_MAX * len(Protocol):
-            raise item.refuse(f"with these ranges there are {count} ports, more than can exist")
+        if count > PORTS.maximum:
+            raise item.refuse(PORTS.error(count).message, PORTS.hint)
     return tuple(found)
 
 
@@ -89,6 +90,7 @@ def _of_text(entry: Entry) -> tuple[PortConfig, ...]:
         first, _, last = published.partition("-")
         if not 0 < int(first) <= int(last) <= PORT_MAX:
             raise entry.refuse(f"{text(entry)!r} is not a port: they go from 1 to {PORT_MAX}")
+        PORTS.check(int(last) - int(first) + 1)
         texts = [f"{port}:{target}{protocol}" for port in range(int(first), int(last) + 1)]
     else:
         texts = [f"{published}:{target}{protocol}" if published else f"{target}{protocol}"]

@@ -13,6 +13,7 @@ from math import isfinite
 from typing import Any, TypeVar
 
 from pyswarm.errors import InvalidArgument, shown
+from pyswarm.model.limits import PORTS
 from pyswarm.model.resources import NANO, Platform
 from pyswarm.model.specs import Healthcheck, Mount, PortConfig, Preference
 from pyswarm.model.states import MountType, Protocol, PublishMode
@@ -114,6 +115,7 @@ def parse_ports(text: str | int | PortConfig) -> tuple[PortConfig, ...]:
         published = _range(text, match["published"], match["published_to"])
     if len(published) != len(targets):
         raise InvalidArgument(f"invalid port: {shown(text)}: the ranges differ in length")
+    PORTS.check(len(targets))
     protocol = _word(Protocol, "protocol", match["protocol"] or "tcp")
     mode = _word(PublishMode, "publish mode", match["mode"] or "ingress")
     return tuple(

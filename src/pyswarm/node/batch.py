@@ -6,8 +6,9 @@ from typing import Any
 
 import attrs
 
-from pyswarm.errors import ResourceExhausted
+from pyswarm.errors import InvalidArgument, ResourceExhausted
 from pyswarm.model import ServiceSpec
+from pyswarm.model.limits import Limit
 from pyswarm.model.references import Reference, named, renamed, with_references
 from pyswarm.model.requests import Step
 from pyswarm.raft.config import ENTRY_BYTES_MAX
@@ -18,13 +19,22 @@ PAYLOADS_BYTES_MAX = ENTRY_BYTES_MAX // 2
 it is for the specs, their tasks, and other requests in the same turn."""
 
 
+PAYLOADS = Limit(
+    "bytes of secrets and configs in one request",
+    PAYLOADS_BYTES_MAX,
+    "create the large ones by themselves first",
+)
+
+
+class PayloadsTooLarge(InvalidArgument, ResourceExhausted):
+    """A request has too many bytes of payloads. Like every exceeded limit this is an
+    ``InvalidArgument``; programs written for earlier releases catch ``ResourceExhausted``."""
+
+
 def check_size(payloads: int) -> None:
-    """Raise ``ResourceExhausted`` if a request has more than ``PAYLOADS_BYTES_MAX``."""
+    """Raise ``InvalidArgument`` if a request has more than ``PAYLOADS_BYTES_MAX``."""
     if payloads > PAYLOADS_BYTES_MAX:
-        raise ResourceExhausted(
-            f"{payloads} bytes of secrets and configs in one request are over {PAYLOADS_BYTES_MAX}",
-            hint="create the large ones by themselves first",
-        )
+        raise PAYLOADS.error(payloads, PayloadsTooLarge)
 
 
 def with_ids(view: Reader, step: Step) -> Step:

@@ -13,8 +13,9 @@ from typing import Any
 import attrs
 
 from pyswarm.errors import Internal, PermissionDenied, SwarmError
-from pyswarm.model import Identity, Role, requests
+from pyswarm.model import Identity, Request, Role, replace, requests
 from pyswarm.model.labels import NAMESPACE
+from pyswarm.model.limits import REQUEST_BYTES, STEPS, check_spec, size_of
 from pyswarm.node import (
     extensions,
     networks,
@@ -115,7 +116,44 @@ def run(tx: Transaction, body: Any, context: Context) -> Any:
     handler = CONTROL.get(type(body))
     if handler is None:
         raise Internal(f"no such request: {type(body).__name__}")
+    _check_limits(tx, body)
     return handler(tx, body, context)
+
+
+def check_request(request: Request) -> None:
+    """Raise ``InvalidArgument`` for a request that cannot be forwarded or stored as a whole."""
+    body = request.body
+    if isinstance(body, requests.Together):
+        STEPS.check(len(body.steps))
+        check_size(payload_size(body))
+    size = size_of(request)
+    if size > REQUEST_BYTES.maximum and (spec := getattr(body, "spec", None)) is not None:
+        check_spec(spec)  # its limits are the lower ones, and so the ones to name
+    REQUEST_BYTES.check(size)
+
+
+def _check_limits(tx: Transaction, body: Any) -> None:
+    """Check the spec, labels or node description that a request is about to store."""
+    match body:
+        case requests.UpdateService(id, spec=spec):
+            stored: Any = tx.service(id)
+        case requests.UpdateNode(id, spec=spec):
+            stored = tx.node(id)
+        case requests.UpdateVolume(id, spec=spec):
+            stored = tx.get("volume", id)
+        case requests.UpdateResource(id, spec=spec):
+            stored = tx.get("resource", id)
+        case requests.UpdateSwarm(spec=spec):
+            stored = tx.swarm
+        case requests.UpdateSecret(id) | requests.UpdateConfig_(id):
+            stored = tx.secret(id) or tx.config(id)
+            spec = stored and replace(stored.spec, labels=body.labels)
+        case requests.JoinNode(description=spec):
+            stored = None
+        case _:
+            spec, stored = getattr(body, "spec", None), None
+    if spec is not None:
+        check_spec(spec, stored and stored.spec)
 
 
 def check_caller(identity: Identity | None, body: Any) -> None:

@@ -15,6 +15,7 @@ import attrs
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.machine import Reason
+from pyswarm.model.limits import REPLICAS
 from pyswarm.model.objects import Service
 from pyswarm.orchestrator.reasons import because
 
@@ -97,6 +98,7 @@ class Limits:
             count = getattr(self, name)
             if not isinstance(count, int) or isinstance(count, bool) or count < 0:
                 raise InvalidArgument(f"{name} must be a number of replicas, not {count!r}")
+        REPLICAS.check(self.min)  # a huge `max` means no maximum, and fails only when it is reached
         if self.min > self.max:
             raise InvalidArgument(f"min is {self.min}, and may not exceed max, which is {self.max}")
 

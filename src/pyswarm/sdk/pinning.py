@@ -8,6 +8,7 @@ from __future__ import annotations
 from pyswarm.docker.registry.resolver import keep_pinned, pin
 from pyswarm.model import ServiceSpec
 from pyswarm.model.auth import auth_text, sealed_auth
+from pyswarm.model.limits import check_spec
 from pyswarm.model.references import with_container
 from pyswarm.sdk.member import Member
 
@@ -25,6 +26,7 @@ async def pin_image(
     With a ``current`` spec, the registry is asked only if the image differs; with ``anew`` (a user
     set the image, perhaps to the same tag), always; without ``asks``, never.
     """
+    check_spec(spec, current)  # the refusal must not wait for a registry
     auth = spec.task.container.registry_auth if spec.task.container is not None else ""
     sealed = sealed_auth(auth)
     if sealed is not None:

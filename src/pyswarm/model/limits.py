@@ -1,0 +1,194 @@
+"""The limits on what users may ask for; ``docs/limits.md`` lists them.
+
+Each limit lies far above real use. It turns a slip of the finger or a runaway program into a quick
+``InvalidArgument``, instead of a manager that runs out of memory or stalls.
+
+Limits apply to requests only, never to stored data. An object that an earlier release stored above
+a limit can still be updated, as long as the update does not move it further above that limit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import attrs
+
+from pyswarm.errors import InvalidArgument
+from pyswarm.model.objects import TaskStatus
+from pyswarm.model.specs import (
+    ContainerSpec,
+    NetworkSpec,
+    Replicated,
+    ReplicatedJob,
+    ServiceSpec,
+    SwarmSpec,
+)
+from pyswarm.model.wire import packed
+
+KIB, MIB = 1024, 1024 * 1024
+
+
+@attrs.frozen
+class Limit:
+    """The ``maximum`` of a quantity. ``hint`` says what to do instead of exceeding it."""
+
+    quantity: str
+    maximum: int
+    hint: str = ""
+
+    def check(self, amount: float, stored: float = 0) -> None:
+        """Raise ``InvalidArgument`` if ``amount`` exceeds both the limit and the stored amount."""
+        if amount > self.maximum and amount > stored:
+            raise self.error(amount)
+
+    def error(self, amount: float, cls: type[InvalidArgument] = InvalidArgument) -> InvalidArgument:
+        """Return the error for an ``amount`` above the limit."""
+        return cls(
+            f"too many {self.quantity}: {amount:.0f} is above the limit of {self.maximum}",
+            hint=self.hint or f"use at most {self.maximum}",
+            details={"limit": self.quantity, "maximum": self.maximum},
+        )
+
+
+SPEC_BYTES = Limit("bytes in a spec", 2 * MIB, "pass large data in configs, secrets or volumes")
+"""Docker's own limit is 1.5 MB. An update writes the new and the previous spec into one entry."""
+
+REQUEST_BYTES = Limit("bytes in one request", 7 * MIB, "make the change in several smaller steps")
+"""Applies to the request and to what it writes. A request is part of one log entry of 8 MiB."""
+
+STEPS = Limit("steps in one request", 20_000, "split the stack into several stacks")
+"""Other requests wait while the steps of one request are decided."""
+
+REPLICAS = Limit("replicas", 100_000)
+"""Every replica is a task in the memory of every manager, whether or not a node can run it."""
+
+COMPLETIONS = Limit("completions of a job", 1_000_000)
+"""The completed tasks of a job stay in the store."""
+
+PORTS = Limit("published ports", 16_384, "publish fewer ports, or use the host network")
+"""All dynamic ports, which media relays publish. Every node opens a socket for each port."""
+
+# Each of these items is checked within the request's turn, and set up for every task.
+VARIABLES = Limit("environment variables", 20_000)
+TEMPLATE_ACTIONS = Limit("template actions", 4096)
+MOUNTS = Limit("mounts", 4096)
+FILES = Limit("secrets and configs of a service", 4096)
+NETWORKS = Limit("networks of a service", 1024)
+SUBNETS = Limit("subnets of a network", 1024)
+
+# The scheduler checks these against every node, and builds one level of a tree per preference.
+CONSTRAINTS = Limit("placement constraints", 1024)
+CONSTRAINT_CHARACTERS = Limit("characters in placement constraints", 64 * KIB)
+PREFERENCES = Limit("placement preferences", 64)
+PLATFORMS = Limit("platforms", 1024)
+
+# Every task stores its own copy of these.
+ALIAS_CHARACTERS = Limit("characters in network aliases", 64 * KIB)
+LOG_DRIVER_BYTES = Limit("bytes in log driver options", 64 * KIB)
+
+CERTIFICATE_SECONDS = Limit("seconds of certificate validity", 1000 * 365 * 86_400)
+"""A thousand years: the dates in a certificate end with the year 9999."""
+
+STATUS_CHARACTERS_MAX = 16 * KIB
+"""A longer error or message of a task is truncated. Every manager stores it."""
+
+
+def size_of(value: Any) -> int:
+    """Return the number of bytes that a value of the model takes in the log or in a message.
+
+    Raises ``InvalidArgument`` if it contains a string that cannot be encoded as UTF-8.
+    """
+    try:
+        return len(packed(value))
+    except UnicodeEncodeError as error:
+        raise invalid_string(error) from None
+
+
+def invalid_string(error: UnicodeEncodeError) -> InvalidArgument:
+    """Return the error for a string that is not valid Unicode. The string may be a secret, so the
+    error only names the character."""
+    return InvalidArgument(
+        f"a string contains the lone surrogate U+{ord(error.object[error.start]):04X}, "
+        "which cannot be encoded as UTF-8",
+        hint="it was probably read from bytes that are not UTF-8; decode them with their encoding",
+    )
+
+
+def truncated(text: str, length: int) -> str:
+    """Return at most ``length`` characters of ``text``, with invalid characters escaped. The middle
+    is cut out, because a traceback has its cause at the end."""
+    if not text.isascii():
+        text = text.encode(errors="backslashreplace").decode()
+    if len(text) <= length:
+        return text
+    half = (length - 1) // 2
+    return f"{text[:half]}…{text[-half:]}"
+
+
+def storable(status: TaskStatus) -> TaskStatus:
+    """Return a task's status with an error and a message that every manager can store."""
+    err = truncated(status.err, STATUS_CHARACTERS_MAX)
+    message = truncated(status.message, STATUS_CHARACTERS_MAX)
+    if err == status.err and message == status.message:
+        return status
+    return attrs.evolve(status, err=err, message=message)
+
+
+def check_spec(spec: Any, stored: Any = None) -> None:
+    """Raise ``InvalidArgument`` if a spec of any kind exceeds a limit.
+
+    ``stored`` is the spec that it replaces, if any.
+    """
+    before = None
+    for limit, amount in _amounts(spec):
+        if amount > limit.maximum:
+            if before is None:
+                before = dict(_amounts(stored))
+            limit.check(amount, before.get(limit, 0))
+    # Nearly every update changes the size, so a spec that is already too large may also grow.
+    size = size_of(spec)
+    if size > SPEC_BYTES.maximum and (stored is None or size_of(stored) <= SPEC_BYTES.maximum):
+        raise SPEC_BYTES.error(size)
+
+
+def _amounts(spec: Any) -> Iterator[tuple[Limit, float]]:
+    if isinstance(spec, ServiceSpec):
+        yield from _service_amounts(spec)
+    elif isinstance(spec, NetworkSpec):
+        yield SUBNETS, len(spec.ipam.configs)
+    elif isinstance(spec, SwarmSpec):
+        yield CERTIFICATE_SECONDS, spec.ca.node_cert_expiry
+        if spec.default_log_driver is not None:
+            yield LOG_DRIVER_BYTES, size_of(spec.default_log_driver)
+
+
+def _service_amounts(spec: ServiceSpec) -> Iterator[tuple[Limit, float]]:
+    mode, task, placement = spec.mode, spec.task, spec.task.placement
+    if isinstance(mode, Replicated):
+        yield REPLICAS, mode.replicas
+    elif isinstance(mode, ReplicatedJob):
+        total = mode.max_concurrent if mode.total_completions is None else mode.total_completions
+        yield REPLICAS, min(mode.max_concurrent, total)
+        yield COMPLETIONS, total
+    if spec.endpoint is not None:
+        yield PORTS, len(spec.endpoint.ports)
+    if task.networks:
+        yield NETWORKS, len(task.networks)
+        yield ALIAS_CHARACTERS, sum(len(" ".join(one.aliases)) for one in task.networks)
+    if task.log_driver is not None:
+        yield LOG_DRIVER_BYTES, size_of(task.log_driver)
+    yield CONSTRAINTS, len(placement.constraints)
+    yield CONSTRAINT_CHARACTERS, sum(map(len, placement.constraints))
+    yield PREFERENCES, len(placement.preferences)
+    yield PLATFORMS, len(placement.platforms)
+    if task.container is not None:
+        yield from _container_amounts(task.container)
+
+
+def _container_amounts(container: ContainerSpec) -> Iterator[tuple[Limit, float]]:
+    yield VARIABLES, len(container.env)
+    yield MOUNTS, len(container.mounts)
+    yield FILES, len(container.secrets) + len(container.configs)
+    actions = sum(text.count("{{") for text in (container.hostname, *container.env))
+    yield TEMPLATE_ACTIONS, actions + sum(packed(one).count(b"{{") for one in container.mounts)
