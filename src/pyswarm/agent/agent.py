@@ -189,12 +189,14 @@ class Agent:
                 return session.refused(now, message, manager)
         return []
 
-    def _assign(self, now: float, message: Assignments) -> list[Effect]:
-        if self._session.has_gap_before(message):
+    def _assign(self, now: float, part: Assignments) -> list[Effect]:
+        if self._session.has_gap_before(part):
             return self._session.reopen(now, "assignments are missing")
-        if not self._session.accepts(message):
+        if not self._session.accepts(part):
             return []
-        self._session.assigned(message)
+        message = self._session.assigned(part)
+        if message is None:
+            return self._session.send_heartbeat(now)
         told: list[Effect] = [] if message.traffic is None else [TrafficChanged(message.traffic)]
         if message.networks or message.full:
             is_told = message.traffic is not None

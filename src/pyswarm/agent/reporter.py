@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from pyswarm.model.limits import storable
 from pyswarm.model.objects import TaskStatus
 from pyswarm.model.session import ReportStatus
 from pyswarm.model.states import TaskState
@@ -83,7 +84,7 @@ class Reporter:
             return None
         else:
             ids = list(self._waiting)[:REPORT_TASKS_MAX]
-            statuses = tuple((id, self._waiting.pop(id)) for id in ids)
+            statuses = tuple((id, storable(self._waiting.pop(id))) for id in ids)
             self._urgent = dict.fromkeys(self._waiting)  # the rest follows at once
             self._sequence += 1
             self._in_flight = ReportStatus(session_id, self._sequence, statuses)

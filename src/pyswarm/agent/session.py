@@ -25,6 +25,7 @@ from pyswarm.agent.remotes import BAD, GOOD, Remotes
 from pyswarm.agent.vocabulary import ManagersKnown, SessionFound, SessionLost, ToManager
 from pyswarm.env import Rng
 from pyswarm.machine import Effect
+from pyswarm.model.assignment_parts import joined
 from pyswarm.model.formats import introduced
 from pyswarm.model.objects import Network, Node, NodeDescription
 from pyswarm.model.session import (
@@ -90,6 +91,7 @@ class Session:
         self._heartbeat_at: float | None = None
         self._answer_deadline: float | None = None
         self._assigned: int | None = None
+        self._parts: list[Assignments] = []  # of the assignments that are still incomplete
         self._behind = False
         self._changes = 0
 
@@ -144,7 +146,7 @@ class Session:
                 return self._begin_round(now)
             return self._fail(now, "assignments timed out")
         if self._heartbeat_at is not None and now >= self._heartbeat_at:
-            return self._send_heartbeat(now)
+            return self.send_heartbeat(now)
         return []
 
     def opened(self, now: float, message: SessionOpened, manager: ManagerAddress) -> list[Effect]:
@@ -161,7 +163,7 @@ class Session:
         self.outage.reset()
         self._period = max(PERIOD_MIN_SECONDS, message.period)
         self._backoff, self._behind = 0.0, False
-        self._assigned, self._changes = None, 0
+        self._assigned, self._changes, self._parts = None, 0, []
         self._requested = {}
         self._deadline = now + ANSWER_SECONDS
         found: list[Effect] = [SessionFound(manager.addr)] if was_missed else []
@@ -173,7 +175,7 @@ class Session:
         self._repeats = not (is_known or self._repeats)
         if self._repeats:
             return found + self.reopen(now, "the leader has another description of this node")
-        return found + self._send_heartbeat(now)
+        return found + self.send_heartbeat(now)
 
     def refused(self, now: float, message: SessionRefused, manager: ManagerAddress) -> list[Effect]:
         """Handle a refusal or the end of the session: ask the leader if named, or the next."""
@@ -227,11 +229,16 @@ class Session:
             return False
         return self._assigned is None or message.sequence > self._assigned + 1
 
-    def assigned(self, message: Assignments) -> None:
-        """Note that these assignments were applied."""
+    def assigned(self, message: Assignments) -> Assignments | None:
+        """Take accepted assignments; return them once they are complete, None after a part."""
         self._assigned = message.sequence
         self._behind = False
         self._deadline = None
+        self._parts.append(message)
+        if message.more:
+            return None
+        parts, self._parts = self._parts, []
+        return joined(parts)
 
     def reopen(self, now: float, reason: str) -> list[Effect]:
         """End this session and request a new one from the same manager at once."""
@@ -296,8 +303,10 @@ class Session:
         self._heartbeat_at = self._answer_deadline = None
         return []
 
-    def _send_heartbeat(self, now: float) -> list[Effect]:
+    def send_heartbeat(self, now: float) -> list[Effect]:
+        """Send a heartbeat, which also asks for the next part of incomplete assignments."""
         assert self.manager is not None
         self._heartbeat_at = None
         self._answer_deadline = now + min(ANSWER_SECONDS, HEARTBEAT_TIMEOUT_PERIODS * self._period)
-        return [ToManager(self.manager, Heartbeat(self.id))]
+        received = self._parts[-1].sequence if self._parts else 0
+        return [ToManager(self.manager, Heartbeat(self.id, received))]

@@ -18,7 +18,8 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterable, Iterator
-from itertools import count
+from itertools import count, islice
+from math import inf
 
 import attrs
 
@@ -29,7 +30,9 @@ from pyswarm.env import Rng
 from pyswarm.ids import new_id
 from pyswarm.machine import frozen
 from pyswarm.model import Network, Node, NodeState, Task, TaskState, TaskStatus
+from pyswarm.model.assignment_parts import PORT_BYTES
 from pyswarm.model.formats import format_of, within
+from pyswarm.model.limits import storable
 from pyswarm.model.session import (
     HeartbeatAnswer,
     ManagerAddress,
@@ -149,18 +152,24 @@ class Dispatcher:
             if session.format >= TRAFFIC_FORMAT
             else (None, ())
         )
-        self._send(session, session.full(view.tasks_of_node(node.id), view, *told))
+        session.queue(session.full(view.tasks_of_node(node.id), view, *told))
+        self._send_assignments(session)
 
-    def heartbeat(self, node_id: str, addr: str, session_id: str, now: float) -> None:
-        """Extend the node's deadline and answer with the next period."""
+    def heartbeat(
+        self, node_id: str, addr: str, session_id: str, now: float, *, received: int = 0
+    ) -> None:
+        """Extend the node's deadline and answer with the next period. If the agent has ``received``
+        a part of its assignments, send the next one."""
         session = self._session_for(node_id, addr, session_id)
         if session is None:
             return
         session.period = self._next_period()
         session.deadline = now + GRACE_PERIODS * session.period
         self._set_deadline(node_id, session.deadline)
-        answer = HeartbeatAnswer(session.id, session.period, session.sequence, session.changes)
+        answer = HeartbeatAnswer(session.id, session.period, session.sent, session.changes)
         self._send(session, answer)
+        session.confirm(received)
+        self._send_assignments(session)
 
     def reported(
         self,
@@ -179,7 +188,7 @@ class Dispatcher:
         for task_id, status in statuses:
             known = report.statuses.get(task_id)
             if known is None or known.state <= status.state:
-                report.statuses[task_id] = status
+                report.statuses[task_id] = storable(status)
 
     # -- the leader's turns -----------------------------------------------------------------
 
@@ -187,18 +196,30 @@ class Dispatcher:
     def has_reports(self) -> bool:
         return bool(self._reports)
 
-    def take_reports(self, most: int) -> Iterator[tuple[str, int, Statuses]]:
-        """Take whole reports with about ``most`` statuses: (node id, sequence, statuses)."""
-        taken = 0
-        chosen: list[str] = []
-        for node_id, report in self._reports.items():
-            if taken >= most:
-                break
-            taken += len(report.statuses)
-            chosen.append(node_id)
-        for node_id in chosen:
-            report = self._reports.pop(node_id)
-            yield node_id, report.sequence, tuple(report.statuses.items())
+    def take_reports(
+        self, most: int, *, bytes_max: float = inf
+    ) -> Iterator[tuple[str, int, Statuses]]:
+        """Take reports with about ``most`` statuses, as (node id, sequence, statuses).
+
+        A report is cut where the statuses reach ``bytes_max``. Its first part has the sequence
+        number 0, which confirms nothing; the rest stays for the next call.
+        """
+        taken = size = 0
+        while self._reports and taken < most and size < bytes_max:
+            node_id, report = next(iter(self._reports.items()))
+            statuses = []
+            for task_id, status in report.statuses.items():
+                statuses.append((task_id, status))
+                size += len(status.err) + len(status.message) + PORT_BYTES * len(status.ports)
+                if size >= bytes_max:
+                    break
+            taken += len(statuses)
+            is_whole = len(statuses) == len(report.statuses)
+            if is_whole:
+                del self._reports[node_id]
+            else:
+                report.statuses = dict(islice(report.statuses.items(), len(statuses), None))
+            yield node_id, report.sequence if is_whole else 0, tuple(statuses)
 
     def recorded(self, node_id: str, sequence: int) -> None:
         """Tell the agent that its report is in the store."""
@@ -242,7 +263,8 @@ class Dispatcher:
                 networks.get(session.node_id, ()) if is_told else (),
             )
             if difference is not None:
-                self._send(session, difference)
+                session.queue(difference)
+                self._send_assignments(session)
 
     def managers_changed(self, view: Reader, managers: Iterable[ManagerAddress]) -> None:
         """Send all agents the new list of managers, and the roots they may trust."""
@@ -356,6 +378,10 @@ class Dispatcher:
         self, node_id: str, addr: str, code: str, message: str, session_id: str = ""
     ) -> None:
         self.out.append(ToNode(node_id, addr, SessionRefused(session_id, code, message)))
+
+    def _send_assignments(self, session: Session) -> None:
+        for message in session.sendable():
+            self._send(session, message)
 
     def _send(self, session: Session, message: ToAgent) -> None:
         said = within(message, session.format)

@@ -3,13 +3,18 @@
 A node has the tasks assigned to it, and the secrets and configs that its unfinished tasks refer to.
 The session counts the users of each dependency, so that a commit costs time for its changes only,
 not for everything on the node.
+
+Large assignments are sent in parts, each when the agent has confirmed the one before it, so that
+they never fill the connection's queue. Later assignments wait behind them.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterable, Iterator
 
 from pyswarm.model import Config, Sealed, Secret, Task, TaskState
+from pyswarm.model.assignment_parts import PARTS_FORMAT, split
 from pyswarm.model.auth import sealed_auth
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.references import named, references
@@ -59,6 +64,8 @@ class Session:
         "_holds",
         "_stale",
         "_tasks",
+        "_unconfirmed",
+        "_unsent",
         "addr",
         "changes",
         "deadline",
@@ -66,6 +73,7 @@ class Session:
         "id",
         "node_id",
         "period",
+        "sent",
         "sequence",
     )
 
@@ -86,6 +94,9 @@ class Session:
         self.deadline = deadline
         self.format = format  # the newest message format that the node can read
         self.sequence = 0
+        self.sent = 0  # the sequence number of the last assignments that were sent
+        self._unsent: deque[Assignments] = deque()
+        self._unconfirmed = False  # whether the agent must confirm those before more are sent
         self.changes = 0
         """The number of changes of its own object, or of the list of managers, sent to the node."""
         self._tasks: dict[str, tuple[DependencyKey, ...]] = {}
@@ -141,6 +152,24 @@ class Session:
         if not (is_told or self._changed or self._gone or self._fresh or self._stale):
             return None
         return self._message(reader, traffic, networks, full=False)
+
+    def queue(self, message: Assignments) -> None:
+        """Queue the latest assignments for :meth:`sendable`, in parts if the agent can join
+        them."""
+        self._unsent.extend(split(message) if self.format >= PARTS_FORMAT else (message,))
+        self.sequence = self._unsent[-1].sequence
+
+    def confirm(self, sequence: int) -> None:
+        """Note that the agent has received the part with this sequence number."""
+        if sequence == self.sent:
+            self._unconfirmed = False
+
+    def sendable(self) -> Iterator[Assignments]:
+        """Take the queued assignments that may be sent now."""
+        while self._unsent and not self._unconfirmed:
+            message = self._unsent.popleft()
+            self.sent, self._unconfirmed = message.sequence, message.more
+            yield message
 
     def _note(self, task: Task) -> None:
         self._gone.pop(task.id, None)

@@ -24,6 +24,7 @@ from pyswarm.model import (
     UpdateOrder,
     UpdateState,
 )
+from pyswarm.model.assignment_parts import joined
 from pyswarm.model.session import Assignments
 from pyswarm.node import Published, SendTo
 from pyswarm.store import Change, Commit, Reader
@@ -157,9 +158,14 @@ class TasksStartOnce:
 class SecretsStayHome:
     """Payloads are sent only to nodes with a task that may see them."""
 
+    def __init__(self) -> None:
+        self._parts: dict[str, list[Assignments]] = {}  # by session
+
     def observe(self, now: float, host: Any, effect: Effect) -> Iterable[Violation]:
-        if isinstance(effect, SendTo) and isinstance(effect.message, Assignments):
-            return self._check(effect.addr, effect.message)
+        if isinstance(effect, SendTo) and isinstance(message := effect.message, Assignments):
+            self._parts.setdefault(message.session_id, []).append(message)
+            if not message.more:
+                return self._check(effect.addr, joined(self._parts.pop(message.session_id)))
         return ()
 
     def _check(self, addr: str, message: Assignments) -> Iterator[Violation]:

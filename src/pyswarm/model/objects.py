@@ -122,6 +122,10 @@ class Service(Serializable):
     placement_format: int = attrs.field(default=1, metadata=since(2))
     """The format that a manager must know to place its tasks: an older one would ignore some of
     the constraints, and cannot read this field."""
+    set_aside: str = attrs.field(default="", metadata=since(3))
+    """The error for which the leader has stopped managing this service; "" normally. Its tasks keep
+    running, but are not started, updated or restarted. The leader tries again when the service is
+    updated, and every few minutes."""
 
 
 @value

@@ -99,7 +99,11 @@ class OpenSession:
 @value
 @attrs.frozen(weakref_slot=False)
 class Heartbeat:
+    """Agent: a sign of life. While assignments arrive in parts, ``received`` is the sequence number
+    of the last part, and asks for the next one."""
+
     session_id: str
+    received: int = attrs.field(default=0, metadata=since(3))
 
 
 @value
@@ -274,6 +278,8 @@ class Assignments:
     removed_dependencies: tuple[tuple[str, str], ...] = ()
     traffic: Traffic | None = attrs.field(default=None, metadata=since(2))
     networks: tuple[NetworkNews, ...] = attrs.field(default=(), metadata=since(2))
+    more: bool = attrs.field(default=False, metadata=since(3))
+    """Whether this is a part that the next message continues; see ``assignment_parts``."""
 
 
 @value

@@ -299,8 +299,8 @@ class NodeMachine:
             case OpenSession(session_id, description):
                 body = RegisterNode(node_id, description, addr, session_id)
                 leadership.register(identity, addr, body, self._now)
-            case Heartbeat(session_id):
-                dispatcher.heartbeat(node_id, addr, session_id, self._now)
+            case Heartbeat(session_id, received):
+                dispatcher.heartbeat(node_id, addr, session_id, self._now, received=received)
             case ReportStatus(session_id, sequence, statuses):
                 dispatcher.reported(node_id, addr, session_id, sequence, statuses)
 
@@ -364,6 +364,7 @@ class NodeMachine:
         """Give a request to the leader: this node, or another."""
         try:
             control.check_caller(request.identity, request.body)
+            control.check_request(request)
             if self.manager is not None:
                 self.manager.check_known(request.body)
         except SwarmError as error:

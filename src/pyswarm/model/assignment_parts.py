@@ -1,0 +1,141 @@
+"""Splits large assignments into parts for sending, and joins the parts again.
+
+The tasks, secrets and network members of one node have no limit, but a message between nodes has.
+The leader therefore sends large assignments as several :class:`Assignments` with consecutive
+sequence numbers, of which all but the last have ``more`` set. The agent applies them together, so
+it never sees a task without its secrets, or a full set that lacks a running task.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import attrs
+
+from pyswarm.model.limits import size_of
+from pyswarm.model.objects import Sealed, Task
+from pyswarm.model.session import Assignments, Dependency, NetworkNews, Traffic
+
+PARTS_FORMAT = 3  # the first format whose agents join parts
+
+PART_BYTES_MAX = 2 * 1024 * 1024
+"""The estimated size of a part, unless it is a single larger item. A part takes some tens of
+milliseconds to encode, and arrives within a heartbeat's timeout on a link of 5 Mbit/s."""
+
+ITEM_BYTES = 256  # an item's ids, addresses and other small fields
+PORT_BYTES = 24
+DRIVEN_BYTES = 128 * 1024  # a driver's payload is not known yet, and has at most 500 KiB
+
+_Item = tuple[Any, str, Any]
+"""The value that has the item (assignments, traffic, or a network's update), its field, the
+item."""
+
+_FIELDS: dict[type, tuple[str, ...]] = {
+    Assignments: ("dependencies", "tasks"),
+    Traffic: ("frontends", "backends"),
+    NetworkNews: ("services", "members"),
+}
+"""The fields that are split. The first part has all other fields."""
+
+
+def split(message: Assignments) -> list[Assignments]:
+    """Return the parts of ``message``, numbered from its own sequence number on."""
+    groups: list[list[_Item]] = [[]]
+    known: dict[int, int] = {}
+    total = 0
+    for owner in _owners(message):
+        for field in _FIELDS[owner.__class__]:
+            for item in getattr(owner, field):
+                size = _size(item, known)
+                if total and total + size > PART_BYTES_MAX:
+                    groups.append([])
+                    total = 0
+                groups[-1].append((owner, field, item))
+                total += size
+    if len(groups) == 1:
+        return [message]
+    return [
+        attrs.evolve(
+            _part(message, items, is_first=not number),
+            sequence=message.sequence + number,
+            more=number < len(groups) - 1,
+        )
+        for number, items in enumerate(groups)
+    ]
+
+
+def joined(parts: Sequence[Assignments]) -> Assignments:
+    """Return the message that :func:`split` made these parts of."""
+    first = parts[0]
+    if len(parts) == 1:
+        return first
+    traffic = [part.traffic for part in parts if part.traffic is not None]
+    networks: dict[str, list[NetworkNews]] = {}
+    for part in parts:
+        for one in part.networks:
+            networks.setdefault(one.network_id, []).append(one)
+    whole: Assignments = attrs.evolve(
+        _concatenated(parts),
+        more=False,
+        traffic=_concatenated(traffic) if traffic else None,
+        networks=tuple(map(_concatenated, networks.values())),
+    )
+    return whole
+
+
+def _owners(message: Assignments) -> Iterator[Any]:
+    yield message
+    if message.traffic is not None:
+        yield message.traffic
+    yield from message.networks
+
+
+def _size(item: Any, known: dict[int, int]) -> int:
+    """Estimate an item's size. ``known`` has the sizes of values that tasks share, by identity."""
+    if item.__class__ is Task:
+        size = ITEM_BYTES + len(item.err) + PORT_BYTES * len(item.port_status)
+        for shared in (item.spec, item.endpoint, item.log_driver):
+            if shared is not None:
+                if id(shared) not in known:
+                    known[id(shared)] = size_of(shared)
+                size += known[id(shared)]
+        return size + sum(len(key) + len(text) for key, text in item.service_labels.items())
+    if item.__class__ is Dependency:
+        return ITEM_BYTES + (
+            item.payload.length if item.payload.__class__ is Sealed else DRIVEN_BYTES
+        )
+    aliases = sum(map(len, getattr(item, "aliases", ())))
+    return ITEM_BYTES + PORT_BYTES * len(item.ports) + aliases
+
+
+def _part(message: Assignments, items: list[_Item], *, is_first: bool) -> Assignments:
+    """Return the part of ``message`` that has these items."""
+    contents: dict[int, dict[str, list[Any]]] = {}
+    for owner, field, item in items:
+        contents.setdefault(id(owner), {}).setdefault(field, []).append(item)
+
+    def share(owner: Any, empty: Any) -> Any:
+        content = contents.get(id(owner), {})
+        fields = {field: content.get(field, ()) for field in _FIELDS[owner.__class__]}
+        return attrs.evolve(owner if is_first else empty, **fields)
+
+    def has_share(owner: Any) -> bool:
+        return owner is not None and (is_first or id(owner) in contents)
+
+    traffic = message.traffic
+    part: Assignments = attrs.evolve(
+        share(message, Assignments(message.session_id, 0, full=False)),
+        traffic=share(traffic, Traffic()) if has_share(traffic) else None,
+        networks=[
+            share(one, NetworkNews(one.network_id)) for one in message.networks if has_share(one)
+        ],
+    )
+    return part
+
+
+def _concatenated(shares: Sequence[Any]) -> Any:
+    """Return the first of ``shares``, with the items of all of them."""
+    fields = _FIELDS[shares[0].__class__]
+    items = {field: [item for one in shares for item in getattr(one, field)] for field in fields}
+    return attrs.evolve(shares[0], **items)
