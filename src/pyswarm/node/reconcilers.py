@@ -1,20 +1,21 @@
 """The leader's reconcilers: which ones run in a turn, in which order, and when the next one is due.
 
 A reconciler runs after changes of the kinds that it watches, and when its own deadline has passed.
-Its next deadline only changes when it runs.
+Its next deadline only changes when it runs. Objects that are set aside (see
+:mod:`~pyswarm.node.supervisor`) are hidden from it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
-from typing import Protocol
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator
+from typing import Any, Protocol
 
 import attrs
 
 from pyswarm.env import Rng
 from pyswarm.errors import Internal
 from pyswarm.model.objects import KINDS
-from pyswarm.store import Change, Changes, Transaction
+from pyswarm.store import Change, Changes, Reader, Store, Transaction
 
 UNWATCHED = frozenset({"request", "secret", "config"})
 """Kinds that only requests write: no reconciler reads them, and no node needs to know of them."""
@@ -33,7 +34,8 @@ decision pauses, so that the node can handle other inputs."""
 
 class Reconciling(Protocol):
     """A reconciler as the turn sees it. If it has an attribute ``watches``, a frozen set of kinds,
-    it does not run if only objects of other kinds changed."""
+    it does not run if only objects of other kinds changed. If it has a static method
+    ``must_see(obj)``, the objects that this selects are not hidden when they are set aside."""
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None: ...
 
@@ -61,7 +63,10 @@ def concerns_reconcilers(changes: Iterable[Change]) -> bool:
 class Reconcilers:
     """Reconcilers in the order of a round, each with its random numbers."""
 
-    def __init__(self, members: Iterable[tuple[Reconciling, Rng]] = ()) -> None:
+    def __init__(
+        self, members: Iterable[tuple[Reconciling, Rng]] = (), *, set_aside: Collection[str] = ()
+    ) -> None:
+        self._set_aside = set_aside
         self._members: list[_Member] = []
         self._asked: dict[int, _Member] = {}
         """The reconcilers that have run since :meth:`wake_at` was last called, by position; their
@@ -75,6 +80,35 @@ class Reconcilers:
         member = _Member(reconciler, rng, getattr(reconciler, "watches", WATCHED))
         self._asked[len(self._members)] = member
         self._members.append(member)
+
+    def view_for(self, cls: type, store: Store, now: float) -> Reader:
+        """Return the view of ``store`` from which to rebuild a reconciler of this class."""
+        if not self._set_aside:
+            return store
+        view = store.fork(now)
+        self._hide(view, cls)
+        return view
+
+    def _hide(self, tx: Transaction, reconciler: object) -> Callable[[Any], bool]:
+        """Hide from a reconciler what is set aside; return the test for hidden objects."""
+        must_see = getattr(reconciler, "must_see", lambda _: False)
+
+        def hides(obj: Any) -> bool:
+            return tx.is_set_aside(obj) and not must_see(obj)
+
+        tx.set_aside, tx.hides = self._set_aside, hides
+        return hides
+
+    def _reconcile(self, member: _Member, tx: Transaction, changed: Changes, now: float) -> None:
+        if self._set_aside:
+            hides = self._hide(tx, member.reconciler)
+            changed = [
+                change
+                for change in changed
+                if not all(one is None or hides(one) for one in (change.old, change.new))
+            ]
+        member.reconciler.reconcile(tx, changed, now, member.rng)
+        tx.hides = None
 
     def __iter__(self) -> Iterator[Reconciling]:
         return iter([member.reconciler for member in self._members])
@@ -127,7 +161,7 @@ class Reconcilers:
                 if not member.watches.isdisjoint(kinds) or (
                     is_due and member.due_at is not None and member.due_at <= now
                 ):
-                    member.reconciler.reconcile(tx, changed, now, member.rng)
+                    self._reconcile(member, tx, changed, now)
                     self._asked[place] = member
                     mark = tx.mark()
                     if mark - since >= SLICE_CHANGES:

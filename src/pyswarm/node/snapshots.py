@@ -22,6 +22,12 @@ from pyswarm.store import SnapshotReader, Store
 STEP_BYTES = 32 * 1024
 """Smaller slices share a step, up to this size: each kind of object has slices of its own."""
 
+LOG_BYTES_MAX = 24 * 1024 * 1024
+"""A snapshot is also due after this many bytes of entries, since the log is held in memory. If the
+last snapshot was larger, its size applies instead, so that snapshots cost no more than the log."""
+
+KEPT_BYTES_MAX = 8 * 1024 * 1024  # of the entries before a snapshot, kept for slow followers
+
 SAVE_RETRY_S = 10.0  # the pause after a snapshot that could not be saved (a full disk)
 
 
@@ -81,6 +87,7 @@ class Snapshots:
         self._not_before = float("-inf")
         self._looked_at = -1
         self._keep_entries = 0
+        self._size = 0  # of the last snapshot that this member took
 
     def need(self, index: int) -> None:
         """Take a snapshot as soon as ``index`` is applied."""
@@ -112,7 +119,10 @@ class Snapshots:
         if self._needed is not None and applied >= self._needed:
             return True
         interval = store.swarm.spec.raft.snapshot_interval
-        return bool(interval) and applied >= self.index + interval
+        if not interval:
+            return False
+        is_large = self._replica.log_size(self.index, applied) > max(LOG_BYTES_MAX, self._size)
+        return is_large or applied >= self.index + interval
 
     def saved(self, index: int, error: str | None, now: float) -> None:
         """Take the disk's answer: it has saved the snapshot at ``index``, or failed with
@@ -126,7 +136,11 @@ class Snapshots:
             self._looked_at = -1
             self._out.observe("snapshot.failed", "error", index=index, error=error)
             return
-        self._replica.compact(snapshot, self._keep_entries)
+        keep = self._keep_entries
+        while self._replica.log_size(index - keep, index) > KEPT_BYTES_MAX:
+            keep //= 2
+        self._replica.compact(snapshot, keep)
+        self._size = snapshot.size
         self._now_at(index)
         self.count += 1
         self._out.observe("log.compacted", index=index, size_bytes=snapshot.size)

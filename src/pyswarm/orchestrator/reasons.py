@@ -62,6 +62,9 @@ CODES: dict[str, str] = {
     "unplaced": "no node can take the task, for the reason given",
     "never-placed": "the task was to be shut down before it had a node",
     "unfit": "its node ({0}) no longer fits it",
+    # failures of the reconcilers
+    "set-aside": "the service is set aside, because reconciling it failed: {0}",
+    "resumed": "the service can be reconciled again",
     # swarms of Docker engines
     "seen": "the engine tells so",
     # certificates

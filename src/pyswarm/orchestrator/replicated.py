@@ -110,8 +110,7 @@ def _reconcile(tx: Transaction, service: Service, rng: Rng) -> bool:
     done = True
     if (missing := need - len(alive)) > 0:
         allowed = max(tx.room // WRITES_PER_TASK, 1)
-        _create(tx, service, _free_slots(alive, min(missing, allowed)), rng)
-        done = missing <= allowed
+        done = _create(tx, service, _free_slots(alive, min(missing, allowed)), rng) == missing
         numbers = list(alive)  # sorted, so this counts the free slots below each dead one:
         free_before = {slot: slot - 1 - bisect_left(numbers, slot) for slot in dead}
         # A dead slot that is about to be filled keeps its history.
@@ -132,10 +131,14 @@ def _free_slots(alive: dict[int, list[Task]], count: int) -> list[int]:
     return free
 
 
-def _create(tx: Transaction, service: Service, slots: list[int], rng: Rng) -> None:
+def _create(tx: Transaction, service: Service, slots: list[int], rng: Rng) -> int:
+    """Create tasks in ``slots`` until the turn is full; return their number."""
     service = approved(service, tx)
-    for slot in slots:
+    for count, slot in enumerate(slots):
+        if tx.room <= 0:
+            return count
         tx.create(new_task(tx, service, rng, slot=slot), because("replica-missing", slot))
+    return len(slots)
 
 
 def _remove(

@@ -271,6 +271,11 @@ class RaftLog:
         self.reset(snapshot)
         self.stable_index = stable
 
+    def size_between(self, after: int, until: int) -> int:
+        """Return the bytes of the commands after index ``after``, up to index ``until``."""
+        first, last = max(after - self.base_index, 0), max(until - self.base_index, 0)
+        return self.sums[last] - self.sums[first]
+
     def compact(self, index: int) -> None:
         """Forget the entries up to ``index``, which a snapshot covers."""
         count = index - self.base_index

@@ -369,6 +369,11 @@ class Replica:
         s.log.compact(min(snapshot.index - keep_entries, self._held_index(snapshot.index)))
         return True
 
+    def log_size(self, after: int, until: int) -> int:
+        """Return the bytes of the commands in memory after index ``after``, up to index ``until``,
+        which must be in the log. An application can take snapshots by this size."""
+        return self._s.log.size_between(after, until)
+
     def _held_index(self, index: int) -> int:
         """Return the index up to which no follower needs entries: one that is still receiving an
         earlier snapshot needs those after it."""

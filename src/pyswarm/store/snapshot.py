@@ -20,7 +20,7 @@ from typing import Any
 
 import msgpack
 
-from pyswarm.model.objects import KINDS, Node, RequestRecord, Service, Task
+from pyswarm.model.objects import KINDS, Service, Task
 from pyswarm.model.wire import MALFORMED, encode, encoder_of
 from pyswarm.store.taskform import TaskWriter
 
@@ -31,10 +31,9 @@ SLICE_OBJECTS_MAX = 500
 """Objects in a chunk: 1 to 4 ms of encoding, far below the delay that a turn may have."""
 
 SLICE_PAYLOAD_MAX = 1024 * 1024
-"""Bytes of payloads (secrets, configs, resources) in a chunk; one payload can have 1 MB."""
+"""A chunk ends with the object that brings it to this many bytes."""
 
 MALFORMED_CHUNK = (*MALFORMED, msgpack.UnpackException, msgpack.exceptions.ExtraData)
-_WITHOUT_PAYLOAD = (Task, Node, Service, RequestRecord)  # the kinds with most objects
 
 
 class SnapshotWriter:
@@ -51,35 +50,30 @@ class SnapshotWriter:
         counts = {kind: len(objects) for kind, objects in self._objects.items()}
         yield MAGIC + bytes([FORMAT]) + msgpack.packb([self.version, self.stamp, counts])
         writer = TaskWriter(self._services.get)
+        pack = msgpack.Packer().pack
         for kind, objects in self._objects.items():
             encoder = writer.whole if kind == "task" else encoder_of(KINDS[kind])
-            for part in _slices(objects):
-                items = [encoder(obj) for obj in part]
-                yield msgpack.packb([kind, writer.take_specs(), items])
+            specs: list[bytes] = []
+            items: list[bytes] = []
+            size = 0
+            for obj in objects:
+                items.append(pack(encoder(obj)))
+                size += len(items[-1])
+                if writer.specs:
+                    specs.append(pack(*writer.take_specs()))  # a task has one spec
+                    size += len(specs[-1])
+                if len(items) >= SLICE_OBJECTS_MAX or size >= SLICE_PAYLOAD_MAX:
+                    yield _chunk(kind, specs, items)
+                    specs, items, size = [], [], 0
+            if items:
+                yield _chunk(kind, specs, items)
 
 
-def _slices(objects: list[Any]) -> Iterator[list[Any]]:
-    if objects and objects[0].__class__ in _WITHOUT_PAYLOAD:
-        for first in range(0, len(objects), SLICE_OBJECTS_MAX):
-            yield objects[first : first + SLICE_OBJECTS_MAX]
-        return
-    part: list[Any] = []
-    size = 0
-    for obj in objects:
-        part.append(obj)
-        size += _payload_size(obj)
-        if len(part) >= SLICE_OBJECTS_MAX or size >= SLICE_PAYLOAD_MAX:
-            yield part
-            part, size = [], 0
-    if part:
-        yield part
-
-
-def _payload_size(obj: Any) -> int:
-    payload = getattr(obj, "payload", None)
-    if payload is not None:
-        return len(payload.ciphertext)
-    return len(getattr(getattr(obj, "spec", None), "payload", b""))
+def _chunk(kind: str, specs: list[bytes], items: list[bytes]) -> bytes:
+    """Return the msgpack array ``[kind, specs, items]``, from elements that are packed already."""
+    header = msgpack.Packer().pack_array_header
+    parts = (header(3), msgpack.packb(kind), header(len(specs)), *specs, header(len(items)), *items)
+    return b"".join(parts)
 
 
 class Digest:

@@ -9,18 +9,20 @@ stopped, so a turn that only writes does not pay for indexes.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Hashable, Iterator, Mapping
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
+from itertools import filterfalse
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from pyswarm.errors import AlreadyExists, NotFound, OutOfSequence
 from pyswarm.machine import Reason
 from pyswarm.model.fastcopy import copier_of
 from pyswarm.model.formats import FORMAT, within
-from pyswarm.model.objects import KINDS, RequestRecord
+from pyswarm.model.objects import KINDS, RequestRecord, Task
 from pyswarm.model.replace import stamped, unchanged
 from pyswarm.store.change import Change
 from pyswarm.store.indexes import NAMED_KINDS, Keys
 from pyswarm.store.reader import Reader
+from pyswarm.store.sizes import EntrySize
 from pyswarm.store.table import Table
 
 T = TypeVar("T")
@@ -105,11 +107,16 @@ class Transaction(Reader):
         "_log",
         "_overlays",
         "_priors",
+        "_sizer",
+        "_sizes",
         "_tables",
         "based_on",
+        "bytes_max",
         "changes_max",
+        "hides",
         "is_fork",
         "now",
+        "set_aside",
         "version",
     )
 
@@ -137,6 +144,14 @@ class Transaction(Reader):
         self.now = now
         self.is_fork = is_fork
         self.changes_max = changes_max
+        self.bytes_max: int | None = None
+        """The :attr:`size` at which the transaction has no :attr:`room` left; None: no limit."""
+        self._sizes = [0]  # the size after each number of writes, as far as they were measured
+        self._sizer: EntrySize | None = None
+        self.set_aside: Collection[str] = ()
+        """The ids of objects that reconcilers must not work on; see :meth:`is_set_aside`."""
+        self.hides: Callable[[Any], bool] | None = None
+        """Selects objects to leave out of :meth:`all`, and tasks to leave out of :meth:`select`."""
 
     @property
     def as_of(self) -> tuple[float, int]:
@@ -220,6 +235,13 @@ class Transaction(Reader):
         self._grown[kind] -= 1
         self._write(kind, id, prior, current, None, because)
 
+    def replay(self, writes: Iterable[Change]) -> None:
+        """Repeat the writes of another transaction that began on the same state."""
+        for change in writes:
+            kind, old, new, because = change
+            self._grown[kind] += (new is not None) - (old is not None)
+            self._write(kind, change.id, self._overlays[kind].get(change.id), old, new, because)
+
     def _write(
         self, kind: str, id: str, prior: Change | None, old: Any, new: Any, because: Reason
     ) -> None:
@@ -263,6 +285,8 @@ class Transaction(Reader):
             follower.undo(self, mark)
         for delta in self._deltas.values():
             delta.undo(log, mark)
+        del self._sizes[mark + 1 :]
+        self._sizer = None  # it remembers specs that the undone writes had
         while len(log) > mark:
             change, prior = log.pop(), self._priors.pop()
             kind = change[0]
@@ -292,8 +316,22 @@ class Transaction(Reader):
 
     @property
     def room(self) -> int:
-        """The number of writes that the turn has left. Negative after a request that was larger."""
-        return self.changes_max - len(self._log)
+        """The number of writes that the turn has left; at most 0 once it has ``bytes_max`` bytes.
+        Negative after a request that was larger."""
+        room = self.changes_max - len(self._log)
+        if room > 0 and self.bytes_max is not None and self.size >= self.bytes_max:
+            return 0
+        return room
+
+    @property
+    def size(self) -> int:
+        """The estimated bytes of the writes so far, as a log entry."""
+        log, sizes = self._log, self._sizes
+        if len(sizes) <= len(log):
+            sizer = self._sizer = self._sizer or EntrySize()
+            for change in log[len(sizes) - 1 :]:
+                sizes.append(sizes[-1] + sizer.of(change, self))
+        return sizes[-1]
 
     @property
     def is_empty(self) -> bool:
@@ -314,9 +352,12 @@ class Transaction(Reader):
 
     def all(self, kind: str) -> Iterator[Any]:
         rows, overlay = self._tables[kind].rows, self._overlays[kind]
-        if not overlay:
-            return iter(rows.values())
-        return self._merged(rows, overlay)
+        found = self._merged(rows, overlay) if overlay else iter(rows.values())
+        return found if self.hides is None else filterfalse(self.hides, found)
+
+    def is_set_aside(self, obj: Any) -> bool:
+        """Return whether reconcilers must not work on an object, or on the service of a task."""
+        return (obj.service_id if obj.__class__ is Task else obj.id) in self.set_aside
 
     @staticmethod
     def _merged(rows: dict[str, Any], overlay: dict[str, Change]) -> Iterator[Any]:
@@ -355,11 +396,14 @@ class Transaction(Reader):
         table, overlay = self._tables[kind], self._overlays[kind]
         ids, rows = table.index(index).ids(key), table.rows
         if not overlay:
-            return [rows[id] for id in ids] if ids else []
-        moved = self._delta(kind, index).moves.get(key)
-        if moved is None:
-            return [rows[id] if (c := overlay.get(id)) is None else c[2] for id in ids]
-        return self._picked(ids, moved, rows, overlay)
+            found = [rows[id] for id in ids] if ids else []
+        elif (moved := self._delta(kind, index).moves.get(key)) is None:
+            found = [rows[id] if (c := overlay.get(id)) is None else c[2] for id in ids]
+        else:
+            found = self._picked(ids, moved, rows, overlay)
+        if self.hides is None or kind != "task":
+            return found
+        return list(filterfalse(self.hides, found))
 
     @staticmethod
     def _picked(

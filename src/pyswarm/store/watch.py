@@ -9,14 +9,20 @@ arrive together. A watch that falls behind the start of the history raises
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections import deque
 from collections.abc import Callable, Collection
 from operator import attrgetter
 
 from pyswarm.errors import Compacted, ResourceExhausted
 from pyswarm.store.change import Change, Commit
+from pyswarm.store.sizes import retained_size
 
 HISTORY_CHANGES_MAX = 100_000
 """Changes kept in the history, about 10 MB beyond the objects themselves."""
+
+HISTORY_BYTES_MAX = 16 * 1024 * 1024
+"""Bytes of replaced and removed objects that the history keeps in memory, beyond those of its
+newest commit."""
 
 WATCHES_MAX = 10_000
 """The most open watches. Each commit wakes all of them, so this limits its duration."""
@@ -25,8 +31,6 @@ WATCHES_MAX = 10_000
 class History:
     """The last commits, oldest first, and the watches on them."""
 
-    __slots__ = ("_commits", "_dropped", "_first", "_size", "_watches", "changes_max", "compacted")
-
     def __init__(self, compacted: int, changes_max: int = HISTORY_CHANGES_MAX) -> None:
         self.compacted = compacted  # the version of the newest commit that was dropped
         self.changes_max = changes_max
@@ -34,13 +38,18 @@ class History:
         self._first = 0  # the index of the oldest commit kept; older ones are removed in bulk
         self._dropped = 0  # commits removed so far: index + dropped is a watch's cursor
         self._size = 0
+        self._bytes = 0  # of all commits but the newest
+        self._bytes_of: deque[int] = deque()  # for each commit that is kept
         self._watches: dict[Watch, None] = {}
 
     def append(self, commit: Commit) -> None:
         """Add a commit, drop old ones and wake the watches."""
         self._commits.append(commit)
         self._size += len(commit.changes)
-        if self._size > self.changes_max:
+        if self._bytes_of:
+            self._bytes += self._bytes_of[-1]
+        self._bytes_of.append(retained_size(commit.changes))
+        if self._size > self.changes_max or self._bytes > HISTORY_BYTES_MAX:
             self._trim()
         for watch in tuple(self._watches):
             if watch.wake is not None:
@@ -48,8 +57,11 @@ class History:
 
     def _trim(self) -> None:
         commits = self._commits
-        while self._size > self.changes_max:
+        while self._size > self.changes_max or self._bytes > HISTORY_BYTES_MAX:
             oldest = commits[self._first]
+            commits[self._first] = oldest._replace(changes=())  # frees its objects at once
+            size = self._bytes_of.popleft()
+            self._bytes -= size if self._bytes_of else 0
             self._size -= len(oldest.changes)
             self.compacted = oldest.version
             self._first += 1

@@ -14,7 +14,10 @@ from typing import Any
 from pyswarm.docker.api.messages import Response
 
 RENDERED_MAX = 20_000
-"""Cached objects. The JSON of a service has about 2 kB, so this is 40 MB at most."""
+"""The most cached objects. The JSON of an ordinary service has about 2 kB."""
+
+RENDERED_BYTES_MAX = 32 * 1024 * 1024
+"""The most bytes of cached JSON, and of the payloads that the cached objects keep in memory."""
 
 ZERO_TIME = "0001-01-01T00:00:00Z"  # Go's zero time
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -73,11 +76,12 @@ def nanoseconds(seconds: float) -> int:
 class Rendered:
     """A cache of the JSON of objects, by identity."""
 
-    __slots__ = ("_kept", "_max")
+    __slots__ = ("_bytes", "_kept", "_max")
 
     def __init__(self, kept_max: int = RENDERED_MAX) -> None:
         self._kept: dict[tuple[Any, ...], tuple[Any, bytes]] = {}
         self._max = kept_max
+        self._bytes = 0
 
     def of(self, thing: Any, render: Callable[..., Any], *arguments: Any) -> bytes:
         """Return the cached ``fragment(render(thing, *arguments))``; arguments are hashable."""
@@ -86,12 +90,18 @@ class Rendered:
         if found is not None and found[0] is thing:
             return found[1]
         data = fragment(render(thing, *arguments))
-        if len(self._kept) >= self._max:
+        self._bytes += _size(thing, data)
+        while self._kept and (len(self._kept) >= self._max or self._bytes > RENDERED_BYTES_MAX):
             self._drop()
         self._kept[key] = (thing, data)
         return data
 
     def _drop(self) -> None:
         """Delete the older half of the cache; what is still in use is rendered again."""
-        for key in list(self._kept)[: len(self._kept) // 2]:
-            del self._kept[key]
+        for key in list(self._kept)[: (len(self._kept) + 1) // 2]:
+            self._bytes -= _size(*self._kept.pop(key))
+
+
+def _size(thing: Any, data: bytes) -> int:
+    payload = getattr(thing, "payload", None)
+    return len(data) + (0 if payload is None else len(payload.ciphertext))
