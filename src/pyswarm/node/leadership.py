@@ -34,14 +34,16 @@ from pyswarm.node.context import Context
 from pyswarm.node.membership import RaftMembership, check_demotion, manager_addresses
 from pyswarm.node.networks import create_predefined
 from pyswarm.node.outbox import Outbox
-from pyswarm.node.reconcilers import SLICE_CHANGES, Reconcilers, Reconciling, concerns_reconcilers
-from pyswarm.node.turn import TURN_BYTES_MAX, Turn, Work, decide, internal, kind_of
+from pyswarm.node.reconcilers import Reconciling, concerns_reconcilers
+from pyswarm.node.supervisor import Supervisor
+from pyswarm.node.turn import TURN_BYTES_MAX, Turn, Work, internal, kind_of, run_requests
+from pyswarm.orchestrator.allocate import Allocator
 from pyswarm.orchestrator.leases import Leases
-from pyswarm.orchestrator.order import RECONCILERS, StoreReconciler, rebuild
+from pyswarm.orchestrator.order import RECONCILERS
 from pyswarm.orchestrator.schedules import Schedules, run_due
 from pyswarm.raft import Replica
 from pyswarm.scheduler.node import RECONNECTING, is_up
-from pyswarm.store import TURN_CHANGES_MAX, Change, Commit, Store, Transaction, expire_requests
+from pyswarm.store import TURN_CHANGES_MAX, Change, Commit, Store, Transaction
 
 QUEUE_MAX = 10_000
 """Requests that may wait for a turn; more are refused (``Unavailable``), to bound memory."""
@@ -95,8 +97,7 @@ class Leadership:
         self._deciding: _Deciding | None = None
         self._turn: Turn | None = None
         self._membership: int | None = None
-        self._reconcilers = Reconcilers()
-        self._unbuilt: deque[type[StoreReconciler]] = deque()
+        self._supervisor = Supervisor(store, RECONCILERS, config.make_scheduler, rng, out)
         self._managers = replica.configuration, manager_addresses(replica.configuration)
         self._quiet_until = float("-inf")
         self._now = now
@@ -111,7 +112,7 @@ class Leadership:
 
     def _furnish(self, now: float) -> None:
         """Begin to rebuild the reconcilers from the settled store; sessions may open at once."""
-        self._unbuilt.extend(RECONCILERS)
+        self._supervisor.start(self.clock.at(now))
         self._build(now)
         period = heartbeat_period(self._store.swarm.spec.heartbeat_period)
         self.dispatcher = Dispatcher(self._store, now, self._rng.child("dispatch"), period=period)
@@ -132,14 +133,17 @@ class Leadership:
         until all are done, the followers would elect another leader, with the same problem."""
         each = sum(map(self._store.count, ("task", "node", "service")))
         spent = 0
-        while self._unbuilt and spent < OBJECTS_PER_STEP:
-            cls = self._unbuilt.popleft()
-            rebuilt = rebuild(cls, self._store, self.clock.at(now), self._config.make_scheduler)
-            self._reconcilers.add(rebuilt, self._rng.child(cls.__name__))
+        while self._supervisor.unbuilt and spent < OBJECTS_PER_STEP:
+            self._supervisor.build_next(self.clock.at(now))
             spent += each
-        if not self._unbuilt:
-            context = Context.beside(self._reconcilers, self._context.rng)
-            self._context = attrs.evolve(context, wall=self.clock.wall)
+        if not self._supervisor.unbuilt:
+            self._share_leases()
+
+    def _share_leases(self) -> None:
+        """Let requests use the leases of the present allocator, or their own if it is missing."""
+        allocator = next((one for one in self.reconcilers if isinstance(one, Allocator)), None)
+        leases = Leases.rebuild(self._store) if allocator is None else allocator.leases
+        self._context = attrs.evolve(self._context, leases=leases)
 
     # -- work -------------------------------------------------------------------------------
 
@@ -208,7 +212,7 @@ class Leadership:
             return
         if self.dispatcher is not None and (silent := self.dispatcher.expired(self._store, now)):
             self.do(SetNodeStates(silent))
-        if self._unbuilt:
+        if self._supervisor.unbuilt:
             self._build(now)
             return
         if self._schedules.are_used:
@@ -263,12 +267,14 @@ class Leadership:
         self, works: list[Work], cluster_now: float
     ) -> Generator[None, None, tuple[Turn, bytes]]:
         """Decide the next turn in slices; return it with its entry."""
-        version = self._replica.last_index + 1
-        turn = yield from decide(self._store, version, cluster_now, works, self._reconcilers)
-        expire_requests(turn.tx, cluster_now)
-        if turn.tx.mark() >= SLICE_CHANGES:
-            yield
-        return turn, b"" if turn.tx.is_empty else self._store.encode(turn.tx)
+        tx = self._store.begin(self._replica.last_index + 1, cluster_now)
+        answers = yield from run_requests(tx, works)
+        self._queue.extendleft(reversed(works[len(answers) :]))
+        del works[len(answers) :]
+        decided = yield from self._supervisor.finish(tx)
+        if decided.tx is not tx:  # the reconcilers were replaced
+            self._share_leases()
+        return Turn(decided.tx, answers), decided.entry
 
     def _report_bugs(self, turn: Turn) -> None:
         for answer in turn.answers:
@@ -295,7 +301,8 @@ class Leadership:
 
     def _reports(self, dispatcher: Dispatcher) -> Iterable[Work]:
         me = self._config.identity.node_id
-        for node_id, sequence, statuses in dispatcher.take_reports(TURN_CHANGES_MAX // 2):
+        reports = dispatcher.take_reports(TURN_CHANGES_MAX // 2, bytes_max=TURN_BYTES_MAX)
+        for node_id, sequence, statuses in reports:
             body = RecordStatuses(node_id, statuses, me)
 
             def run(tx: Transaction, body: RecordStatuses = body) -> None:
@@ -313,7 +320,7 @@ class Leadership:
             return True
         if cluster_now < self._quiet_until:
             return False
-        at = self._reconcilers.wake_at()
+        at = self._supervisor.wake_at()
         return at is not None and at <= cluster_now
 
     def _run_schedules(self, now: float) -> None:
@@ -404,22 +411,23 @@ class Leadership:
     def is_idle(self) -> bool:
         """True if no work is under way or waiting: all changes are settled."""
         reports = self.dispatcher is not None and self.dispatcher.has_reports
-        waiting = self._queue or self._unbuilt or self._deciding or reports
+        waiting = self._queue or self._supervisor.unbuilt or self._deciding or reports
         return self._turn is None and self._membership is None and not waiting
 
     @property
     def reconcilers(self) -> list[Reconciling]:
         """The reconcilers, in the order of a round."""
-        return list(self._reconcilers)
+        return list(self._supervisor.reconcilers)
 
     def wake_at(self) -> float | None:
         """Return the monotonic time of the next deadline of a reconciler or a session."""
-        if self._unbuilt or (self._deciding is not None and self._replica.transferee is None):
+        is_deciding = self._deciding is not None and self._replica.transferee is None
+        if self._supervisor.unbuilt or is_deciding:
             return self._now
         if self._turn is not None or self._membership is not None:
             return None
         first = self.dispatcher.wake_at() if self.dispatcher is not None else None
-        if (at := self._reconcilers.wake_at()) is not None:
+        if (at := self._supervisor.wake_at()) is not None:
             first = earlier(first, self.clock.monotonic(max(at, self._quiet_until)))
         if self._schedules.are_used and (due := self._schedules.next()) is not None:
             first = earlier(first, self.clock.monotonic_at(due))

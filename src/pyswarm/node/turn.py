@@ -4,6 +4,9 @@
 none of them writes any more. *Settle* follows when the entry is committed: the overlay is installed
 and every caller gets an answer. Readers see settled state only, so a turn that never commits leaves
 no trace.
+
+The requests and the reconcilers each have a budget of bytes, and stop once they have used it. The
+budgets count what is written, since a small request such as a rollback can write a large spec.
 """
 
 from __future__ import annotations
@@ -17,12 +20,19 @@ import attrs
 from pyswarm.errors import Internal, SwarmError, from_wire
 from pyswarm.machine import Reason, frozen
 from pyswarm.model import RequestRecord
-from pyswarm.node.reconcilers import Reconcilers
-from pyswarm.store import Store, Transaction
+from pyswarm.model.limits import REQUEST_BYTES, invalid_string, truncated
+from pyswarm.store import Transaction
 
 TURN_BYTES_MAX = 1024 * 1024
-"""The most payload bytes of one turn. An entry is encrypted, sent and synced as a whole, and delays
-all entries after it. A larger request gets a turn of its own."""
+"""The budget of a turn's requests, and that of its reconcilers; the last write may exceed it. An
+entry is encrypted, sent and synced as a whole, and delays all entries after it."""
+
+RECONCILED_BYTES_MAX = 4 * 1024 * 1024
+"""The reconcilers wait for the next turn if the requests wrote this much, so that the entry has
+room for the write that exceeds their budget."""
+
+RECORDED_CHARACTERS_MAX = 4096
+"""The record of a request keeps this much of an error message, which may quote the request."""
 
 
 @attrs.define
@@ -53,39 +63,45 @@ class Turn:
     answers: list[Answer]
 
 
-def decide(
-    store: Store,
-    version: int,
-    now: float,
-    works: Iterable[Work],
-    reconcilers: Reconcilers,
-) -> Generator[None, None, Turn]:
-    """Run ``works`` and then the reconcilers to a fixed point, on one open transaction. Large turns
-    pause now and then; the store must not change until they are decided.
+def run_requests(tx: Transaction, works: Iterable[Work]) -> Generator[None, None, list[Answer]]:
+    """Run ``works`` in order until the turn is full; return the answers of those that ran.
 
-    Raises ``Internal`` if there is no fixed point. Exceptions of a reconciler are not caught. In
-    both cases the transaction is dropped.
+    Large requests pause now and then; the store must not change until the turn is decided.
     """
-    tx = store.begin(version, now)
-    answers = []
+    answers: list[Answer] = []
     for work in works:
-        answers.append((yield from _run(tx, work)))
-    yield from reconcilers.slices(tx, now)
-    return Turn(tx, answers)
+        savepoint = tx.savepoint()
+        answer = yield from _run(tx, work)
+        if answers and tx.size > REQUEST_BYTES.maximum:
+            tx.rollback(savepoint)  # it fits into a turn of its own
+            break
+        answers.append(answer)
+        if tx.size >= TURN_BYTES_MAX:
+            break
+    return answers
+
+
+def reserve_for_reconcilers(tx: Transaction) -> None:
+    """Give the reconcilers their budget of bytes, after the requests have run."""
+    tx.bytes_max = min(tx.size + TURN_BYTES_MAX, RECONCILED_BYTES_MAX)
 
 
 def _run(tx: Transaction, work: Work) -> Generator[None, None, Answer]:
     """Run one request in its savepoint. If it is refused, only its record is written."""
     if work.request_id and (record := tx.get("request", work.request_id)) is not None:
         return _recorded(tx, work, record)
-    savepoint = tx.savepoint()
+    savepoint, size = tx.savepoint(), tx.size
     value, error = None, None
     try:
         made = work.run(tx)
         value = (yield from made) if made.__class__ is GeneratorType else made
+        REQUEST_BYTES.check(tx.size - size)
     except SwarmError as refused:
         tx.rollback(savepoint)
-        error = refused
+        value, error = None, refused
+    except UnicodeEncodeError as invalid:
+        tx.rollback(savepoint)
+        value, error = None, invalid_string(invalid)
     except Exception as bug:
         # A bug in one request: nothing of it is written, not even its record; the others continue.
         tx.rollback(savepoint)
@@ -99,7 +115,10 @@ def _record(tx: Transaction, request_id: str, value: Any, error: SwarmError | No
     written: tuple[tuple[str, str, int], ...] = ()
     if value is not None:
         written = ((kind_of(value), value.id, value.version),)
-    wire = error.to_wire() if error is not None else None
+    wire = None
+    if error is not None:
+        wire = error.to_wire()
+        wire["message"] = truncated(error.message, RECORDED_CHARACTERS_MAX)
     tx.create(
         RequestRecord(id=request_id, written=written, error=wire), Reason("request", (request_id,))
     )

@@ -108,6 +108,11 @@ class Allocator:
         """Return the number of addresses in use on each network, by id."""
         return {id: self._networks[id].used for id in sorted(self._networks)}
 
+    @staticmethod
+    def must_see(obj: object) -> bool:
+        """Select all objects: one that is set aside keeps its leases, and only gets no new ones."""
+        return True
+
     def wake_at(self) -> float | None:
         return 0.0 if self._tasks or any(self._dirty.values()) else None
 
@@ -317,7 +322,7 @@ class Allocator:
                 return
             del self._dirty["network"][network_id]
             network = tx.network(network_id)
-            if network is None or network.ipam:
+            if network is None or network.ipam or tx.is_set_aside(network):
                 continue
             try:
                 served = self.leases.allocate(tx, network)
@@ -447,7 +452,7 @@ class Allocator:
         """Take the dirty objects of a kind that still exist."""
         found = [obj for id in self._dirty[kind] if (obj := tx.get(kind, id)) is not None]
         self._dirty[kind] = {}
-        return found
+        return [obj for obj in found if not tx.is_set_aside(obj)] if tx.set_aside else found
 
     def _serve_task(self, tx: Transaction, task: Task) -> None:
         """Give the task all its addresses and make it PENDING, or change nothing."""

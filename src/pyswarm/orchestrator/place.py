@@ -53,6 +53,11 @@ class Placer:
         scheduler.warm()
         return cls(scheduler)
 
+    @staticmethod
+    def must_see(obj: object) -> bool:
+        """Select the tasks that hold resources of a node, even if their service is set aside."""
+        return isinstance(obj, Task) and obj.state > TaskState.PENDING
+
     def wake_at(self) -> float | None:
         """Return 0.0 while decisions are left that did not fit into the last turn."""
         return 0.0 if self.scheduler.is_due else None

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any
 
 import pytest
 
-from pyswarm.env import Rng
 from pyswarm.errors import AlreadyExists, Internal, OutOfSequence, Unavailable
-from pyswarm.machine import Reason
 from pyswarm.model import Availability, Request, TaskState, replace, service_spec
 from pyswarm.model.formats import introduced
 from pyswarm.model.requests import (
@@ -24,92 +21,13 @@ from pyswarm.model.specs import NetworkSpec
 from pyswarm.node import Call, FromPeer, Persisted, control, leadership
 from pyswarm.node.context import Context
 from pyswarm.node.inputs import CallBatch
-from pyswarm.store import TURN_CHANGES_MAX, Change, Reader, Transaction
+from pyswarm.store import TURN_CHANGES_MAX, Transaction
 from pyswarm.store.records import REQUEST_SECONDS
 from unit.node.bench import TICK_S, Bench, description, is_append
 
 
 def service(name: str, replicas: int = 1) -> CreateService:
     return CreateService(service_spec(name, image="web", replicas=replicas))
-
-
-def named(changed: Sequence[Change], name: str) -> list[Any]:
-    return [
-        change.new
-        for change in changed
-        if change.kind == "service" and change.new is not None and change.new.spec.name == name
-    ]
-
-
-class Quiet:
-    @classmethod
-    def rebuild(cls, view: Reader, now: float) -> Any:
-        return cls()
-
-    def wake_at(self) -> float | None:
-        return None
-
-
-class Raises(Quiet):
-    """Breaks on services named "bad", as often as it is told."""
-
-    times = 1
-
-    def reconcile(self, tx: Transaction, changed: Sequence[Change], now: float, rng: Rng) -> None:
-        if named(changed, "bad") and Raises.times > 0:
-            Raises.times -= 1
-            raise ZeroDivisionError("a bug")
-
-
-class Restless(Quiet):
-    """Answers each of its own changes with another."""
-
-    def reconcile(self, tx: Transaction, changed: Sequence[Change], now: float, rng: Rng) -> None:
-        for one in named(changed, "bad"):
-            spec = replace(one.spec, labels={"turn": str(tx.mark())})
-            tx.update(replace(one, spec=spec), Reason("restless"))
-
-
-def with_reconciler(monkeypatch: pytest.MonkeyPatch, extra: type, managers: int) -> Bench:
-    monkeypatch.setattr(leadership, "RECONCILERS", (*leadership.RECONCILERS, extra))
-    Raises.times = 1
-    return Bench.formed(managers)
-
-
-@pytest.mark.parametrize("managers", [1, 3])
-@pytest.mark.parametrize("broken", [Raises, Restless])
-def test_a_broken_reconciler_costs_its_turn_and_the_office(
-    monkeypatch: pytest.MonkeyPatch, managers: int, broken: type
-) -> None:
-    bench = with_reconciler(monkeypatch, broken, managers)
-    leader = bench["m1"]
-    term, version = leader.leadership.term, leader.store.version
-    token = bench.send("m1", service("bad"), "r")
-    error = bench.error("m1", token)
-    assert isinstance(error, Internal)
-    assert leader.store.version == version, "the turn was dropped"
-    assert not list(leader.store.services())
-    [event] = [one for one in leader.events if one.event == "turn.failed"]
-    assert event.level == "critical"
-    new = bench.settle()
-    assert new.leadership.term > term
-    assert bench.ask(new.name, service("good")).spec.name == "good"
-    bench.settle()
-    if broken is Raises:
-        bench.check()
-
-
-def test_everyone_in_a_broken_turn_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
-    bench = with_reconciler(monkeypatch, Raises, 1)
-    leader = bench["m1"]
-    leader.is_disk_held = True
-    in_flight = bench.send("m1", service("first"))
-    tokens = [bench.send("m1", service(name)) for name in ("one", "bad", "two")]
-    leader.is_disk_held = False
-    assert bench.answer("m1", in_flight)[1] is None
-    for token in tokens:
-        assert isinstance(bench.error("m1", token), Internal)
-    assert [one.spec.name for one in bench.settle().store.services()] == ["first"]
 
 
 def test_a_request_that_breaks_harms_nobody_else(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,248 @@
+"""The supervisor of the leader's reconcilers, which keeps one bad object from stopping the swarm.
+
+The reconcilers' part of a turn *fails* if a reconciler raises, if they find no fixed point, or if
+their writes cannot be stored as one entry. The cause may be a bug of pyswarm or of a plug-in, or an
+object that an earlier release stored. Repeating the turn would fail again, on every leader.
+
+The supervisor therefore searches for the cause. A *trial* repeats the writes of the turn's requests
+on a new transaction, and runs rebuilt reconcilers on it with some suspects hidden. Bisection finds
+the service, node or network without which the trial passes. That object is *set aside*: it stays in
+the store and its tasks keep running, but reconcilers ignore it. If hiding objects does not help,
+the reconciler itself is set aside. The trial that finally passes becomes the turn.
+
+A suspect gets another trial when a request changes it, and after a growing delay. It is resumed
+when the trial passes, so a turn never fails again for it. A service records that it is set aside
+(``Service.set_aside``), which tells users and the next leader.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Collection, Generator, Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from pyswarm.env import Rng
+from pyswarm.errors import Internal
+from pyswarm.model import replace
+from pyswarm.node.clock import earlier
+from pyswarm.node.outbox import Outbox
+from pyswarm.node.reconcilers import SLICE_CHANGES, Reconcilers
+from pyswarm.node.turn import reserve_for_reconcilers
+from pyswarm.orchestrator.order import StoreReconciler, rebuild
+from pyswarm.orchestrator.reasons import because
+from pyswarm.raft.config import ENTRY_BYTES_MAX
+from pyswarm.scheduler.policy import MakeScheduler
+from pyswarm.store import Change, Store, Transaction, expire_requests
+
+SUSPECT_KINDS = ("network", "node", "service")
+"""Of several objects that only fail together, the one whose kind comes last is set aside."""
+
+SUSPECTS_PER_TURN_MAX = 16
+"""The most objects that one turn sets aside or tries again, since each costs several trials. If
+more objects fail at once, the fault is taken to be the reconciler's."""
+
+RETRY_FIRST_S = 5.0
+RETRY_MAX_S = 300.0
+"""The delay before the next trial of what is set aside doubles between these two."""
+
+ERROR_CHARACTERS_MAX = 500  # of the exception that is stored as the reason
+
+
+class Decided(NamedTuple):
+    """A complete transaction, its log entry (empty if it wrote nothing), and its reconcilers."""
+
+    tx: Transaction
+    entry: bytes
+    reconcilers: Reconcilers
+
+
+class Supervisor:
+    """Builds the reconcilers of one leadership, runs them, and replaces them after a failure."""
+
+    def __init__(
+        self,
+        store: Store,
+        classes: Sequence[type[StoreReconciler]],
+        make_scheduler: MakeScheduler,
+        rng: Rng,
+        out: Outbox,
+    ) -> None:
+        self._store = store
+        self._rngs = {cls: rng.child(cls.__name__) for cls in classes}
+        self._make_scheduler = make_scheduler
+        self._out = out
+        self.reconcilers = Reconcilers()
+        self.unbuilt: deque[type[StoreReconciler]] = deque()
+        self.set_aside: dict[str, str] = {}
+        """The error for each suspect that is set aside: an object's id or a reconciler's name."""
+        self._is_broken = False  # whether building a reconciler failed
+        self._retry_at: float | None = None
+        self._retry_delay = RETRY_FIRST_S
+
+    def start(self, now: float) -> None:
+        """Begin to build the reconcilers; call :meth:`build_next` until none is ``unbuilt``."""
+        self.unbuilt.extend(self._rngs)
+        self.set_aside = {one.id: one.set_aside for one in self._store.services() if one.set_aside}
+        self.reconcilers = Reconcilers(set_aside=self.set_aside)
+        self._schedule_retry(now)
+
+    def build_next(self, now: float) -> None:
+        """Build one reconciler. If that fails, the next turn searches for the cause."""
+        try:
+            self._add(self.reconcilers, self.unbuilt.popleft(), now)
+        except Exception as problem:
+            self._report_failure(problem)
+            self._is_broken = True
+            self.unbuilt.clear()
+
+    def wake_at(self) -> float | None:
+        """Return the cluster time at which a turn is due without any request."""
+        if self._is_broken:
+            return 0.0
+        at = self.reconcilers.wake_at()
+        return at if self._retry_at is None else earlier(at, self._retry_at)
+
+    def finish(self, tx: Transaction) -> Generator[None, None, Decided]:
+        """Run the reconcilers after the requests in ``tx``, in slices. The result may have another
+        transaction, with the same writes of the requests."""
+        requested = tx.changes_since(0)
+        retried = self._due_for_retry(requested, tx.now) if self.set_aside else []
+        if not retried and not self._is_broken:
+            try:
+                return (yield from self._run(tx, self.reconcilers))
+            except Exception as problem:
+                self._report_failure(problem)
+        decided = yield from self._recover(_Requests(tx.version, tx.now, requested), retried)
+        self.reconcilers, self._is_broken = decided.reconcilers, False
+        self._schedule_retry(tx.now)
+        if any(change.id in retried and change.id in self.set_aside for change in requested):
+            # Reconcilers are rebuilt from the settled store, which has the change only next turn.
+            self._retry_at = tx.now
+        return decided
+
+    def _add(self, reconcilers: Reconcilers, cls: type[StoreReconciler], now: float) -> None:
+        view = reconcilers.view_for(cls, self._store, now)
+        reconcilers.add(rebuild(cls, view, now, self._make_scheduler), self._rngs[cls])
+
+    def _run(self, tx: Transaction, reconcilers: Reconcilers) -> Generator[None, None, Decided]:
+        reserve_for_reconcilers(tx)
+        yield from reconcilers.slices(tx, tx.now)
+        reconcilers.wake_at()  # it calls the reconcilers too, so it belongs to the turn
+        expire_requests(tx, tx.now)
+        if tx.mark() >= SLICE_CHANGES:
+            yield
+        entry = b"" if tx.is_empty else self._store.encode(tx)
+        if len(entry) > ENTRY_BYTES_MAX:
+            raise Internal(f"a turn of {len(entry)} bytes is above the limit of {ENTRY_BYTES_MAX}")
+        return Decided(tx, entry, reconcilers)
+
+    # -- after a failure
+
+    def _recover(self, requests: _Requests, retried: list[str]) -> Generator[None, None, Decided]:
+        """Resume those of ``retried`` that pass, then set suspects aside until a trial passes."""
+        for suspect in retried:
+            error = self.set_aside.pop(suspect)
+            if isinstance((yield from self._trial(requests)), Decided):
+                self._out.observe("object.resumed", **self._describe(suspect, requests))
+            else:
+                self.set_aside[suspect] = error  # now the last, so that the others get their turn
+        found = 0
+        while not isinstance(outcome := (yield from self._trial(requests)), Decided):
+            suspects = self._suspects(requests, objects_last=found < SUSPECTS_PER_TURN_MAX)
+            if not suspects:
+                raise outcome
+            suspect, problem = yield from self._bisect(requests, suspects, outcome)
+            error = ascii(problem)[:ERROR_CHARACTERS_MAX]
+            self.set_aside[suspect], self._retry_delay = error, RETRY_FIRST_S
+            about = self._describe(suspect, requests)
+            self._out.observe("object.set-aside", "error", **about, error=error)
+            found += 1
+        return outcome
+
+    def _suspects(self, requests: _Requests, *, objects_last: bool) -> list[str]:
+        """Return all that may be set aside. Bisection prefers the later ones."""
+        tx = requests.replay(self._store)
+        objects = [one.id for kind in SUSPECT_KINDS for one in tx.all(kind)]
+        objects += [task.service_id for task in tx.tasks()]  # a service may have been removed
+        names = [cls.__name__ for cls in self._rngs]
+        ordered = dict.fromkeys([*names, *objects] if objects_last else names)
+        return [one for one in ordered if one not in self.set_aside]
+
+    def _bisect(
+        self, requests: _Requests, suspects: list[str], problem: Exception
+    ) -> Generator[None, None, tuple[str, Exception]]:
+        """Return the first suspect that fails together with those before it, and its exception."""
+        passes, fails = 0, len(suspects)  # numbers of visible suspects
+        while fails - passes > 1:
+            middle = (passes + fails) // 2
+            outcome = yield from self._trial(requests, suspects[middle:])
+            if isinstance(outcome, Decided):
+                passes = middle
+            else:
+                fails, problem = middle, outcome
+        return suspects[fails - 1], problem
+
+    def _trial(
+        self, requests: _Requests, hidden: Iterable[str] = ()
+    ) -> Generator[None, None, Decided | Exception]:
+        """Decide the turn with new reconcilers, without ``hidden`` and what is set aside."""
+        ignored = dict.fromkeys((*self.set_aside, *hidden))
+        reconcilers = Reconcilers(set_aside=ignored)
+        try:
+            for cls in self._rngs:
+                if cls.__name__ not in ignored:
+                    self._add(reconcilers, cls, requests.now)
+                    yield
+            tx = requests.replay(self._store)
+            _record(tx, self.set_aside)
+            return (yield from self._run(tx, reconcilers))
+        except Exception as problem:
+            return problem
+
+    def _due_for_retry(self, requested: Collection[Change], now: float) -> list[str]:
+        due = [change.id for change in requested if change.id in self.set_aside]
+        if self._retry_at is not None and self._retry_at <= now:
+            due += list(self.set_aside)[:SUSPECTS_PER_TURN_MAX]
+            self._retry_at, self._retry_delay = None, min(2 * self._retry_delay, RETRY_MAX_S)
+        return list(dict.fromkeys(due))
+
+    def _schedule_retry(self, now: float) -> None:
+        self._retry_at = (
+            earlier(self._retry_at, now + self._retry_delay) if self.set_aside else None
+        )
+
+    def _report_failure(self, problem: Exception) -> None:
+        self._out.observe("turn.failed", "critical", error=repr(problem), exc=problem)
+
+    def _describe(self, suspect: str, requests: _Requests) -> dict[str, str]:
+        """Return the kind, id and name of a suspect, for the log."""
+        if any(cls.__name__ == suspect for cls in self._rngs):
+            return {"kind": "reconciler", "id": "", "name": suspect}
+        tx = requests.replay(self._store)
+        kind = next((one for one in SUSPECT_KINDS if tx.get(one, suspect)), "service")
+        node = tx.node(suspect)
+        name = tx.name_of(kind, suspect) if node is None else node.hostname
+        return {"kind": kind, "id": suspect, "name": name}
+
+
+class _Requests(NamedTuple):
+    """The writes of a turn's requests."""
+
+    version: int
+    now: float
+    writes: list[Change]
+
+    def replay(self, store: Store) -> Transaction:
+        """Return a new transaction with these writes."""
+        tx = store.begin(self.version, self.now)
+        tx.replay(self.writes)
+        return tx
+
+
+def _record(tx: Transaction, set_aside: Mapping[str, str]) -> None:
+    """Write into each service whether it is set aside."""
+    for service in tx.services():
+        error = set_aside.get(service.id, "")
+        if service.set_aside != error:
+            reason = because("set-aside", error) if error else because("resumed")
+            tx.update(replace(service, set_aside=error), reason)
