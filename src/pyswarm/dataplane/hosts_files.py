@@ -8,28 +8,20 @@
                          was there when the task was made; it stays as long as the service does
 ======================= ============================================================================
 
-A task with mounts of its own finds both at ``/etc/resolv.conf`` and ``/etc/hosts``. The file is
-written in place, so that tasks that have it mounted or open see the change.
+A task with a mount namespace also finds them at ``/etc/resolv.conf`` and ``/etc/hosts``. Tasks on
+the same networks share one hosts file, so the cost of a change does not grow with their number. The
+file is written in place, so that tasks that have it mounted or open see the change.
 """
 
 from __future__ import annotations
 
 import os
 import re
-import shutil
 import socket
 import tempfile
-from collections.abc import (
-    AsyncIterator,
-    Awaitable,
-    Callable,
-    Iterable,
-    Iterator,
-    Mapping,
-    Sequence,
-)
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -41,12 +33,12 @@ if TYPE_CHECKING:
 
 from pyswarm.agent import TaskContext, parse_environment
 from pyswarm.dataplane.host_ports import ADDRESS, DNS, HAS_LOOPBACK_NETWORK
-from pyswarm.dataplane.port_discovery import follow_ports
-from pyswarm.executors.directories import locked_directory
+from pyswarm.dataplane.port_discovery import PortWatcher
 from pyswarm.executors.process.sandbox_plan import hosts_file
+from pyswarm.executors.temporary import TemporaryDirectory
 from pyswarm.model import PortConfig, Task
-from pyswarm.network import Asker, Names, NetworksView, answer
-from pyswarm.network.answers import TASKS
+from pyswarm.network import Asker, Names, NetworksView
+from pyswarm.network.hosts import HostsTable
 from pyswarm.network.loopback import loopback_of
 from pyswarm.network.topology import Subject
 
@@ -56,19 +48,141 @@ DNS_PORT = 53
 
 INSIDE = "127.0.0.11"  # the DNS server in a task's own network namespace, as with Docker
 PAUSE_S = 0.1  # between two versions of the hosts files: a large update is many changes
-LINES_MAX = 5000  # of one hosts file. The DNS server knows the rest.
+
+OWN_FILES_MAX = 16
+"""A task with a host name needs a line that no other task has, and so a file of its own. Beyond
+this many, such tasks get the shared file, and their ``/etc/hosts`` leaves other names to DNS."""
+
+
+@attrs.define(eq=False)
+class _HostsFile:
+    """One hosts file: the fixed lines ``head``, followed by those of ``table``."""
+
+    name: str
+    head: str
+    table: HostsTable
+    users: int = 0
+    written: str | None = None
+    descriptors: list[int] = attrs.field(factory=list)
+    """More than one if a cleaner has deleted a file that tasks may still have mounted."""
+
+    def create(self, directory: Path) -> Path:
+        """Create the file if it is missing, bring it up to date, and return its path."""
+        path = directory / self.name
+        with suppress(FileExistsError):
+            self.descriptors.append(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644))
+            os.fchmod(self.descriptors[-1], 0o644)  # tasks may run as other users
+            self.written = None
+        self.write()
+        return path
+
+    def write(self) -> None:
+        """Write the file if its names have changed."""
+        text = self.table.text()
+        if text == self.written:
+            return
+        data = (self.head + text).encode()
+        with suppress(OSError):  # on a full disk, the DNS server still answers
+            for fd in self.descriptors:
+                os.pwrite(fd, data, 0)
+                os.ftruncate(fd, len(data))
+            self.written = text
+
+    def close(self) -> None:
+        while self.descriptors:
+            os.close(self.descriptors.pop())
+
+
+class HostsFiles:
+    """The hosts files of one node's tasks. Tasks with equal contents share a file."""
+
+    def __init__(self, names: Names) -> None:
+        self._names = names
+        self._directory = TemporaryDirectory(Path(tempfile.gettempdir()).absolute())
+        self._tables: dict[Asker, HostsTable] = {}
+        self._askers: dict[str, set[Asker]] = {}  # by the id of each of their networks
+        self._files: dict[Asker, dict[str, _HostsFile]] = {}  # the second key is the head
+        self._of_task: dict[str, tuple[Asker, _HostsFile]] = {}
+        self._own: set[str] = set()  # the tasks that have a file to themselves
+        self._stale: set[Asker] = set()
+
+    def add(self, task: TaskContext, asker: Asker) -> dict[str, str]:
+        """Give a task a current hosts file, and return its environment variables."""
+        is_own = bool(task.container.hostname) and len(self._own) < OWN_FILES_MAX
+        head = hosts_file(task, with_hostname=is_own)
+        if asker not in self._tables:
+            self._tables[asker], self._files[asker] = HostsTable(self._names, asker), {}
+            for id in asker.networks:
+                self._askers.setdefault(id, set()).add(asker)
+        table = self._tables[asker]
+        name = task.id if is_own else f"{task.id}.shared"
+        file = self._files[asker].setdefault(head, _HostsFile(name, head, table))
+        file.users += 1
+        self._of_task[task.id] = asker, file
+        if is_own:
+            self._own.add(task.id)
+        try:
+            path = file.create(self._directory.ensure())
+        except BaseException:
+            self.remove(task.id)
+            raise
+        env = {_variable(name): address for name, address in table.virtual_ips().items()}
+        return {HOSTS: str(path), **env}
+
+    def remove(self, task_id: str) -> None:
+        """Forget a task, and delete its file unless another task uses it."""
+        asker, file = self._of_task.pop(task_id)
+        self._own.discard(task_id)
+        file.users -= 1
+        if file.users:
+            return
+        file.close()
+        if self._directory.path is not None:
+            (self._directory.path / file.name).unlink(missing_ok=True)
+        del self._files[asker][file.head]
+        if not self._files[asker]:
+            del self._files[asker], self._tables[asker]
+            for id in set(asker.networks):
+                self._askers[id].remove(asker)
+                if not self._askers[id]:
+                    del self._askers[id]
+
+    def invalidate(self, subjects: Iterable[Subject]) -> None:
+        """Mark the names that these subjects now have in the index as changed."""
+        for subject in subjects:
+            for asker in self._askers.get(subject[0], ()):
+                self._tables[asker].invalidate(subject, self._names.of(subject))
+                self._stale.add(asker)
+
+    async def write(self) -> None:
+        """Write the files whose names have changed, one in each step of the event loop."""
+        stale, self._stale = self._stale, set()
+        for file in [one for asker in stale for one in self._files.get(asker, {}).values()]:
+            if file.users:
+                with suppress(OSError):
+                    file.create(self._directory.ensure())
+                file.write()
+            await trio.lowlevel.checkpoint()
+
+    def close(self) -> None:
+        """Delete all files."""
+        for task_id in list(self._of_task):
+            self.remove(task_id)
+        self._directory.close()
+
+
+@lru_cache(maxsize=4096)
+def _variable(name: str) -> str:
+    return HOST + re.sub(r"\W", "_", name, flags=re.ASCII).upper()
 
 
 @attrs.define(eq=False)
 class _Given:
-    """What one task was given."""
+    """The name services of one task."""
 
     task: TaskContext
     asker: Asker
-    path: Path
-    head: str
     forwarder: Forwarder | None
-    text: str = ""
     env: dict[str, str] = attrs.field(factory=dict)
     tells_ports: bool = False
     serving: trio.CancelScope = attrs.field(factory=trio.CancelScope)
@@ -83,13 +197,17 @@ class TaskNames:
         self.names = Names(view)
         self._server: NameServer | None = None
         self._given: dict[str, _Given] = {}
-        self._folder: tuple[Path, int] | None = None
+        self._hosts = HostsFiles(self.names)
+        self._ports = PortWatcher()
         self._nursery: trio.Nursery | None = None
         self._changed = trio.Event()
 
     def update(self, touched: Iterable[Subject]) -> None:
         """Take in a change of the view at ``touched``."""
+        touched = tuple(touched)
+        self._hosts.invalidate(touched)  # the names that go away
         self.names.update(touched)
+        self._hosts.invalidate(touched)
         if self._server is not None:
             self._server.changed()
         self._changed.set()
@@ -109,15 +227,14 @@ class TaskNames:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self._follow)
+            nursery.start_soon(self._ports.run)
             try:
                 yield
             finally:
                 self._nursery = None
                 nursery.cancel_scope.cancel()
-                if self._folder is not None:
-                    path, lock = self._folder
-                    shutil.rmtree(path, ignore_errors=True)
-                    os.close(lock)
+                self._given.clear()
+                self._hosts.close()
 
     def on_host(self, task: TaskContext) -> Mapping[str, str]:
         """Return the variables for a task that shares this host's network, and serve it; none
@@ -164,7 +281,8 @@ class TaskNames:
             shared = given.task.host_env if given.asker.on_loopback else {}
             env = {**given.task.env, **shared, **given.env}
             task = attrs.evolve(given.task, env=env)
-            self._nursery.start_soon(self._tell, given, partial(follow_ports, executor, task, tell))
+            follow = partial(self._ports.follow, executor, task, tell)
+            self._nursery.start_soon(self._tell, given, follow)
 
     def forget(self, task_id: str) -> None:
         """Stop serving a removed task."""
@@ -172,7 +290,7 @@ class TaskNames:
         if given is not None:
             given.serving.cancel()
             given.telling.cancel()
-            given.path.unlink(missing_ok=True)
+            self._hosts.remove(task_id)
 
     # -- internals
 
@@ -193,25 +311,9 @@ class TaskNames:
         return ""
 
     def _make(self, task: TaskContext, asker: Asker) -> _Given:
-        if self._folder is None:
-            self._folder = locked_directory(Path(tempfile.gettempdir()))
-        path = self._folder[0] / task.id
-        given = _Given(task, asker, path, hosts_file(task), _forwarder(task))
-        given.env |= {HOSTS: str(path), **self._hosts(asker)}
-        self._write(given)
+        given = _Given(task, asker, _forwarder(task), self._hosts.add(task, asker))
         self._given[task.id] = given
         return given
-
-    def _hosts(self, asker: Asker) -> dict[str, str]:
-        found = {}
-        for name in self.names.all_of(asker.networks):
-            holders = self.names.find(asker.networks, name)
-            if any(one.has_virtual_ip for one in holders):
-                said = answer(self.names, asker, name, "A")
-                variable = HOST + re.sub(r"\W", "_", name, flags=re.ASCII).upper()
-                if said is not None and said.records:
-                    found[variable] = said.records[0].value
-        return found
 
     async def _tell(self, given: _Given, follow: Callable[[], Awaitable[None]]) -> None:
         with given.telling:
@@ -222,40 +324,12 @@ class TaskNames:
             await self.server.serve(given.asker, sockets, given.forwarder)
 
     async def _follow(self) -> None:
-        """Write hosts files anew when names have changed."""
+        """Rewrite the hosts files when names have changed."""
         while True:
             await self._changed.wait()
             self._changed = trio.Event()
-            for given in self._given.values():
-                self._write(given)
+            await self._hosts.write()
             await trio.sleep(PAUSE_S)
-
-    def _write(self, given: _Given) -> None:
-        text = given.head + "".join(self._lines(given.asker))
-        if text == given.text:
-            return
-        given.text = text
-        data = text.encode()
-        with suppress(OSError):  # a full disk: the DNS server answers all the same
-            fd = os.open(given.path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644)
-            try:
-                os.fchmod(fd, 0o644)  # tasks may be of other users
-                os.pwrite(fd, data, 0)
-                os.ftruncate(fd, len(data))
-            finally:
-                os.close(fd)
-
-    def _lines(self, asker: Asker) -> Iterator[str]:
-        left = LINES_MAX
-        for name in self.names.all_of(asker.networks):
-            is_service = any(one.is_service for one in self.names.find(asker.networks, name))
-            for one in (name, f"{TASKS}{name}") if is_service else (name,):
-                found = answer(self.names, asker, one, "A")
-                for record in found.records if found is not None else ():
-                    left -= 1
-                    if left < 0:
-                        return
-                    yield f"{record.value}\t{one}\n"
 
 
 def opened(

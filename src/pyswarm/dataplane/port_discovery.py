@@ -2,16 +2,17 @@
 there by name.
 
 A program opens its port some time after it has started, and nothing reports when. So the node polls
-for it, less often as time goes by.
+a new task at growing intervals, and after that polls all tasks together every few seconds.
 """
 
 from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import aclosing
 
+import attrs
 import trio
 
 from pyswarm.agent import Executor, TaskContext
@@ -19,6 +20,7 @@ from pyswarm.agent.abilities import ListsProcesses
 from pyswarm.dataplane.host_ports import ADDRESS, DNS, port_name
 from pyswarm.errors import SwarmError
 from pyswarm.ioutil.process_table import listening
+from pyswarm.ioutil.socket_table import listeners
 from pyswarm.model import PortConfig, PublishMode, Task
 from pyswarm.model.session import WIDE
 from pyswarm.model.states import Protocol
@@ -26,7 +28,9 @@ from pyswarm.model.states import Protocol
 FIRST_S, LAST_S = 0.05, 5.0  # between two polls, at first and at last
 EPHEMERAL = 32_768  # from here on, the kernel gives UDP ports to clients
 EVERYWHERE = ("0.0.0.0", "::")
+PROTOCOLS = (Protocol.TCP, Protocol.UDP)
 
+Socket = tuple[Protocol, str, int]  # a listening socket, with its address and port
 
 REFUSED = (b"permission denied", b"address already in use")
 """The system's messages for a port that a program may not use, as most programs print them."""
@@ -65,49 +69,109 @@ def _closed(port: PortConfig) -> str:
     return f"{why}, {port_name(port)} has a free one"
 
 
-async def follow_ports(
-    executor: object, task: TaskContext, tell: Callable[[tuple[PortConfig, ...]], None]
-) -> None:
-    """Call ``tell`` whenever the task listens at other ports, until it has ended."""
-    pause = FIRST_S
-    known: tuple[PortConfig, ...] = ()
-    while True:
-        pids: Collection[int] = (os.getpid(),)
-        is_alone = isinstance(executor, ListsProcesses)
-        if isinstance(executor, ListsProcesses):
-            try:
-                pids = await executor.processes(task.id)
-            except SwarmError:
+@attrs.define(eq=False)
+class _Watch:
+    """One task whose ports are polled. ``pids`` is None for a task in the node's own process."""
+
+    task: TaskContext
+    executor: ListsProcesses | None
+    report: Callable[[tuple[PortConfig, ...]], None]
+    pids: Collection[int] | None = None
+    sockets: Sequence[Socket] = ()
+    ports: tuple[PortConfig, ...] = ()
+
+
+class PortWatcher:
+    """Polls the ports of a node's tasks. :meth:`run` must be running."""
+
+    def __init__(self) -> None:
+        self._settled: dict[_Watch, None] = {}
+        self._has_settled = trio.Event()
+
+    async def follow(
+        self, executor: object, task: TaskContext, report: Callable[[tuple[PortConfig, ...]], None]
+    ) -> None:
+        """Call ``report`` whenever the task's ports change, until this call is cancelled."""
+        watch = _Watch(task, executor if isinstance(executor, ListsProcesses) else None, report)
+        pause = FIRST_S
+        while pause < LAST_S:
+            if not await _poll([watch]):
                 return
-        found = await trio.to_thread.run_sync(own_ports, pids, task, is_alone)
-        if found != known:
-            known = found
-            tell(found)
-        await trio.sleep(pause)
-        pause = min(2 * pause, LAST_S)
+            await trio.sleep(pause)
+            pause *= 2
+        self._settled[watch] = None
+        self._has_settled.set()
+        try:
+            await trio.sleep_forever()
+        finally:
+            watch.report = lambda _: None  # a poll may be in progress
+            del self._settled[watch]
+
+    async def run(self) -> None:
+        """Poll the tasks that are no longer new, until this call is cancelled."""
+        while True:
+            await self._has_settled.wait()
+            await _poll(list(self._settled))
+            if not self._settled:
+                self._has_settled = trio.Event()
+            await trio.sleep(LAST_S)
 
 
-def own_ports(
-    pids: Iterable[int], task: TaskContext, is_alone: bool = True
-) -> tuple[PortConfig, ...]:
-    """Return where the processes of a task listen for others. Without ``is_alone`` they are shared
-    with other tasks, and only ports at the task's own address count. A port has the name
+async def _poll(watches: Sequence[_Watch]) -> bool:
+    """Report the ports that have changed. Return whether any of the tasks still exists."""
+    live = []
+    for watch in watches:
+        try:
+            if watch.executor is not None:
+                watch.pids = await watch.executor.processes(watch.task.id)
+        except SwarmError:
+            continue
+        live.append(watch)
+    for watch, sockets in zip(live, await trio.to_thread.run_sync(_sockets, live), strict=True):
+        if sockets != watch.sockets:
+            watch.sockets = sockets
+            ports = own_ports(sockets, watch.task)
+            if ports != watch.ports:
+                watch.ports = ports
+                watch.report(ports)
+    return bool(live)
+
+
+def _sockets(watches: Sequence[_Watch]) -> list[Sequence[Socket]]:
+    """Return each task's sockets. Tasks in the node's process are told apart by their addresses."""
+    addresses = [one.task.env.get(ADDRESS, "") for one in watches if one.pids is None]
+    at: dict[str, list[Socket]] = {}
+    for protocol in PROTOCOLS if addresses else ():
+        try:
+            found = listeners(str(protocol), addresses[0] if len(addresses) == 1 else "")
+        except OSError:
+            found = listening((os.getpid(),), str(protocol))
+        for host, port in found:
+            at.setdefault(host, []).append((protocol, host, port))
+    return [
+        at.get(one.task.env.get(ADDRESS, ""), ())
+        if one.pids is None
+        else [(kind, *end) for kind in PROTOCOLS for end in listening(one.pids, str(kind))]
+        for one in watches
+    ]
+
+
+def own_ports(sockets: Iterable[Socket], task: TaskContext) -> tuple[PortConfig, ...]:
+    """Return the ports at which other tasks can reach these sockets of a task. A port has the name
     :data:`WIDE` if it listens at all addresses, and the mode ``ingress`` if it stands for a free
     port that the task was given."""
-    pids, found = tuple(pids), {}
+    found = {}
     given = _given(task)
-    for protocol in (Protocol.TCP, Protocol.UDP):
-        for host, port in listening(pids, str(protocol)):
-            is_wide = host in EVERYWHERE
-            is_own = host == task.env.get(ADDRESS) or (is_wide and is_alone)
-            if not is_own or f"{host}:{port}" == task.env.get(DNS):
-                continue  # the DNS server is the node's
-            if (meant := given.get((protocol, port))) is not None:
-                found[protocol, meant] = PortConfig(meant, 0, protocol, PublishMode.INGRESS)
-            elif protocol is Protocol.TCP or port < EPHEMERAL:
-                name = WIDE if is_wide else ""
-                own = PortConfig(port, 0, protocol, PublishMode.HOST, name=name)
-                found.setdefault((protocol, port), own)
+    for protocol, host, port in sockets:
+        is_wide = host in EVERYWHERE
+        is_own = is_wide or host == task.env.get(ADDRESS)
+        if not is_own or f"{host}:{port}" == task.env.get(DNS):
+            continue  # the DNS server is the node's
+        if (meant := given.get((protocol, port))) is not None:
+            found[protocol, meant] = PortConfig(meant, 0, protocol, PublishMode.INGRESS)
+        elif protocol is Protocol.TCP or port < EPHEMERAL:
+            own = PortConfig(port, 0, protocol, PublishMode.HOST, name=WIDE if is_wide else "")
+            found.setdefault((protocol, port), own)
     return tuple(sorted(found.values(), key=lambda one: (one.target_port, str(one.protocol))))
 
 

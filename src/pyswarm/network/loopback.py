@@ -8,6 +8,7 @@ which share a host do not collide.
 
 from __future__ import annotations
 
+from functools import lru_cache
 from ipaddress import IPv4Address, ip_address, ip_network
 from zlib import crc32
 
@@ -16,13 +17,15 @@ from pyswarm.model.objects import Network
 FIRST = int(IPv4Address("127.128.0.0"))
 BITS = 23
 
+_subnet = lru_cache(maxsize=256)(ip_network)  # parsing it again for each address is slow
+
 
 def loopback_of(network: Network, address: str) -> str:
     """Return the loopback address for an IPv4 address of ``network``, or "" for IPv6."""
     found = ip_address(address)
     if found.version == 6:
         return ""
-    subnets = (ip_network(one.subnet, strict=False) for one in network.ipam)
+    subnets = (_subnet(one.subnet, strict=False) for one in network.ipam)
     prefix = max((one.prefixlen for one in subnets if found in one), default=0)
     own = (1 << min(32 - prefix, BITS)) - 1
     number = crc32(network.id.encode()) >> (32 - BITS)

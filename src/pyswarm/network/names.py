@@ -88,6 +88,14 @@ class Names:
         holders = [self._holder(one) for one in chosen]
         return [one for one in holders if one is not None]
 
+    def has(self, networks: Iterable[str], name: str) -> bool:
+        """Return whether ``name`` exists, exactly as it is written, on one of these networks."""
+        return any(self._having(id, name) for id in networks)
+
+    def of(self, subject: Subject) -> tuple[str, ...]:
+        """Return the names that a service or task had at the last :meth:`update`."""
+        return self._of.get(subject, ())
+
     def all_of(self, networks: Iterable[str]) -> Iterator[str]:
         """Yield all names on these networks, each once."""
         told: dict[str, None] = {}

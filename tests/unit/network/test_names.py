@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ipaddress import ip_address
+from random import Random
 
 import pytest
 
@@ -10,6 +11,7 @@ from pyswarm.model import Network, PortConfig
 from pyswarm.model.session import NetworkMember, NetworkNews, NetworkService
 from pyswarm.model.specs import IPAMConfig, NetworkSpec
 from pyswarm.network import Answer, Asker, Names, NetworksView, answer
+from pyswarm.network.hosts import LINES_MAX, HostsTable
 
 
 def network(id: str, subnet: str) -> Network:
@@ -141,3 +143,39 @@ def test_answers_after_changes_are_those_of_a_new_node(view: NetworksView) -> No
         assert sorted(names.all_of(["back"])) == sorted(new.all_of(["back"]))
     assert list(names.all_of(["back", "front"])) == ["idle", "store"]
     assert said(answer(names, asker, "tasks.store", "A")) == []
+
+
+@pytest.mark.parametrize("on_loopback", [False, True])
+def test_a_hosts_table_agrees_with_dns_after_every_change(
+    view: NetworksView, on_loopback: bool
+) -> None:
+    names, asker, rng = Names(view), Asker(("back", "front"), on_loopback), Random(1)
+    table = HostsTable(names, asker)
+    for step in range(150):
+        service = rng.choice(["db", "web"])
+        one = task(service, rng.randrange(4), f"10.0.1.{step + 10}", runs=rng.random() < 0.8)
+        changes = [
+            *[NetworkNews("back", members=(one,))] * 3,
+            NetworkNews("back", removed_members=(one.id,)),
+            NetworkNews("back", removed_services=(service,)),
+            NetworkNews("back", services=BACK.services),
+            rng.choice([BACK, FRONT, NetworkNews("front", is_gone=True)]),
+        ]
+        for subject in view.learn([rng.choice(changes)]):
+            before = names.of(subject)
+            names.update([subject])
+            table.invalidate(subject, before + names.of(subject))
+        expected = [
+            f"{record.value}\t{asked}"
+            for name in names.all_of(asker.networks)
+            for asked in (name, f"tasks.{name}")
+            for record in (answer(names, asker, asked, "A") or Answer()).records
+        ]
+        assert sorted(table.text().splitlines()) == sorted(expected)
+
+
+def test_the_line_limit_of_a_hosts_table_keeps_the_services(view: NetworksView) -> None:
+    many = tuple(task("db", n, f"10.1.{n // 250}.{n % 250}") for n in range(LINES_MAX // 2 + 9))
+    view.learn([NetworkNews("back", members=many)])
+    lines = HostsTable(Names(view), Asker(("back", "front"))).text().splitlines()
+    assert len(lines) == LINES_MAX and "10.0.2.3\tlb" in lines

@@ -285,25 +285,27 @@ def _etc(task: TaskContext, place: TaskDirectories) -> list[Planned]:
     """Plan ``/etc/hosts`` and ``/etc/resolv.conf`` for a task whose spec sets them, or that is on a
     network: it finds others by these files (:mod:`pyswarm.dataplane.hosts_files`)."""
     container, found = task.container, []
-    if shared := task.env.get("PYSWARM_HOSTS"):
-        found.append(_bind(shared, "/etc/hosts"))
-    elif container.hosts or container.hostname:
-        path = place.directory / "hosts"
-        path.write_text(hosts_file(task), encoding="utf-8")
-        found.append(_bind(str(path), "/etc/hosts"))
     dns = container.dns
     server, _, port = task.env.get("PYSWARM_DNS", "").rpartition(":")
     own = server if port == "53" else ""  # such a file cannot name another port
+    followed = task.env.get("PYSWARM_HOSTS", "")
+    lacks_hostname = container.hostname and os.path.basename(followed) != task.id
+    if followed and not (own and lacks_hostname):
+        found.append(_bind(followed, "/etc/hosts", read_only=True))  # other tasks share it
+    elif container.hosts or container.hostname:
+        path = place.directory / "hosts"
+        path.write_text(hosts_file(task), encoding="utf-8")
+        path.chmod(0o644)
+        found.append(_bind(str(path), "/etc/hosts"))
     if own or (dns is not None and (dns.nameservers or dns.search or dns.options)):
         path = place.directory / "resolv.conf"
         path.write_text(resolver_file(container, own), encoding="utf-8")
+        path.chmod(0o644)
         found.append(_bind(str(path), "/etc/resolv.conf"))
-    for one in found:
-        os.chmod(str(one["source"]), 0o644)
     return found
 
 
-def hosts_file(task: TaskContext) -> str:
+def hosts_file(task: TaskContext, *, with_hostname: bool = True) -> str:
     """Return ``/etc/hosts``: the loopback, the service's entries, the task's name."""
     lines = [HOSTS_FIRST.rstrip("\n")]
     for entry in task.container.hosts:
@@ -311,7 +313,7 @@ def hosts_file(task: TaskContext) -> str:
         if len(words) < 2 or "\n" in entry:
             raise TaskRejected(f"invalid hosts entry: {entry!r} is not: IP NAME …")
         lines.append(f"{words[0]}\t{' '.join(words[1:])}")
-    if task.container.hostname:
+    if with_hostname and task.container.hostname:
         address = task.env.get("PYSWARM_TASK_ADDR", "127.0.1.1")
         lines.append(f"{address}\t{task.container.hostname}")
     return "\n".join(lines) + "\n"
@@ -320,24 +322,20 @@ def hosts_file(task: TaskContext) -> str:
 def resolver_file(container: ContainerSpec, server: str = "") -> str:
     """Return the text of ``/etc/resolv.conf``; the host's, unless the service sets it. ``server``
     is the task's own DNS server, which forwards to the others and knows names without dots."""
+    from pyswarm.dataplane.dns import ResolvFile  # this package is slow to import
+
     dns = container.dns or DNSConfig()
-    host: dict[str, list[str]] = {"nameserver": [], "search": [], "options": []}
-    try:
-        for line in Path("/etc/resolv.conf").read_text(encoding="utf-8").splitlines():
-            word, _, rest = line.strip().partition(" ")
-            if word in host:
-                host[word] += rest.split()
-    except OSError:
-        pass
+    host = ResolvFile().read()
     for words in (dns.nameservers, dns.search, dns.options):
         for word in words:
             if not word or any(character.isspace() for character in word):
                 raise TaskRejected(f"invalid DNS option: {word!r}")
-    servers = [server] if server else dns.nameservers or host["nameserver"]
+    servers = [server] if server else dns.nameservers or [one for one, _ in host.servers]
     lines = [f"nameserver {one}" for one in servers]
     first = ("ndots:0",) if server and not any("ndots:" in one for one in dns.options) else ()
-    for key, own in (("search", dns.search), ("options", dns.options)):
-        if words := ((*own,) or (*host[key],)) + (first if key == "options" else ()):
+    search, options = dns.search or host.search, (*(dns.options or host.options), *first)
+    for key, words in (("search", search), ("options", options)):
+        if words:
             lines.append(f"{key} {' '.join(words)}")
     return "\n".join(lines) + "\n"
 
