@@ -5,34 +5,31 @@ state directory or a temporary one. Secrets and configs are in memory (a tmpfs a
 a directory that only the task's user may enter. On a host without a tmpfs they are in such a
 directory on disk, and a warning says so.
 
-An executor that starts removes what killed nodes left: a live node holds a lock in each of its
-directories. In a state directory, logs and volumes stay.
+An executor that starts removes what killed nodes left (:mod:`pyswarm.executors.temporary`). In a
+state directory, logs and volumes stay.
 """
 
 from __future__ import annotations
 
-import fcntl
 import logging
 import os
 import re
-import shutil
 import stat
 import tempfile
 from collections.abc import Iterable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from pyswarm.agent.executor import TaskFile
 from pyswarm.executors.credentials import User, find_gid, find_uid
+from pyswarm.executors.temporary import Lock, TemporaryDirectory, remove_tree, sweep
 from pyswarm.executors.volumes import Volumes
-from pyswarm.ioutil import fork
 from pyswarm.ioutil.paths import make_directory
 from pyswarm.model.references import SECRETS_ROOT
 
 logger = logging.getLogger("pyswarm.executor")
 
 MEMORY_PLACE = Path("/dev/shm")
-_PREFIX = "pyswarm-tasks-"
 _ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
 
 
@@ -41,35 +38,36 @@ class Directories:
 
     def __init__(self, state_dir: Path | None) -> None:
         self._state_dir = state_dir
-        self._root: Path | None = None
-        self._memory: Path | None = None
-        self._locks: list[int] = []
-        for place in (MEMORY_PLACE, Path(tempfile.gettempdir())):
+        self._is_open = False
+        temporary = Path(tempfile.gettempdir()).absolute()
+        self._temporary = TemporaryDirectory(temporary)
+        self._memory: TemporaryDirectory | None = None
+        self._locks = ExitStack()
+        for place in (MEMORY_PLACE, temporary):
             sweep(place)
         if state_dir is not None and state_dir.is_dir():
-            self._root = self._opened(state_dir)
+            self._open(state_dir)
 
     @property
     def root(self) -> Path:
-        if self._root is None and self._state_dir is None:
-            self._root = self._locked(Path(tempfile.gettempdir()))
-        elif self._root is None:
-            assert self._state_dir is not None
-            self._root = self._opened(self._state_dir)
-        return self._root
+        """The state directory or a temporary one, which is created if it is missing."""
+        if self._state_dir is None:
+            return self._temporary.ensure()
+        if not self._is_open:
+            self._open(self._state_dir)
+        return self._state_dir
 
-    def _opened(self, root: Path) -> Path:
+    def _open(self, root: Path) -> None:
         """Open a state directory, and remove the files of tasks that ended with their node."""
-        make_directory(root, 0o711)
+        make_directory(root / "tasks", 0o711)
         os.chmod(root, 0o711)  # tasks of other users must pass through it
-        lock = os.open(root / "tasks.lock", os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
+        self._is_open = True
         try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            self._locks.callback(Lock(root / "tasks").close)
+            self._locks.callback(Lock(root / "tasks.lock", is_file=True).close)  # older releases
         except OSError:
-            os.close(lock)  # another node's tasks are here: nothing is removed
-            return root
-        os.fchmod(lock, 0o600)  # whatever the umask
-        self._locks.append(fork.close_on_fork(lock))
+            self._locks.close()
+            return  # another node's tasks are here, so nothing is removed
         sweep(root)
         Volumes(root / "volumes").remove_all_anonymous()
         for task in (root / "tasks").glob("*"):
@@ -80,12 +78,6 @@ class Directories:
                 (task / "logs").rmdir()
             with suppress(OSError):
                 task.rmdir()
-        return root
-
-    def _locked(self, place: Path) -> Path:
-        path, lock = locked_directory(place)
-        self._locks.append(lock)
-        return path
 
     def task(self, task_id: str) -> Path:
         assert _ID.fullmatch(task_id), task_id  # an id cannot lead out of the directory
@@ -133,8 +125,7 @@ class Directories:
 
     def file(self, task_id: str, file: TaskFile) -> Path:
         """Return the path at which :meth:`write_files` wrote a file."""
-        assert self._memory is not None
-        return self._memory / task_id / f"{file.kind}s" / relative(file)
+        return self._memory_root() / task_id / f"{file.kind}s" / relative(file)
 
     def memory(self, task_id: str, user: User) -> Path:
         """Return a directory in memory that is removed with the task."""
@@ -142,33 +133,34 @@ class Directories:
 
     def secrets_dir(self, task_id: str) -> str:
         """Return the directory that a supervisor removes if the node cannot, or ""."""
-        path = self._memory / task_id if self._memory else None
+        path = self._files_path(task_id)
         return str(path) if path and path.exists() else ""
 
     def remove(self, task_id: str) -> None:
         """Remove all files of this task."""
         self.remove_files(task_id)
         self.volumes.remove_anonymous(task_id)
-        if self.has(task_id):
-            shutil.rmtree(self.task(task_id), ignore_errors=True)
+        remove_tree(self.task(task_id))
 
     def remove_files(self, task_id: str) -> None:
         """Remove the secrets and configs of a task that has ended."""
-        if self._memory is not None:
-            shutil.rmtree(self._memory / task_id, ignore_errors=True)
+        if (path := self._files_path(task_id)) is not None:
+            remove_tree(path)
 
     def close(self) -> None:
         """Remove everything that ends with the node; with a state directory, logs stay."""
         if self._memory is not None:
-            shutil.rmtree(self._memory, ignore_errors=True)
+            self._memory.close()
             self._memory = None
-        if self._root is not None and self._state_dir is None:
-            shutil.rmtree(self._root, ignore_errors=True)
-        self._root = None
-        while self._locks:
-            fork.close(self._locks.pop())
+        self._temporary.close()
+        self._locks.close()
+        self._is_open = False
 
-    def _files_of(self, task_id: str, user: User) -> Path:
+    def _files_path(self, task_id: str) -> Path | None:
+        root = self._memory.path if self._memory is not None else None
+        return root / task_id if root is not None else None
+
+    def _memory_root(self) -> Path:
         if self._memory is None:
             place = MEMORY_PLACE if is_memory(MEMORY_PLACE) else None
             if place is None:
@@ -178,8 +170,11 @@ class Directories:
                     MEMORY_PLACE,
                     self.root,
                 )
-            self._memory = self._locked(place or self.root)
-        path = self._memory / task_id
+            self._memory = TemporaryDirectory(place or self.root)
+        return self._memory.ensure()
+
+    def _files_of(self, task_id: str, user: User) -> Path:
+        path = self._memory_root() / task_id
         make_directory(path)
         _give(path, user)
         return path
@@ -196,66 +191,12 @@ def is_memory(place: Path, mounts: Path = Path("/proc/self/mounts")) -> bool:
 
 
 def relative(file: TaskFile) -> str:
-    """Return a file's path below ``/run/secrets`` or the root."""
-    if file.kind == "secret" and file.path.startswith(SECRETS_ROOT + "/"):
-        return file.path[len(SECRETS_ROOT) + 1 :]
-    return file.path.lstrip("/")
-
-
-def locked_directory(place: Path) -> tuple[Path, int]:
-    """Create and lock a directory that others may remove once this process has ended.
-
-    The directory gets its final name once it is locked. Until then another process may take it for
-    abandoned and remove it; then another one is created.
-    """
-    while True:
-        new = Path(tempfile.mkdtemp(prefix=f".{_PREFIX}", dir=place))
-        try:
-            os.chmod(new, 0o711)
-            lock = os.open(new / "lock", os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
-        except FileNotFoundError:
-            continue
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        try:
-            return new.rename(new.with_name(new.name[1:])), fork.close_on_fork(lock)
-        except FileNotFoundError:
-            os.close(lock)
-
-
-def is_locked_name(path: Path, place: Path) -> bool:
-    """Return whether :func:`locked_directory` gives such paths."""
-    return path.parent == place and path.name.startswith(_PREFIX)
-
-
-def sweep(place: Path) -> None:
-    """Remove the directories of dead nodes: those whose lock nobody holds."""
-    for path in (*place.glob(_PREFIX + "*"), *place.glob(f".{_PREFIX}*")):
-        try:
-            info = path.lstat()
-            if not stat.S_ISDIR(info.st_mode) or info.st_uid != os.geteuid():
-                continue  # another user's: anybody may write to such a place
-            lock = os.open(path / "lock", os.O_RDWR | os.O_NOFOLLOW | os.O_CLOEXEC)
-        except FileNotFoundError:
-            _sweep_without_lock(path)
-            continue
-        except OSError:
-            continue
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            shutil.rmtree(path, ignore_errors=True)
-        except OSError:
-            pass
-        finally:
-            os.close(lock)
-
-
-def _sweep_without_lock(path: Path) -> None:
-    """Remove a directory that was never locked and is empty, or whose removal was interrupted."""
-    try:
-        path.rmdir()
-    except OSError:
-        if not (path / "lock").exists():
-            shutil.rmtree(path, ignore_errors=True)
+    """Return a file's path below ``/run/secrets`` or the root. On disk the name is in UTF-8,
+    whatever the node's locale."""
+    path = os.fsdecode(file.path.encode("utf-8", "surrogateescape"))
+    if file.kind == "secret" and path.startswith(SECRETS_ROOT + "/"):
+        return path[len(SECRETS_ROOT) + 1 :]
+    return path.lstrip("/")
 
 
 def may_enter(path: Path, user: User) -> bool:
@@ -276,7 +217,7 @@ def may_enter(path: Path, user: User) -> bool:
 
 def _remove(path: Path) -> None:
     if path.is_dir() and not path.is_symlink():
-        shutil.rmtree(path, ignore_errors=True)
+        remove_tree(path)
     else:
         path.unlink(missing_ok=True)
 

@@ -12,14 +12,15 @@ from __future__ import annotations
 import json
 import os
 import re
-import shutil
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
 from pyswarm.agent.executor import TaskRejected
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.executors.temporary import remove_tree
 from pyswarm.executors.volume_options import problem_of
+from pyswarm.ioutil.paths import make_directory
 from pyswarm.model.engine import Volume
 from pyswarm.model.specs import VolumeOptions
 
@@ -61,7 +62,7 @@ class Volumes:
 
     def _make(self, name: str, options: VolumeOptions) -> None:
         data = self._root / name / "data"
-        data.parent.mkdir(parents=True, exist_ok=True)
+        make_directory(data.parent, 0o711)
         os.chmod(self._root, 0o711)
         os.chmod(data.parent, 0o711)
         about = {"format": FORMAT, "labels": dict(options.labels)}
@@ -129,15 +130,23 @@ class Volumes:
             raise NotFound(f"get {name}: no such volume")
         if name in in_use:
             raise FailedPrecondition(f"remove {name}: volume is in use")
-        shutil.rmtree(self._root / name)
+        self._delete(name)
 
     def prune(self, in_use: Iterable[str] = ()) -> list[str]:
         """Remove every volume that no task uses; return their names."""
         used = frozenset(in_use)
         gone = [volume.name for volume in self.all() if volume.name not in used]
         for name in gone:
-            shutil.rmtree(self._root / name)
+            self._delete(name)
         return gone
+
+    def _delete(self, name: str) -> None:
+        remove_tree(self._root / name)
+        if (self._root / name).exists():
+            raise FailedPrecondition(
+                f"remove {name}: some of its files cannot be deleted",
+                hint=f"look for mounts and files of other users in {self._root / name}",
+            )
 
     def remove_anonymous(self, task_id: str) -> None:
         """Remove the volumes that a task's unnamed mounts created."""
@@ -151,7 +160,7 @@ class Volumes:
         for path in self._root.iterdir() if self._root.is_dir() else ():
             found = _ANONYMOUS.fullmatch(path.name)
             if found and of(found[1]):
-                shutil.rmtree(path, ignore_errors=True)
+                remove_tree(path)
 
 
 def anonymous(task_id: str, number: int) -> str:

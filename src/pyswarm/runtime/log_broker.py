@@ -23,6 +23,7 @@ from pyswarm.errors import SwarmError, Unavailable, from_wire
 from pyswarm.runtime.node import RunningNode
 
 BATCH_LINES_MAX = 256  # lines of one message: some ten kilobytes, so that a reader can stop soon
+BATCH_BYTES = 1024 * 1024  # a message takes no further line once it is this large
 POLL_S = 5.0  # how long a node waits for lines before it answers without any
 ANSWER_S = POLL_S + 5.0  # the timeout of one request: it was lost, or the node is gone
 ASKED_MAX = 3  # tries of one request before the node counts as gone
@@ -255,11 +256,13 @@ class _Batches:
             lines = [await self._receive.receive()]
         except trio.EndOfChannel:
             return None
-        while len(lines) < BATCH_LINES_MAX:
+        size = len(lines[0].data)
+        while len(lines) < BATCH_LINES_MAX and size < BATCH_BYTES:
             try:
                 lines.append(self._receive.receive_nowait())
             except (trio.WouldBlock, trio.EndOfChannel):
                 break
+            size += len(lines[-1].data)
         return tuple(lines)
 
 

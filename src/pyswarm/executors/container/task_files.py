@@ -24,14 +24,9 @@ from typing import Any, BinaryIO
 from pyswarm.agent import TaskContext, TaskFile, TaskRejected
 from pyswarm.docker.client.addresses import EngineAddress
 from pyswarm.docker.client.engine import items
-from pyswarm.executors.directories import (
-    MEMORY_PLACE,
-    is_locked_name,
-    is_memory,
-    locked_directory,
-    relative,
-    sweep,
-)
+from pyswarm.executors.directories import MEMORY_PLACE, is_memory, relative
+from pyswarm.executors.temporary import TemporaryDirectory, is_temporary, sweep
+from pyswarm.ioutil.paths import make_directory
 
 
 class TaskFiles:
@@ -39,8 +34,8 @@ class TaskFiles:
 
     def __init__(self, engine: EngineAddress) -> None:
         self._engine = engine
-        self._root: Path | None = None
-        self._locks: dict[Path, int] = {}  # of the root, and of those of earlier runs
+        self._root = TemporaryDirectory(MEMORY_PLACE)
+        self._earlier: dict[Path, TemporaryDirectory] = {}  # the roots of earlier runs
 
     def write(self, task_id: str, files: Iterable[TaskFile]) -> dict[str, str]:
         """Write the files of a task. Return their paths on the host by their paths in the
@@ -75,8 +70,9 @@ class TaskFiles:
 
     def forget(self, task_id: str) -> None:
         """Remove the names of a task's files; a running container keeps the contents."""
-        for root in self._locks:
-            shutil.rmtree(root / task_id, ignore_errors=True)
+        for root in (self._root, *self._earlier.values()):
+            if root.path is not None:
+                shutil.rmtree(root.path / task_id, ignore_errors=True)
 
     def leave_placeholders(self, task_id: str, found: Mapping[str, Any]) -> None:
         """Make placeholders for the files of the container that the engine describes as ``found``.
@@ -85,36 +81,32 @@ class TaskFiles:
             source = Path(mount.get("Source") or "")
             for directory in source.parents:
                 root = directory.parent
-                if directory.name == task_id and is_locked_name(root, MEMORY_PLACE):
+                if directory.name == task_id and is_temporary(root, MEMORY_PLACE):
                     with suppress(OSError):
                         self._take_over(root)
-                        source.parent.mkdir(mode=0o711, parents=True, exist_ok=True)
+                        make_directory(source.parent, 0o711)
                         os.mknod(source, stat.S_IFSOCK)
 
     def _take_over(self, root: Path) -> None:
         """Make the directory of an earlier run again. Raises ``OSError`` if somebody has it."""
-        if root not in self._locks:
-            new, lock = locked_directory(MEMORY_PLACE)
-            try:
-                self._locks[new.rename(root)] = lock
-            except OSError:
-                shutil.rmtree(new, ignore_errors=True)
-                os.close(lock)
-                raise
+        if root == self._root.path:
+            directory = self._root
+        elif root in self._earlier or not os.path.lexists(root):
+            directory = self._earlier.setdefault(root, TemporaryDirectory(MEMORY_PLACE, root.name))
+        else:
+            directory = None
+        if directory is None or directory.ensure() != root:
+            raise FileExistsError(root)
 
     def close(self) -> None:
-        for root, lock in self._locks.items():
-            shutil.rmtree(root, ignore_errors=True)
-            os.close(lock)
-        self._root, self._locks = None, {}
+        for root in (self._root, *self._earlier.values()):
+            root.close()
+        self._earlier = {}
 
     def _of(self, task_id: str) -> Path:
-        if self._root is None:
-            if not is_memory(MEMORY_PLACE):
-                raise TaskRejected(f"secrets must lie in memory, and {MEMORY_PLACE} is no memory")
-            self._root, lock = locked_directory(MEMORY_PLACE)
-            self._locks[self._root] = lock
-        return self._root / task_id
+        if self._root.path is None and not is_memory(MEMORY_PLACE):
+            raise TaskRejected(f"secrets are kept in memory, but {MEMORY_PLACE} is not a tmpfs")
+        return self._root.ensure() / task_id
 
     def _give(self, fd: int, file: TaskFile, path: Path) -> None:
         """Set owner and mode. Root in a rootless engine's containers is the engine's user."""
@@ -131,7 +123,7 @@ class TaskFiles:
 
 
 def _created(path: Path) -> BinaryIO:
-    path.parent.mkdir(mode=0o711, parents=True, exist_ok=True)
+    make_directory(path.parent, 0o711)
     path.unlink(missing_ok=True)
     return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb")
 

@@ -50,7 +50,7 @@ from pyswarm.executors.images import HOST_IMAGES, command_line, find_image
 from pyswarm.executors.process.cgroups import Cgroups
 from pyswarm.executors.process.execution import CommandFailed, Execution, Start, failed
 from pyswarm.executors.process.launcher import Launcher
-from pyswarm.executors.process.logfiles import LogReader, last_lines, log_limits
+from pyswarm.executors.process.logfiles import LogReader, log_limits
 from pyswarm.executors.process.sandbox_plan import WORK, SandboxPlan, TaskDirectories, surround
 from pyswarm.executors.process.supervised import MARK, Launch, Supervised
 from pyswarm.executors.process.volume_mounts import Hold, VolumeMounts, VolumeUse
@@ -255,8 +255,10 @@ class ProcessExecutor:
             raise TaskGone(f"No such container: {task_id}")
         reader = LogReader(self._directories.logs(task_id))
         try:
-            for line in await self._files.run(last_lines, reader, since, tail):
-                yield line
+            end = await self._files.run(reader.seek, since, tail)
+            while lines := await self._files.run(reader.read, end):
+                for line in lines:
+                    yield line
             if follow and task is not None:
                 await task.begun.wait()
             while follow and task is not None and task.process is not None:

@@ -1,4 +1,4 @@
-"""Reads the log files that a supervisor writes (:mod:`.supervisor` defines their format).
+"""Reads the log files that a supervisor writes (:mod:`.logwriter` defines their format).
 
 A reader follows the generations: a file whose successor exists is complete. An incomplete record is
 left for the next read.
@@ -8,20 +8,21 @@ from __future__ import annotations
 
 import os
 import re
-from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterator
 from pathlib import Path
 
 from pyswarm.agent.executor import LogLine, Stream, TaskRejected
 from pyswarm.errors import Internal
-from pyswarm.executors.process.logwriter import MAGIC, RECORD
+from pyswarm.executors.process.logwriter import LINE_BYTES_MAX, MAGIC, OFFSET, RECORD
 from pyswarm.model.specs import LogDriver
 
 LOG_SIZE_BYTES_MAX = 10 * 1024 * 1024
 """The size at which a log file is rotated, unless the service sets another (``max-size``)."""
 
 LOG_FILES_MAX = 3  # how many files of a task are kept, the current one included (``max-file``)
-READ_BYTES = 256 * 1024
+READ_BYTES = 64 * 1024
+
+Position = tuple[int, int]  # a generation, and an offset in its file
 _STREAMS: dict[int, Stream] = {1: "stdout", 2: "stderr"}
 _NAME = re.compile(r"log\.(\d{6,})$")
 
@@ -45,26 +46,76 @@ class LogReader:
         self._offset = 0
 
     @property
-    def position(self) -> tuple[int, int]:
+    def position(self) -> Position:
         """The generation and offset up to which everything was read."""
         return self._generation, self._offset
 
-    def read(self) -> list[LogLine]:
-        """Return more lines; none at the present end. Blocks on the disk."""
+    def seek(self, since: float, tail: int | None) -> Position:
+        """Skip the lines before ``since`` and before the last ``tail``, reading backwards only as
+        far as necessary. Return the position of the present end. Blocks on the disk."""
+        end: Position | None = None
+        start, count = (0, 0), 0
+        for generation, offset, data in self._blocks_backwards():
+            lines, used = parse(data)
+            offset += used
+            if end is None:
+                start = end = generation, offset
+                if tail is None and not since:
+                    return end
+            for line in reversed(lines):
+                if count == tail or line.time < since:
+                    self._move(start)
+                    return end
+                offset -= RECORD.size + len(line.data)
+                start, count = (generation, offset), count + 1
+        return end or (0, 0)
+
+    def read(self, end: Position | None = None) -> list[LogLine]:
+        """Return the next lines, or none at ``end`` or the log's end. Blocks on the disk."""
         while True:
             if self._fd < 0 and not self._open_next():
                 return []
-            data = os.pread(self._fd, READ_BYTES, self._offset)
-            lines, used = parse(data)
-            if used:
-                self._offset += used
-                return lines
-            if not self._has_next():
+            if end is not None and self.position >= end:
                 return []
-            if os.fstat(self._fd).st_size <= self._offset:
-                self.close()
-            elif not parse(os.pread(self._fd, READ_BYTES, self._offset))[1]:
-                self.close()  # an incomplete record of a killed supervisor
+            is_last = end is not None and end[0] == self._generation
+            # Checked first: once a file has a successor, the read below sees all of it.
+            is_complete = self._has_next()
+            lines, used = self._records(end[1] - self._offset if end and is_last else READ_BYTES)
+            self._offset += used
+            if lines or not is_complete:
+                return lines
+            self.close()  # what remains is the incomplete record of a failed write
+
+    def _records(self, wanted: int) -> tuple[list[LogLine], int]:
+        data = os.pread(self._fd, min(wanted, READ_BYTES), self._offset)
+        if len(data) == READ_BYTES:
+            first = RECORD.size + min(RECORD.unpack_from(data)[2], LINE_BYTES_MAX)
+            if first > READ_BYTES:
+                data = os.pread(self._fd, first, self._offset)
+        return parse(data)
+
+    def _move(self, position: Position) -> None:
+        self.close()
+        self._generation = position[0] - 1
+        if self._open_next() and self._generation == position[0]:
+            self._offset = position[1]
+
+    def _blocks_backwards(self) -> Iterator[tuple[int, int, bytes]]:
+        """Yield the parts of the log between its indexed offsets, each with its position."""
+        for generation in reversed(generations(self._directory)):
+            path = self._directory / f"log.{generation:06d}"
+            try:
+                file = path.open("rb", buffering=0)
+            except FileNotFoundError:
+                return  # rotation has removed it, and all older ones
+            with file:
+                if not _has_magic(file.fileno()):
+                    continue
+                end = os.fstat(file.fileno()).st_size
+                for start in _offsets_backwards(path):
+                    if len(MAGIC) <= start <= end:
+                        yield generation, start, os.pread(file.fileno(), end - start, start)
+                        end = start
 
     def close(self) -> None:
         if self._fd >= 0:
@@ -76,23 +127,40 @@ class LogReader:
 
     def _open_next(self) -> bool:
         for generation in generations(self._directory):
-            if generation > self._generation:
-                break
-        else:
-            return False
-        try:
-            self._fd = os.open(self._directory / f"log.{generation:06d}", os.O_RDONLY)
-        except FileNotFoundError:
-            return self._open_next()  # removed by rotation meanwhile
-        magic = os.pread(self._fd, len(MAGIC), 0)
-        if len(magic) < len(MAGIC):
-            self.close()  # just being created
-            return False
-        if magic != MAGIC:
+            if generation <= self._generation:
+                continue
+            try:
+                self._fd = os.open(self._directory / f"log.{generation:06d}", os.O_RDONLY)
+            except FileNotFoundError:
+                return self._open_next()  # removed by rotation meanwhile
+            try:
+                if _has_magic(self._fd):
+                    self._generation, self._offset = generation, len(MAGIC)
+                    return True
+            except Internal:
+                self.close()
+                raise
             self.close()
-            raise Internal(f"not a task log of a known version: {magic!r}")
-        self._generation, self._offset = generation, len(MAGIC)
-        return True
+        return False
+
+
+def _has_magic(fd: int) -> bool:
+    """Return False for a file that is being created, or that a full disk has left empty."""
+    magic = os.pread(fd, len(MAGIC), 0)
+    if len(magic) == len(MAGIC) and magic != MAGIC:
+        raise Internal(f"not a task log of a known version: {magic!r}")
+    return magic == MAGIC
+
+
+def _offsets_backwards(log: Path) -> Iterator[int]:
+    """Yield the indexed offsets of records in a file, and finally that of its first record."""
+    try:
+        index = Path(f"{log}.index").read_bytes()
+    except FileNotFoundError:
+        index = b""
+    for entry in reversed(range(len(index) // OFFSET.size)):
+        yield OFFSET.unpack_from(index, entry * OFFSET.size)[0]
+    yield len(MAGIC)
 
 
 def parse(data: bytes) -> tuple[list[LogLine], int]:
@@ -101,19 +169,11 @@ def parse(data: bytes) -> tuple[list[LogLine], int]:
     while at + RECORD.size <= len(data):
         time, stream, size = RECORD.unpack_from(data, at)
         end = at + RECORD.size + size
-        if end > len(data):
+        if end > len(data) or stream not in _STREAMS:
             break
         lines.append(LogLine(_STREAMS[stream], time, data[at + RECORD.size : end]))
         at = end
     return lines, at
-
-
-def last_lines(reader: LogReader, since: float, tail: int | None) -> Iterable[LogLine]:
-    """Return the present lines from ``since`` on, at most the last ``tail``. Blocks on the disk."""
-    kept: deque[LogLine] = deque(maxlen=tail)
-    while lines := reader.read():
-        kept.extend(line for line in lines if line.time >= since)
-    return kept
 
 
 _DRIVERS = ("", "json-file", "local")

@@ -1,8 +1,12 @@
-"""Writes a task's output to log files, in its supervisor. Like that, it is sent to the zygote as
-text, and uses the standard library alone.
+"""Writes a task's output to log files. It runs in the task's supervisor.
 
-A log file is named by its generation (``log.000001``), opens with a magic and holds records: time
-(seconds, double), stream (1 stdout, 2 stderr), length, bytes of one line without its newline.
+The zygote receives this file as text, so it uses only the standard library.
+
+A log file is named by its generation (``log.000001``). It begins with a magic string and holds
+records: the time (seconds, double), the stream (1 stdout, 2 stderr), the length, and the bytes of
+one line without its newline. Records can only be parsed forwards, so an index
+(``log.000001.index``) lists the offset of a record every few kilobytes. A reader works without the
+index, but more slowly.
 """
 
 import os
@@ -11,39 +15,70 @@ import time
 
 MAGIC = b"pyswarm log 1\n"
 RECORD = struct.Struct(">dBI")
-LINE_BYTES_MAX = 16384  # a longer line is cut into several: Docker's limit
+OFFSET = struct.Struct(">Q")
+INDEX_STEP_BYTES = 8192  # of log between two entries of the index
+
+LINE_BYTES_MAX = 1024 * 1024
+"""A longer line is split into several, so that output without newlines cannot fill the memory."""
+
+
+def split_line(line: bytes) -> "list[bytes]":
+    """Split a line into parts of at most :data:`LINE_BYTES_MAX`, between UTF-8 characters."""
+    parts, start = [], 0
+    while len(line) - start > LINE_BYTES_MAX:
+        limit = start + LINE_BYTES_MAX
+        end = next((at for at in range(limit, limit - 4, -1) if line[at] & 0xC0 != 0x80), limit)
+        parts.append(line[start:end])
+        start = end
+    return [*parts, line[start:]]
 
 
 class Log:
-    """The files that hold a task's output; ``files_max`` 0 discards it."""
+    """The files that hold a task's output. With ``files_max`` 0 the output is discarded."""
 
-    def __init__(self, directory: str, size_max: int, files_max: int) -> None:
+    def __init__(
+        self, directory: str, size_max: int, files_max: int, is_terminal: bool = False
+    ) -> None:
         self.directory, self.size_max, self.files_max = directory, size_max, files_max
-        self.generation, self.size, self.fd = 0, 0, -1
-        self.rest = {1: b"", 2: b""}
+        self.is_terminal = is_terminal
+        self.generation: int = 0
+        self.size: int = 0
+        self._fd = -1
+        self._indexed = 0  # the last offset in the index
+        self._rest = {1: bytearray(), 2: bytearray()}
 
     def path(self, generation: int) -> str:
         return f"{self.directory}/log.{generation:06d}"
 
-    def turn_over(self) -> None:
-        if self.fd >= 0:
-            os.close(self.fd)
-            self.fd = -1
-        self.generation += 1
+    def rotate(self) -> None:
+        """Begin the next file, and delete the oldest one if there are too many."""
+        if self._fd >= 0:
+            os.close(self._fd)
+            self._fd = -1
+        restore_directory(self.directory)
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND
-        self.fd = os.open(self.path(self.generation), flags, 0o600)
-        self.size = os.write(self.fd, MAGIC)
-        old = self.generation - self.files_max
-        if old > 0 and os.path.exists(self.path(old)):
-            os.unlink(self.path(old))
+        self._fd = os.open(self.path(self.generation + 1), flags, 0o600)
+        self.generation += 1
+        self._indexed = 0
+        old = self.path(self.generation - self.files_max)
+        for path in (old, old + ".index"):
+            if os.path.exists(path):
+                os.unlink(path)
+        self.size = os.write(self._fd, MAGIC)
 
     def write(self, stream: int, data: bytes) -> bool:
-        """Store output; return whether complete lines reached the log."""
-        lines = (self.rest[stream] + data).split(b"\n")
-        self.rest[stream] = lines.pop()
-        while len(self.rest[stream]) > LINE_BYTES_MAX:
-            lines.append(self.rest[stream][:LINE_BYTES_MAX])
-            self.rest[stream] = self.rest[stream][LINE_BYTES_MAX:]
+        """Store output. Return whether it completed a line."""
+        rest = self._rest[stream]
+        *lines, unfinished = data.split(b"\n")
+        if lines:
+            lines[0] = bytes(rest) + lines[0]
+            rest.clear()
+        if self.is_terminal:  # a terminal turns each newline into CR LF
+            lines = [line.removesuffix(b"\r") for line in lines]
+        rest += unfinished
+        if len(rest) > LINE_BYTES_MAX:
+            *parts, rest[:] = split_line(bytes(rest))
+            lines += parts
         if lines and self.files_max:
             self.append(stream, lines)
         return bool(lines)
@@ -51,11 +86,10 @@ class Log:
     def append(self, stream: int, lines: "list[bytes]") -> None:
         now, records, size = time.time(), [], 0
         for line in lines:
-            for start in range(0, len(line) or 1, LINE_BYTES_MAX):
-                part = line[start : start + LINE_BYTES_MAX]
+            for part in split_line(line) if len(line) > LINE_BYTES_MAX else (line,):
                 records += [RECORD.pack(now, stream, len(part)), part]
                 size += RECORD.size + len(part)
-                if self.size + size >= self.size_max:
+                if size >= INDEX_STEP_BYTES or self.size + size >= self.size_max:
                     self.flush(b"".join(records))
                     records, size = [], 0
         if records:
@@ -63,12 +97,19 @@ class Log:
 
     def flush(self, data: bytes) -> None:
         try:
-            if self.fd < 0 or self.size >= self.size_max:
-                self.turn_over()
+            # A file without links was deleted by a cleaner of temporary files.
+            if self._fd < 0 or self.size >= self.size_max or not os.fstat(self._fd).st_nlink:
+                self.rotate()
             while data:
-                written = os.write(self.fd, data)
+                written = os.write(self._fd, data)
                 self.size += written
                 data = data[written:]
+            if self.size - self._indexed >= INDEX_STEP_BYTES:
+                flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND
+                index = os.open(self.path(self.generation) + ".index", flags, 0o600)
+                with open(index, "wb") as file:
+                    file.write(OFFSET.pack(self.size))
+                self._indexed = self.size
         except OSError:
             # A full disk loses lines, never the task. The next write begins a new file, since this
             # one may end with an incomplete record.
@@ -76,7 +117,25 @@ class Log:
 
     def finish(self) -> None:
         """Write the last line, which may lack its newline."""
-        for stream, rest in self.rest.items():
+        for stream, rest in self._rest.items():
             if rest and self.files_max:
-                self.append(stream, [rest])
-            self.rest[stream] = b""
+                self.append(stream, [bytes(rest)])
+            rest.clear()
+
+
+def restore_directory(path: str) -> None:
+    """Create a log directory again, with those above it, after a cleaner has removed it.
+
+    The path is ``ROOT/tasks/ID/logs``. Raises ``PermissionError`` if another user has meanwhile
+    taken the name of ``ROOT``, as anybody can in ``/tmp``.
+    """
+    if os.path.isdir(path):
+        return
+    task = os.path.dirname(path)
+    tasks = os.path.dirname(task)
+    for directory in (os.path.dirname(tasks), tasks, task, path):
+        try:
+            os.mkdir(directory, 0o700 if directory == path else 0o711)
+        except FileExistsError:
+            if os.lstat(directory).st_uid != os.geteuid():
+                raise PermissionError(f"{directory} belongs to another user") from None

@@ -34,6 +34,7 @@ import resource
 import select
 import signal
 import socket
+import stat
 import sys
 import time
 
@@ -70,7 +71,7 @@ class Supervisor:
         self.given = given
         take = iter(fields)
         self.secrets_dir = next(take)
-        self.log = Log(next(take), int(next(take)), int(next(take)))
+        log = next(take), int(next(take)), int(next(take))
         self.directory = next(take)
         self.uid, self.gid = int(next(take)), int(next(take))
         self.groups = numbers(next(take))
@@ -78,6 +79,7 @@ class Supervisor:
         self.no_new_privileges = next(take) == "1"
         self.oom_score = next(take)
         self.tty = next(take) == "1"
+        self.log = Log(*log, self.tty)
         self.plan = next(take)
         self.cgroups = [path for path in next(take).split(":") if path]
         self.argv = [next(take) for _ in range(int(next(take)))]
@@ -212,8 +214,8 @@ class Supervisor:
                 os.dup2(given if given >= 0 else os.open(os.devnull, os.O_RDONLY), 0)
             os.dup2(out, 1)
             os.dup2(err, 2)
+            self.give_pipes()
             hear_all_signals()
-            os.umask(0o022)
             step = "cgroup"
             for path in self.cgroups:
                 with open(path + "/cgroup.procs", "w") as file:
@@ -239,6 +241,15 @@ class Supervisor:
         except BaseException as error:
             os.write(bad, f"{step} 0 {error}".encode())
         os._exit(127)
+
+    def give_pipes(self) -> None:
+        """Let the task's user open its standard streams again by name, as ``/dev/stdout``."""
+        for fd in (0, 1, 2) if self.uid >= 0 else ():
+            if stat.S_ISFIFO(os.fstat(fd).st_mode):
+                try:
+                    os.fchown(fd, self.uid, self.gid)
+                except PermissionError:
+                    pass  # the node lacks CAP_CHOWN; the descriptors still work
 
     def take_terminal(self, terminal: int) -> None:
         """Make ``terminal`` the controlling terminal of a new session, owned by the task's user."""
@@ -480,7 +491,7 @@ def numbers(text: str) -> "list[int]":
 
 
 def hear_all_signals() -> None:
-    """Reset all signals: the task must not inherit its node's ignored ones."""
+    """Reset all signals, so that the task inherits none that the supervisor ignores."""
     signal.set_wakeup_fd(-1)
     for number in signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}:
         signal.signal(number, signal.SIG_DFL)

@@ -90,6 +90,19 @@ def loaded(program: bytes) -> "dict[str, Any]":
     return names
 
 
+def reset_inherited_settings() -> None:
+    """Undo what the node's program has set for itself and passed on through ``exec``.
+
+    With SIGCHLD ignored or blocked, no process could be waited for. The signals that operators send
+    to a daemon are ignored, because ``pkill`` also matches this process and the supervisors.
+    """
+    ignored = {signal.SIGPIPE, signal.SIGXFSZ, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2}
+    for number in signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}:
+        signal.signal(number, signal.SIG_IGN if number in ignored else signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    os.umask(0o022)
+
+
 def main(parent: int) -> None:
     # Supervisors and sandboxes import these when they need them; imported here, they are shared.
     import ctypes
@@ -99,6 +112,7 @@ def main(parent: int) -> None:
     import warnings  # noqa: F401
 
     os.setsid()
+    reset_inherited_settings()
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
     if os.getppid() != parent:

@@ -18,8 +18,9 @@ import trio
 from pyswarm.agent import Executor, TaskFailed, TaskFile, TaskRejected
 from pyswarm.executors import Image
 from pyswarm.executors.credentials import User, stop_signal
-from pyswarm.executors.directories import Directories, sweep
+from pyswarm.executors.directories import Directories
 from pyswarm.executors.process.executor import ProcessExecutor
+from pyswarm.executors.temporary import sweep
 from pyswarm.ioutil.process_table import children_of, is_alive
 from pyswarm.model.resources import GenericResource
 from pyswarm.model.specs import ContainerSpec, LogDriver, Privileges, Ulimit
@@ -287,6 +288,7 @@ async def test_what_is_refused(container: ContainerSpec, why: str) -> None:
 async def test_a_task_that_has_no_room_is_refused(tmp_path: Path) -> None:
     """With what the disk says. Any error of it will do; this one can be had for nothing."""
     async with open_bench(state_dir=tmp_path) as bench:
+        (tmp_path / "tasks").rmdir()
         (tmp_path / "tasks").write_bytes(b"")
         with pytest.raises(TaskRejected, match="cannot make the task's files: File exists"):
             await bench.start(SHELL.runs("x"))
@@ -456,7 +458,7 @@ async def test_both_streams_and_long_lines() -> None:
     assert [line.data for line in lines if line.stream == "stderr"] == [b"err"]
     out = [line.data for line in lines if line.stream == "stdout"]
     assert (out[0], out[-1]) == (b"out", b"unfinished")
-    assert [len(data) for data in out[1:-1]] == [16384, 16384, 7232]
+    assert [len(data) for data in out[1:-1]] == [40_000]
     assert b"".join(out[1:-1]) == b"%040000d" % 7
 
 

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import os
+import shutil
 from pathlib import Path
 
 import pytest
 
 from pyswarm.agent import LogLine
 from pyswarm.errors import Internal
-from pyswarm.executors.process.logfiles import LogReader, generations, last_lines
+from pyswarm.executors.process.logfiles import LogReader, generations
 from pyswarm.executors.process.logwriter import LINE_BYTES_MAX, MAGIC, RECORD, Log
 
 
@@ -18,6 +20,18 @@ def record(time: float, data: bytes) -> bytes:
 
 def line(time: float, data: bytes) -> LogLine:
     return LogLine("stdout", time, data)
+
+
+def last_lines(reader: LogReader, since: float, tail: int | None) -> list[LogLine]:
+    end, found = reader.seek(since, tail), []
+    while more := reader.read(end):
+        found += more
+    reader.close()
+    return found
+
+
+def texts(directory: Path, tail: int | None = None) -> list[bytes]:
+    return [one.data for one in last_lines(LogReader(directory), 0.0, tail)]
 
 
 def test_a_record_that_is_not_whole_yet_is_left_for_later(tmp_path: Path) -> None:
@@ -68,7 +82,7 @@ def test_a_reader_that_was_overtaken_goes_on_with_the_oldest(tmp_path: Path) -> 
 
 
 def test_lines_are_cut_and_rests_kept(tmp_path: Path) -> None:
-    log = Log(str(tmp_path), size_max=10**6, files_max=1)
+    log = Log(str(tmp_path), size_max=10**7, files_max=1)
     assert not log.write(1, b"unfin")
     assert not log.write(2, b"other")
     assert log.write(1, b"ished\n")
@@ -93,3 +107,55 @@ def test_a_full_disk_loses_lines_and_nothing_else(tmp_path: Path) -> None:
     reader = LogReader(tmp_path)
     assert [x.data for x in reader.read()] == [b"kept"]
     reader.close()
+
+
+@pytest.mark.parametrize("has_index", [True, False])
+def test_tail_gives_the_last_lines_across_files(tmp_path: Path, has_index: bool) -> None:
+    lines = [b"%d" % i + b"." * (i % 90) for i in range(3000)]
+    Log(str(tmp_path), size_max=50_000, files_max=9).write(1, b"\n".join(lines) + b"\n")
+    for index in () if has_index else tmp_path.glob("*.index"):  # as older releases wrote it
+        index.unlink()
+    assert len(generations(tmp_path)) > 2
+    for tail in (0, 1, 10, 150, 900, 2999, 3000, 5000):
+        assert texts(tmp_path, tail) == lines[max(0, len(lines) - tail) :]
+
+
+def test_tail_and_since_read_only_the_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    log = Log(str(tmp_path), size_max=10**7, files_max=1)
+    log.write(1, (b"x" * 99 + b"\n") * 20_000)
+    log.write(1, b"last\n")
+    sizes, pread = [], os.pread
+    monkeypatch.setattr(os, "pread", lambda *args: sizes.append(len(got := pread(*args))) or got)
+    *_, last = found = last_lines(LogReader(tmp_path), 0.0, 10)
+    assert len(found) == 10
+    assert last_lines(LogReader(tmp_path), last.time, None) == [last]
+    assert sum(sizes) < 50_000
+
+
+def test_a_read_ends_where_the_log_ended_when_it_began(tmp_path: Path) -> None:
+    log, reader = Log(str(tmp_path), size_max=10**6, files_max=1), LogReader(tmp_path)
+    log.write(1, b"one\ntwo\n")
+    end = reader.seek(0.0, 1)
+    log.write(1, b"three\n")
+    assert [one.data for one in reader.read(end)] == [b"two"]
+    assert reader.read(end) == []
+    assert [one.data for one in reader.read()] == [b"three"]
+    reader.close()
+
+
+@pytest.mark.parametrize(("characters", "parts"), [(10_000, 1), (100_000, 1), (800_000, 3)])
+def test_long_lines_keep_their_characters(tmp_path: Path, characters: int, parts: int) -> None:
+    log, data = Log(str(tmp_path), size_max=10**7, files_max=1), "€".encode() * characters + b"\n"
+    for start in range(0, len(data), 65536):
+        log.write(1, data[start : start + 65536])
+    found = [one.decode() for one in texts(tmp_path)]
+    assert (len(found), "".join(found)) == (parts, "€" * characters)
+
+
+def test_a_log_continues_after_a_cleaner_has_removed_it(tmp_path: Path) -> None:
+    directory = tmp_path / "root" / "tasks" / "t1" / "logs"
+    log = Log(str(directory), size_max=10**6, files_max=2)
+    log.write(1, b"before\n")
+    shutil.rmtree(tmp_path / "root")
+    log.write(1, b"after\n")
+    assert texts(directory) == [b"after"]

@@ -419,7 +419,7 @@ async def test_a_terminal() -> None:
     found = await lines(
         sh("tty -s && echo terminal; test -t 1 && echo out; echo err >&2", tty=True)
     )
-    assert [line.rstrip("\r") for line in found] == ["terminal", "out", "err"]
+    assert found == ["terminal", "out", "err"]
 
 
 @AS_ROOT
@@ -650,7 +650,7 @@ async def as_ordinary_user(python: str) -> None:
     assert await tried("echo well", dns=DNSConfig()) == "well"
     assert await tried("ulimit -v", limited(memory_bytes=256 << 20)) == str(256 << 10)
     assert await tried("echo $HOSTNAME", hostname="h", capability_drop=("ALL",)) == "h"
-    assert await tried("tty -s && echo terminal", tty=True) == "terminal\r"
+    assert await tried("tty -s && echo terminal", tty=True) == "terminal"
     await commands_of_an_ordinary_user(python)
     checks = (*EXECUTOR_CHECKS, *PROGRAM_CHECKS)
     await check_executor(lambda: ProcessExecutor(python=python), ShellBehaviours(), checks=checks)
