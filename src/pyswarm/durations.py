@@ -44,8 +44,8 @@ class Durations:
     __slots__ = ("buckets", "seconds")
 
     def __init__(self, buckets: int = len(BUCKET_SECONDS) + 1) -> None:
-        self.seconds = 0.0
-        self.buckets = [0] * buckets
+        self.seconds: float = 0.0
+        self.buckets: list[int] = [0] * buckets
 
     def add(self, seconds: float) -> None:
         """Count one duration."""

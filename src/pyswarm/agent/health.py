@@ -120,9 +120,9 @@ class Health:
         self._start_interval = check.start_interval or START_INTERVAL_SECONDS
         self._start_until = now if healthy else now + check.start_period
         self.state = HealthState.HEALTHY if healthy else HealthState.STARTING
-        self.failures = 0
-        self.why = ""
-        self.due = now + self._pause(now)
+        self.failures: int = 0
+        self.why: str = ""
+        self.due: float = now + self._pause(now)
 
     @property
     def note(self) -> str:

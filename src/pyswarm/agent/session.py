@@ -70,16 +70,16 @@ class Session:
     """The agent's sessions, one after the other. Methods return the messages to send."""
 
     def __init__(self, description: NodeDescription, rng: Rng) -> None:
-        self.description = description
-        self.remotes = Remotes()
-        self.phase = Phase.IDLE
-        self.id = ""
+        self.description: NodeDescription = description
+        self.remotes: Remotes = Remotes()
+        self.phase: Phase = Phase.IDLE
+        self.id: str = ""
         self.manager: ManagerAddress | None = None
         self.node: Node | None = None
-        self.trust = Trust()
+        self.trust: Trust = Trust()
         self.networks: tuple[Network, ...] = ()
-        self.reason = ""
-        self.outage = Outage()
+        self.reason: str = ""
+        self.outage: Outage = Outage()
         self._rng = rng
         self._backoff = 0.0
         self._period = PERIOD_SECONDS

@@ -85,7 +85,7 @@ class Worker:
         self, description: NodeDescription, saved: Mapping[str, SavedTask], report: Report
     ) -> None:
         self.description = description
-        self.dependencies = Dependencies()
+        self.dependencies: Dependencies = Dependencies()
         self._report = report
         self._works = {id: Work(kept.task, kept.status, resumed=True) for id, kept in saved.items()}
         self._retries: list[tuple[float, str]] = [(0.0, id) for id in self._works]

@@ -53,8 +53,8 @@ class Renewal:
     """
 
     def __init__(self, rng: Rng) -> None:
-        self.failures = 0  # the number of failures since the last certificate
-        self.at = 0.0  # when the next renewal is due
+        self.failures: int = 0  # the number of failures since the last certificate
+        self.at: float = 0.0  # when the next renewal is due
         self._rng = rng
         self._pause_until = 0.0
 

@@ -48,8 +48,8 @@ def pyswarm(on: str | None) -> None:
 
 pyswarm.add_command(stack)
 pyswarm.add_command(simulate)
-for command in ASKING:
-    pyswarm.add_command(command)
+for _command in ASKING:
+    pyswarm.add_command(_command)
 
 
 @pyswarm.command()

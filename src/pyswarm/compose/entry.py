@@ -28,9 +28,9 @@ class Notes:
 
     def __init__(self, env: Mapping[str, str]) -> None:
         self.env = env
-        self.variables = Variables(env)
+        self.variables: Variables = Variables(env)
         self.mistakes: dict[tuple[Any, ...], InvalidArgument] = {}  # the first of each place
-        self.refusals = 0  # includes those that an anchor repeats
+        self.refusals: int = 0  # includes those that an anchor repeats
         self._warnings: dict[tuple[Any, ...], str] = {}
 
     @property
@@ -78,7 +78,7 @@ class Entry(Place):
 
     def __init__(self, value: Any, file: str, path: str, notes: Notes) -> None:
         super().__init__(value, file, path)
-        self.notes = notes
+        self.notes: Notes = notes
         if value.__class__ is ScalarNode and "$" in value:
             self._substitute()
 

@@ -80,7 +80,7 @@ class Files:
 
     def __init__(self, base: Base, env: Mapping[str, str], read: Read) -> None:
         self.base = base
-        self.notes = Notes(env)
+        self.notes: Notes = Notes(env)
         self.said: dict[str, Any] = {}
         self.origins: dict[str, tuple[Entry, ...]] = {}
         self._read = read

@@ -20,7 +20,7 @@ from pyswarm.model.specs import ServiceSpec
 from pyswarm.model.states import PublishMode
 
 CONSTRAINTS = ("deploy", "placement", "constraints")
-KEYS = {
+KEYS: dict[str, tuple[str, ...]] = {
     "resources": ("deploy", "resources"),
     "restart": ("deploy", "restart_policy"),
     "secrets": ("secrets",),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 import attrs
@@ -200,7 +200,7 @@ def _merged_files(old: tuple[Use, ...], new: tuple[Use, ...]) -> tuple[Use, ...]
     return (*(use for use in old if use.key not in named), *new)
 
 
-DEPENDENCY = {
+DEPENDENCY: dict[str, Callable[[Any], Any]] = {
     "condition": lambda entry: entry.word(
         "service_started", "service_healthy", "service_completed_successfully"
     ),

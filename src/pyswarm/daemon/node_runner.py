@@ -43,9 +43,9 @@ class NodeRunner:
         self._stop = trio.Event()
         self._ended = trio.Event()
         self._scope = trio.CancelScope()
-        self.has_begun = False  # whether the node ever ran
+        self.has_begun: bool = False  # whether the node ever ran
         self.member: Member | None = None  # the node, once it runs and until it has stopped
-        self.reason = ""  # why it ended: `left`, `removed`, `stopped`, `failed`, `crashed`
+        self.reason: str = ""  # why it ended: `left`, `removed`, `stopped`, `failed`, `crashed`
         self.error: SwarmError | None = None
 
     async def run(self) -> None:

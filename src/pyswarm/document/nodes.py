@@ -11,7 +11,7 @@ import re
 from typing import Any
 
 NULLS = ("", "~", "null", "Null", "NULL")
-WORDS = {
+WORDS: dict[str, bool | Any | None] = {
     **dict.fromkeys(NULLS),
     **dict.fromkeys(("true", "True", "TRUE"), True),
     **dict.fromkeys(("false", "False", "FALSE"), False),

@@ -29,9 +29,9 @@ class Place:
     __slots__ = ("file", "path", "value")
 
     def __init__(self, value: Any, file: str, path: str = "") -> None:
-        self.value = value
-        self.file = file
-        self.path = path
+        self.value: Any = value
+        self.file: str = file
+        self.path: str = path
 
     @property
     def plain(self) -> Any:

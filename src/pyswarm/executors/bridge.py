@@ -61,7 +61,7 @@ from pyswarm.model.session import Driven, Plain
 from pyswarm.model.specs import PortConfig
 from pyswarm.templating import expand_task
 
-logger = logging.getLogger("pyswarm.executor")
+logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 Answer = OperationDone | TaskListens | TaskProgress | TaskUnhealthy
 
@@ -124,8 +124,8 @@ class ExecutorBridge:
         self._expand_file = expand_file
         self._fetch = fetch
         self._pending: dict[str, dict[Operation, _Pending]] = {}
-        self.health = HealthWatch(executor)
-        self.lives = TaskTimesTable(SystemClock())
+        self.health: HealthWatch = HealthWatch(executor)
+        self.lives: TaskTimesTable = TaskTimesTable(SystemClock())
         self.host_ports: HostPorts | None = None
         """Gives tasks ports to listen at; set if the node forwards published ports to them."""
         self.networks: NodeNetworks | None = None

@@ -32,7 +32,7 @@ from pyswarm.errors import SwarmError
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.model.objects import Task
 
-logger = logging.getLogger("pyswarm.executor")
+logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 NO_ANSWER = 124  # the code of a probe that took too long, as timeout(1) has it
 

@@ -39,17 +39,17 @@ class Channel:
         server: bool = False,
         server_hostname: str | None = None,
     ) -> None:
-        self.pending = b""  # bytes that the kernel has not taken yet
+        self.pending: bytes = b""  # bytes that the kernel has not taken yet
         self.failure: OSError | None = None  # why sending failed; `drain` raises it
-        self.ended = False  # the peer has closed its side of TLS, or of the connection
-        self.wire = memoryview(bytearray(READ_BYTES))
-        self.incoming = ssl.MemoryBIO()
-        self.outgoing = ssl.MemoryBIO()
+        self.ended: bool = False  # the peer has closed its side of TLS, or of the connection
+        self.wire: memoryview = memoryview(bytearray(READ_BYTES))
+        self.incoming: ssl.MemoryBIO = ssl.MemoryBIO()
+        self.outgoing: ssl.MemoryBIO = ssl.MemoryBIO()
         self.tls: ssl.SSLObject | None = None
         if context is not None:
             self.tls = context.wrap_bio(self.incoming, self.outgoing, server, server_hostname)
         taken = stream.socket
-        self.sock = socket.fromfd(taken.fileno(), taken.family, taken.type)
+        self.sock: socket.socket = socket.fromfd(taken.fileno(), taken.family, taken.type)
         self.sock.setblocking(False)
         taken.close()
 

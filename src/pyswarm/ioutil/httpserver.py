@@ -29,7 +29,7 @@ from pyswarm.docker.api.errors import BUG, failure
 from pyswarm.docker.api.messages import Response, Streamed
 from pyswarm.ioutil.concurrency import ConcurrencyHint
 
-logger = logging.getLogger("pyswarm.api")
+logger: logging.Logger = logging.getLogger("pyswarm.api")
 
 HEAD_BYTES_MAX = 64 * 1024
 """The size limit of a request's line and headers, give or take one chunk. Registry credentials are
@@ -139,9 +139,11 @@ class HttpServer:
     ) -> None:
         self.respond = respond
         self.relay = relay
-        self.headers = tuple((name.encode(), text.encode()) for name, text in headers)
+        self.headers: tuple[tuple[bytes, bytes], ...] = tuple(
+            (name.encode(), text.encode()) for name, text in headers
+        )
         self.bodies_bytes = 0
-        self.concurrency = ConcurrencyHint()
+        self.concurrency: ConcurrencyHint = ConcurrencyHint()
         self._clock = clock
         self._second = -1
         self._heads: dict[tuple[Any, ...], bytes] = {}

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any, Protocol
 
-logger = logging.getLogger("pyswarm.node")
+logger: logging.Logger = logging.getLogger("pyswarm.node")
 
 _LEVELS = {
     "debug": logging.DEBUG,

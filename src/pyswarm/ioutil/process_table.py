@@ -9,19 +9,22 @@ from __future__ import annotations
 import os
 import signal
 import sys
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+
+from pyswarm.agent.executor import Usage
 
 if sys.platform == "linux":
     from pyswarm.ioutil import procfs as _table
 else:
     from pyswarm.ioutil import psutil_table as _table
 
-children_of = _table.children_of
-below = _table.below
-is_alive = _table.is_alive
-listening = _table.listening
-usage_below = _table.usage_below
-host_cpu_seconds = _table.host_cpu_seconds
+children_of: Callable[[int], list[int]] = _table.children_of
+below: Callable[[int], list[int]] = _table.below
+is_alive: Callable[[int], bool] = _table.is_alive
+listening: Callable[[Iterable[int], str], list[tuple[str, int]]] = _table.listening
+usage_below: Callable[[int], Usage] = _table.usage_below
+host_cpu_seconds: Callable[[], float] = _table.host_cpu_seconds
 
 
 def kill_rest(session: int, mark: str) -> None:

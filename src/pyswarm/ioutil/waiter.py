@@ -22,9 +22,9 @@ class Waiter:
     __slots__ = ("answered", "deadline", "error", "task", "term", "value")
 
     def __init__(self, term: int = 0, deadline: float = inf) -> None:
-        self.term = term
-        self.deadline = deadline
-        self.answered = False
+        self.term: int = term
+        self.deadline: float = deadline
+        self.answered: bool = False
         self.task: trio.lowlevel.Task | None = None
         self.value: Any  # set by `answer`, as is `error`
         self.error: BaseException | None
@@ -64,7 +64,7 @@ class Wakeup:
     __slots__ = ("is_pending", "task")
 
     def __init__(self) -> None:
-        self.is_pending = False
+        self.is_pending: bool = False
         self.task: trio.lowlevel.Task | None = None
 
     def notify(self) -> None:

@@ -64,8 +64,8 @@ class AddressSpace:
     __slots__ = ("_free", "_leases", "_partial", "_pools", "_starts", "bits", "size")
 
     def __init__(self, bits: int, size: int) -> None:
-        self.bits = bits
-        self.size = min(size, bits)
+        self.bits: int = bits
+        self.size: int = min(size, bits)
         self._pools = Ranges()  # the blocks of all pools
         self._free = Ranges()  # the blocks without any lease
         self._partial: dict[int, int] = {}  # block -> number of smaller leases in it
@@ -162,9 +162,9 @@ class AddressPool:
         journal: Journal | None = None,
     ) -> None:
         assert not isinstance(pools, str), "pools are a sequence of CIDR texts"
-        self.pools = tuple(pools) or DEFAULT_POOLS
-        self.subnet_size = subnet_size
-        self.journal = journal if journal is not None else Journal()
+        self.pools: tuple[str, ...] = tuple(pools) or DEFAULT_POOLS
+        self.subnet_size: int = subnet_size
+        self.journal: Journal = journal if journal is not None else Journal()
         self._spaces = {bits: AddressSpace(bits, subnet_size) for bits in (IPV4_BITS, IPV6_BITS)}
         self._spans: list[tuple[AddressSpace, tuple[int, int]]] = []
         for text in self.pools:

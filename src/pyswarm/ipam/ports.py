@@ -48,7 +48,7 @@ class PortAllocator:
     __slots__ = ("_leases", "_serials", "journal")
 
     def __init__(self, *, journal: Journal | None = None) -> None:
-        self.journal = journal if journal is not None else Journal()
+        self.journal: Journal = journal if journal is not None else Journal()
         self._serials = {
             protocol: Serial(DYNAMIC_LOW, DYNAMIC_HIGH + 1, self.journal) for protocol in PROTOCOLS
         }

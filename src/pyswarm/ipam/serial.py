@@ -27,8 +27,8 @@ class Serial:
 
     def __init__(self, low: int, high: int, journal: Journal | None = None) -> None:
         assert 0 <= low <= high
-        self.low = low
-        self.high = high
+        self.low: int = low
+        self.high: int = high
         self._cursor = low
         self._count = 0
         self._taken: dict[int, int] = {}

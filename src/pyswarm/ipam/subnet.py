@@ -53,7 +53,7 @@ class Subnet:
         check_ipam_config(cidr, gateway, range)
         self._bits, self._base, self._prefix = parse_cidr(cidr)
         self._size = 1 << (self._bits - self._prefix)
-        self.cidr = f"{format_address(self._bits, self._base)}/{self._prefix}"
+        self.cidr: str = f"{format_address(self._bits, self._base)}/{self._prefix}"
         low, high = self._window(range)
         self._range = (range or "") if high - low < self._size else ""
         self._serial = Serial(low, high, journal)
@@ -69,7 +69,7 @@ class Subnet:
         self._fixed = (*self._fixed, offset)
         for reserved in self._fixed:
             self._serial.take(reserved)
-        self.gateway = format_address(self._bits, self._base + offset)
+        self.gateway: str = format_address(self._bits, self._base + offset)
 
     def allocate(self, address: str | None = None) -> str:
         """Lease the next free address, or the given one.

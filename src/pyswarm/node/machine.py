@@ -99,9 +99,9 @@ class NodeMachine:
     """A whole node; see the module's docstring. ``now`` is always the local monotonic clock."""
 
     def __init__(self, config: NodeConfig, now: float) -> None:
-        self.config = config
-        self.identity = config.identity
-        self.halted = False
+        self.config: NodeConfig = config
+        self.identity: Identity = config.identity
+        self.halted: bool = False
         self._rng = Rng(config.seed).child(config.identity.node_id).child(config.incarnation)
         self._out = Outbox(config.identity.node_id)
         self._now = now
@@ -114,7 +114,7 @@ class NodeMachine:
         self._halt_by: float | None = None
         self._left_seats: tuple[int, ...] = ()
         self.manager: Manager | None = None
-        self.agent = Agent(
+        self.agent: Agent = Agent(
             config.identity.node_id,
             config.description,
             self._rng.child("agent"),

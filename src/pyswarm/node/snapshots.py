@@ -76,9 +76,9 @@ class Snapshots:
     """Decides when a member takes a snapshot, and follows it until it takes effect."""
 
     def __init__(self, replica: Replica, out: Outbox, index: int) -> None:
-        self.index = index  # the last log index that the latest snapshot covers
-        self.count = 0  # snapshots taken since the start
-        self.is_taking = False  # there is a slice to encode
+        self.index: int = index  # the last log index that the latest snapshot covers
+        self.count: int = 0  # snapshots taken since the start
+        self.is_taking: bool = False  # there is a slice to encode
         self._replica = replica
         self._out = out
         self._taker: SnapshotTaker | None = None

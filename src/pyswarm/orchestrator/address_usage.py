@@ -31,7 +31,7 @@ class NetworkLeases:
     __slots__ = ("_families", "_held", "_recent", "_reserved", "id")
 
     def __init__(self, network: Network) -> None:
-        self.id = network.id
+        self.id: str = network.id
         self._families: dict[bool, list[Subnet]] = {}  # False: IPv4, True: IPv6
         self._reserved: dict[str, None] = {}  # auxiliary addresses, with their prefix lengths
         for config in sorted(network.ipam, key=lambda config: ":" in config.subnet):

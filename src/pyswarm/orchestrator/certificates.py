@@ -32,7 +32,7 @@ class Certificates:
     """Carries out a rotation of the root certificate."""
 
     __slots__ = ("_asked", "_behind", "_renewed", "_rotation", "_waiting")
-    watches = frozenset({"swarm", "node"})
+    watches: frozenset[str] = frozenset({"swarm", "node"})
 
     def __init__(self) -> None:
         self._rotation: RootRotation | None = None

@@ -28,7 +28,7 @@ class Enforcer:
     """Rejects tasks that no longer fit their node."""
 
     __slots__ = ("_due",)
-    watches = frozenset({"service", "node"})
+    watches: frozenset[str] = frozenset({"service", "node"})
 
     def __init__(self) -> None:
         self._due: dict[str, None] = {}

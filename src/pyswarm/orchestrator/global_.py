@@ -46,7 +46,7 @@ class GlobalServices:
     """Keeps one task of each global service on every node that fits."""
 
     __slots__ = ("_beside", "_nodes", "_pairs", "_services")
-    watches = frozenset({"service", "node", "task"})
+    watches: frozenset[str] = frozenset({"service", "node", "task"})
 
     def __init__(self) -> None:
         self._services: dict[str, None] = {}  # all global services

@@ -44,7 +44,7 @@ class Jobs:
     """Creates the tasks of replicated and global jobs."""
 
     __slots__ = ("_due", "_global", "_nodes", "_runs")
-    watches = frozenset({"service", "node", "task"})
+    watches: frozenset[str] = frozenset({"service", "node", "task"})
 
     def __init__(self) -> None:
         self._due: Backlog[str] = Backlog()  # jobs to reconcile

@@ -20,7 +20,7 @@ class KeyManager:
     """Begins each new interval while there are encrypted networks."""
 
     __slots__ = ("_encrypted", "_until")
-    watches = frozenset({"swarm", "network"})
+    watches: frozenset[str] = frozenset({"swarm", "network"})
 
     def __init__(self) -> None:
         self._encrypted: dict[str, None] = {}

@@ -42,7 +42,7 @@ class Moves:
     """Creates the successors of tasks that are to move, and shuts the old ones down in time."""
 
     __slots__ = ("_due", "_leaving")
-    watches = frozenset({"service", "node", "task"})
+    watches: frozenset[str] = frozenset({"service", "node", "task"})
 
     def __init__(self) -> None:
         self._leaving: dict[str, dict[str, None]] = {}  # service -> tasks that may have to move

@@ -25,7 +25,7 @@ class Orphans:
     """Marks the tasks of nodes that were removed, or have been down too long, as ORPHANED."""
 
     __slots__ = ("_deadlines", "_due")
-    watches = frozenset({"node"})
+    watches: frozenset[str] = frozenset({"node"})
 
     def __init__(self) -> None:
         self._deadlines: Deadlines[str] = Deadlines()  # by node id

@@ -39,7 +39,7 @@ class Reaper:
     """Deletes removed tasks, and history beyond its limit."""
 
     __slots__ = ("_gone", "_removed", "_slots")
-    watches = frozenset({"swarm", "service", "task"})
+    watches: frozenset[str] = frozenset({"swarm", "service", "task"})
 
     def __init__(self) -> None:
         self._gone: dict[str, None] = {}  # deleted services whose tasks are not all marked yet

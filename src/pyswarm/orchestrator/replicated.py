@@ -39,7 +39,7 @@ class Replicated:
     """Keeps the number of live slots of each replicated service equal to its replicas."""
 
     __slots__ = ("_dirty",)
-    watches = frozenset({"service", "task"})
+    watches: frozenset[str] = frozenset({"service", "task"})
 
     def __init__(self) -> None:
         self._dirty: Backlog[str] = Backlog()

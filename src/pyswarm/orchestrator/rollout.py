@@ -122,8 +122,8 @@ class Rollout:
 
     def __init__(self, service: Service, reader: Reader) -> None:
         self.service = service
-        self.settings = settings(service)
-        self.outdated = Outdated(service)
+        self.settings: UpdateConfig = settings(service)
+        self.outdated: Outdated = Outdated(service)
         self.busy: dict[Key, None] = {}
         self.up: dict[Key, float] = {}  # when the slot's task came up
         self._delayed: Deadlines[Key] = Deadlines()

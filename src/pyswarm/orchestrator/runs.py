@@ -43,8 +43,8 @@ class Run:
     __slots__ = ("_freed", "_slots", "_unused", "iteration", "touched", "under_way")
 
     def __init__(self, iteration: int, tasks: Sequence[Task] = ()) -> None:
-        self.iteration = iteration
-        self.under_way = 0  # the number of slots under way
+        self.iteration: int = iteration
+        self.under_way: int = 0  # the number of slots under way
         self.touched: dict[int, None] = {}
         """Slots whose tasks have changed since they were last read."""
         self._slots: dict[int, SlotState] = {}  # slots that are not free

@@ -52,7 +52,8 @@ class Schedules:
     def __init__(self, services: Iterable[Service] = ()) -> None:
         self._due: Deadlines[str] = Deadlines()
         self._seen = 0.0
-        self.are_used = False  # whether any service has had a schedule; in most swarms none has
+        # Whether any service has had a schedule; in most swarms none has.
+        self.are_used: bool = False
         for service in services:
             self.note(service.id, service)
 

@@ -278,7 +278,7 @@ class Outdated:
     SAME, CREDENTIALS, PLACEMENT, DIFFERENT = range(4)
 
     def __init__(self, service: Service) -> None:
-        self.service = service
+        self.service: Service = service
         self._endpoint = endpoint_spec(service)
         self._known: list[tuple[TaskSpec, int]] = [(service.spec.task, self.SAME)]
 

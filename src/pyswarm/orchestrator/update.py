@@ -45,7 +45,7 @@ class Updates:
     """Replaces outdated tasks by tasks of their service's current spec."""
 
     __slots__ = ("_deadlines", "_due", "_unread", "_rollouts", "_touched")
-    watches = frozenset({"service", "node", "task"})
+    watches: frozenset[str] = frozenset({"service", "node", "task"})
 
     def __init__(self) -> None:
         self._rollouts: dict[str, Rollout] = {}  # by service, while an update is under way

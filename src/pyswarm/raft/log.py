@@ -37,11 +37,12 @@ class Write:
     __slots__ = ("last_index", "number", "term_voted")
 
     def __init__(self, number: int, last_index: int, term_voted: int) -> None:
-        self.number = number
-        self.last_index = last_index
+        self.number: int = number
+        self.last_index: int = last_index
         """The log will be on disk up to this index. It is lowered if a conflict truncates the log
         meanwhile."""
-        self.term_voted = term_voted  # the term in which this member voted for itself by then, or 0
+        # The term in which this member voted for itself by then, or 0.
+        self.term_voted: int = term_voted
 
 
 def surviving(snapshot: Snapshot | None, entries: Sequence[Entry]) -> Sequence[Entry]:
@@ -92,7 +93,8 @@ class RaftLog:
         self.writes: deque[Write] = deque()
         self.configurations: list[tuple[int, Configuration]] = []
         """Each configuration with its index, in order; the last one is in effect."""
-        self.base_index = self.base_term = 0
+        self.base_index: int = 0
+        self.base_term: int = 0
         self.reset(snapshot)
         entries = surviving(snapshot, entries)
         base = self.base_index
@@ -100,12 +102,15 @@ class RaftLog:
             # The disk also has entries before the snapshot's index: the first of them becomes the
             # base.
             self.base_index, self.base_term = entries[0].index, entries[0].term
-            self.last_index, self.last_term = self.base_index, self.base_term
+            self.last_index: int = self.base_index
+            self.last_term: int = self.base_term
             entries = entries[1:]
         for entry in entries:
             self.push(entry, with_configuration=entry.index > base)
         assert self.last_index >= base
         self.note_uncommitted()
+        self.handed_index: int
+        self.stable_index: int
         self.handed_index = self.stable_index = self.last_index
 
     def reset(self, snapshot: Snapshot | None) -> None:

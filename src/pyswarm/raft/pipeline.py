@@ -29,7 +29,7 @@ class Pipeline:
         self._given = 0
         self.waiting: deque[Ready] = deque()
         """The Readys not on disk yet; the first of them has something to write."""
-        self.is_refused = False  # the last write failed
+        self.is_refused: bool = False  # the last write failed
         self.retry_at: float | None = None  # when :meth:`due` returns the failed writes
 
     def is_clear(self, ready: Ready) -> bool:

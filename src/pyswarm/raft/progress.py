@@ -48,12 +48,13 @@ class SnapshotSender:
     __slots__ = ("acked", "moved_tick", "next", "running", "snapshot", "window", "window_max")
 
     def __init__(self, snapshot: Snapshot, window: int, now: int) -> None:
-        self.snapshot = snapshot
-        self.window = self.window_max = window
+        self.snapshot: Snapshot = snapshot
+        self.window: int = window
+        self.window_max: int = window
         """How many chunks may be unanswered: one after a loss, then one more with each answer."""
-        self.acked = 0  # chunks before this one have arrived
-        self.next = 0  # the chunk to send next
-        self.moved_tick = now  # when ``acked`` moved last
+        self.acked: int = 0  # chunks before this one have arrived
+        self.next: int = 0  # the chunk to send next
+        self.moved_tick: int = now  # when ``acked`` moved last
         self.running: list[int] = []  # for each chunk sent: CRC-32 of all chunks up to it
 
     @property
@@ -110,24 +111,25 @@ class Progress:
     )
 
     def __init__(self, id: MemberID, next: int, now: int) -> None:
-        self.id = id
-        self.match = 0  # matchIndex: the last index known to be on the follower's disk (figure 3.1)
-        self.next = next  # nextIndex: the next entry to send
-        self.state = ProgressState.PROBE
-        self.paused = False  # PROBE: wait for the answer to an append or heartbeat
+        self.id: int = id
+        # MatchIndex: the last index known to be on the follower's disk (figure 3.1).
+        self.match: int = 0
+        self.next: int = next  # nextIndex: the next entry to send
+        self.state: ProgressState = ProgressState.PROBE
+        self.paused: bool = False  # PROBE: wait for the answer to an append or heartbeat
         self.inflight: deque[int] = deque()
         """REPLICATE: the last index of each unanswered append."""
         self.sender: SnapshotSender | None = None
-        self.heard_tick = now  # when it was last heard; at first, the beginning of the term
-        self.known = False  # it was heard in this term
-        self.round = 0  # the highest round of heartbeats it answered
-        self.beat_match = 0
+        self.heard_tick: int = now  # when it was last heard; at first, the beginning of the term
+        self.known: bool = False  # it was heard in this term
+        self.round: int = 0  # the highest round of heartbeats it answered
+        self.beat_match: int = 0
         """``match`` at the last heartbeat reply. If it is the same at the next one, a message was
         lost."""
-        self.commit_sent = 0  # the commit index it should know by now, if nothing was lost
-        self.round_target = next - 1
-        self.round_start = now
-        self.caught_up = False  # see :meth:`note_catching_up`
+        self.commit_sent: int = 0  # the commit index it should know by now, if nothing was lost
+        self.round_target: int = next - 1
+        self.round_start: int = now
+        self.caught_up: bool = False  # see :meth:`note_catching_up`
 
     def probe(self) -> None:
         """Search again for the point where the logs agree."""

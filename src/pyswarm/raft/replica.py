@@ -69,7 +69,7 @@ class Replica:
         self._s = State(config, rng, hard_state, snapshot, entries)
         self.id: MemberID = config.id
         """This member's id."""
-        self.is_idle = False
+        self.is_idle: bool = False
         """True while :meth:`ready` would return None; it saves time, because drivers call that
         often. Every method that changes the state sets it to False."""
         if bootstrap is not None:

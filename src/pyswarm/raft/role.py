@@ -14,6 +14,7 @@ A candidate or pre-candidate whose election stays undecided starts another one.
 from __future__ import annotations
 
 from enum import Enum
+from typing import TYPE_CHECKING
 
 
 class Role(Enum):
@@ -29,7 +30,8 @@ class Role(Enum):
     LEADER = "leader"
     """The only member that appends entries. There is at most one in each term (election safety)."""
 
-    __hash__ = object.__hash__  # used for every message; Enum's own hash is slow
+    if not TYPE_CHECKING:  # Enum's own hash is too slow to use for every message
+        __hash__ = object.__hash__
 
 
 FOLLOWER, LEADER = Role.FOLLOWER, Role.LEADER

@@ -33,9 +33,9 @@ class SnapshotReceiver:
     __slots__ = ("chunks", "key", "running")
 
     def __init__(self, message: InstallSnapshot) -> None:
-        self.key = receiver_key(message)
+        self.key: tuple[int, int, int, int] = receiver_key(message)
         self.chunks: list[bytes] = []
-        self.running = 0
+        self.running: int = 0
         """CRC-32 of the chunks received so far."""
 
 
@@ -50,12 +50,12 @@ class PendingRead:
     __slots__ = ("ctx", "index", "reader", "round")
 
     def __init__(self, ctx: Any, reader: MemberID | None) -> None:
-        self.ctx = ctx
+        self.ctx: Any = ctx
         """The local caller's ctx, or the number of the request if it came from ``reader``."""
-        self.reader = reader
-        self.index = 0
+        self.reader: int | None = reader
+        self.index: int = 0
         """The read index: the commit index when the read was registered."""
-        self.round = 0
+        self.round: int = 0
         """The round of heartbeats that a majority must answer first."""
 
 
@@ -71,32 +71,32 @@ class State:
         entries: Sequence[Entry],
     ) -> None:
         # Persistent state (figure 3.1).
-        self.term = hard_state.term
+        self.term: int = hard_state.term
         self.vote = hard_state.vote
-        self.epoch = hard_state.epoch
-        self.starts = hard_state.starts
-        self.log = RaftLog(snapshot, entries)
+        self.epoch: int = hard_state.epoch
+        self.starts: Starts = hard_state.starts
+        self.log: RaftLog = RaftLog(snapshot, entries)
         self.snapshot = snapshot
-        self.saved = hard_state
+        self.saved: HardState = hard_state
         """The hard state as last handed out in a Ready."""
 
         # Volatile state of every member.
         self.config = config
-        self.id = config.id
+        self.id: int = config.id
         self.rng = rng
-        self.role = Role.FOLLOWER
+        self.role: Role = Role.FOLLOWER
         self.leader: MemberID | None = None
         self.now = 0
-        self.election_elapsed = 0
-        self.election_timeout = 0
-        self.promised_until = 0
+        self.election_elapsed: int = 0
+        self.election_timeout: int = 0
+        self.promised_until: int = 0
         """With leases, this member votes for nobody before this tick. It begins with such a
         promise, because it may have made one before it restarted."""
         self.renew_promise()
         self.may_campaign = True
         self.begin_start()
         self.receiver: SnapshotReceiver | None = None
-        self.removed = False
+        self.removed: bool = False
         self.elections = 0
         """How often this member became a candidate."""
         self.dropped = 0
@@ -128,13 +128,13 @@ class State:
         that does not count its starts."""
         self.mark = 0
         """The random mark of this start; 0: it is not announced."""
-        self.is_counted = False
+        self.is_counted: bool = False
         self.met: set[MemberID] = set()
         """The members that have answered the announcement of this start."""
-        self.tell_at = NEVER
+        self.tell_at: int = NEVER
         """The tick at which this start is announced again to the others."""
         self.tell_every = 1
-        self.silent_until = 0
+        self.silent_until: int = 0
         """Before this tick, this member votes for nobody, not even for itself."""
         self.forgot = False
         """True if this disk is an older copy: then this member promises nothing more."""
@@ -145,7 +145,7 @@ class State:
         """Set up the messages and other values for the next Ready, and the reads that wait."""
         self.unproved_reads: list[PendingRead] = []
         self.forwarded_reads: dict[int, Any] = {}
-        self.next_request = self.rng.getrandbits(48)
+        self.next_request: int = self.rng.getrandbits(48)
         """The number of the next forwarded read. The first one is random, so that no answer from
         before a restart matches a new request."""
         self.proved_reads: list[tuple[Any, int]] = []
@@ -157,7 +157,7 @@ class State:
         self.after_sync: list[Message] = []
         self.snapshot_to_save: Snapshot | None = None
         self.restore: Snapshot | None = None
-        self.removal_to_tell = False
+        self.removal_to_tell: bool = False
         self.ready_number = 0
 
     # -- queries
@@ -263,9 +263,9 @@ class State:
     def refresh_members(self) -> None:
         """Update what depends on the configuration in effect. Call this whenever it may have
         changed."""
-        self.seen_configuration = self.log.configuration
-        self.members = frozenset(self.seen_configuration.ids)
-        self.is_quorum = self.seen_configuration.quorum == 1  # the leader's disk suffices
+        self.seen_configuration: Configuration = self.log.configuration
+        self.members: frozenset[int] = frozenset(self.seen_configuration.ids)
+        self.is_quorum: bool = self.seen_configuration.quorum == 1  # the leader's disk suffices
         if self.is_counted:
             self.tell_at = self.now  # there may be new members
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from ipaddress import ip_address
-from logging import getLogger
+from logging import Logger, getLogger
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil.addresses import is_here
 from pyswarm.raft import AddMember, MemberID, MembershipChange, UpdateMember
 from pyswarm.raft.configuration import Configuration
 
-logger = getLogger("pyswarm.raft")
+logger: Logger = getLogger("pyswarm.raft")
 
 ADDRESSES_MAX = 64  # peers whose own statements of their addresses are remembered
 

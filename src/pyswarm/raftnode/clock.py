@@ -29,7 +29,7 @@ class TickClock:
         self._nap: trio.CancelScope | None = None
         self._nap_ticks = 1
         self._time = trio.current_time
-        self.now = 0.0  # trio's time when last read, at most one nap ago
+        self.now: float = 0.0  # trio's time when last read, at most one nap ago
 
     def start(self) -> None:
         """Start counting ticks now."""

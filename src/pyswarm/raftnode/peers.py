@@ -79,7 +79,7 @@ class Peers:
         self._addresses = addresses
         self._address = transport.address
         self._pack: Callable[[object], bytes] = msgpack.Packer().pack
-        self.has_unsent = False
+        self.has_unsent: bool = False
 
     def send(self, address: str, kind: int, content: Any, *, to: MemberID | None = None) -> None:
         """Queue one frame for the next ``flush``, or until the peer's handshake. ``to`` is the

@@ -64,8 +64,8 @@ class Snapshots:
         self._taking: tuple[int, Generator[None, None, tuple[bytes, ...]]] | None = None
         self._is_saving = False
         self._restoring: tuple[int, Iterator[None]] | None = None
-        self.taken = 0
-        self.installed = 0
+        self.taken: int = 0
+        self.installed: int = 0
         """Received from a leader."""
 
     @property

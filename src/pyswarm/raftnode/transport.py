@@ -113,10 +113,10 @@ class PeerQueue:
 
     def __init__(self) -> None:
         self.frames: list[bytes] = []  # each with its length before it
-        self.waiting_bytes = 0
+        self.waiting_bytes: int = 0
         self.channel: Channel | None = None
         """None without a connection, and while it takes no more."""
-        self.stuck = trio.Event()
+        self.stuck: trio.Event = trio.Event()
         """Wakes the link's task: the peer takes no more, or the connection has failed."""
 
     def add(self, frame: bytes) -> None:

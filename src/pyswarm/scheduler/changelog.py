@@ -18,7 +18,7 @@ class ChangeLog:
 
     def __init__(self) -> None:
         self.entries: list[int] = []
-        self.start = 0
+        self.start: int = 0
 
     @property
     def end(self) -> int:

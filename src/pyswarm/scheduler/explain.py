@@ -160,7 +160,7 @@ class GroupView:
     def __init__(self, scheduler: Scheduler, group: TaskGroup) -> None:
         self.scheduler = scheduler
         self.group = group
-        self.penalties = scheduler.failures.penalties.get(group.key[:2], {})
+        self.penalties: dict[str, int] = scheduler.failures.penalties.get(group.key[:2], {})
 
     @cached_property
     def rejections(self) -> dict[str, tuple[Rejected, ...]]:

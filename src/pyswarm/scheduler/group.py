@@ -48,18 +48,18 @@ class TaskGroup:
 
     def __init__(self, key: GroupKey, task: Task, shape: Shape, counts: dict[int, int]) -> None:
         placement = task.spec.placement
-        self.key = key
-        self.shape = shape
+        self.key: GroupKey = key
+        self.shape: Shape = shape
         self.max_replicas: int = placement.max_replicas
         self.levels: tuple[Level, ...] = ()
         if placement.preferences:
             self.levels = levels_of(placement.preferences)
-        self.counts = counts  # active tasks of the service, by node index
+        self.counts: dict[int, int] = counts  # active tasks of the service, by node index
         self.tasks: dict[str, Task] = {task.id: task}
-        self.sorted = True
-        self.age = task.created_at
+        self.sorted: bool = True
+        self.age: float = task.created_at
         """The creation time of the oldest task: older groups are placed first."""
-        self.oldest = 1  # the number of tasks with that creation time
+        self.oldest: int = 1  # the number of tasks with that creation time
         self.text: str | None = None
         """The last reason given for pending tasks; None if there was none."""
 

@@ -122,9 +122,10 @@ class NodeInfo:
     )
 
     def __init__(self, index: int, node: Node, class_id: int) -> None:
-        self.index = index  # the position in the order in which nodes became known; it decides ties
+        # The position in the order in which nodes became known; it decides ties.
+        self.index: int = index
         self.tasks: dict[str, Task] = {}
-        self.active_tasks = 0
+        self.active_tasks: int = 0
         self.ports: dict[Port, int] | None = None
         self.set_node(node, class_id)
 

@@ -63,10 +63,10 @@ class PendingTask:
     __slots__ = ("service", "slot", "reason", "task", "_why")
 
     def __init__(self, service: str, task: Task, why: GroupRejections) -> None:
-        self.service = service
-        self.slot = task.slot
-        self.reason = task.err
-        self.task = task
+        self.service: str = service
+        self.slot: int = task.slot
+        self.reason: str = task.err
+        self.task: Task = task
         self._why = why
 
     @property

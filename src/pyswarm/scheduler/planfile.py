@@ -163,8 +163,13 @@ TASK_KEYS: dict[str, Callable[[Place], Any]] = {
     "generic": _reservation,
     "ports": lambda place: [port for item in place.items() for port in item.parse(parse_ports)],
 }
-EXISTING_KEYS = {"service": Place.text, "node": Place.text, "count": _count, **TASK_KEYS}
-SERVICE_KEYS = {
+EXISTING_KEYS: dict[str, Callable[[Place], Any]] = {
+    "service": Place.text,
+    "node": Place.text,
+    "count": _count,
+    **TASK_KEYS,
+}
+SERVICE_KEYS: dict[str, Callable[[Place], Any]] = {
     "name": Place.text,
     "replicas": _count,
     "mode": _word(*MODE_WORDS.values()),

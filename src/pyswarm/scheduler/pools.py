@@ -39,13 +39,13 @@ class Pool:
     __slots__ = ("nodes", "shape", "heap", "dead", "position", "members", "dynamic")
 
     def __init__(self, nodes: Nodes, shape: Shape) -> None:
-        self.nodes = nodes
-        self.shape = shape
+        self.nodes: Nodes = nodes
+        self.shape: Shape = shape
         self.heap: list[int] = []
         self.dead: dict[int, None] = {}
-        self.position = 0
-        self.members = 0
-        self.dynamic = shape.dynamic  # whether placing a task on a node can make it unfit
+        self.position: int = 0
+        self.members: int = 0
+        self.dynamic: bool = shape.dynamic  # whether placing a task on a node can make it unfit
 
     def fill(self, candidates: Iterable[NodeInfo | None], position: int) -> None:
         """Rebuild the pool from those of ``candidates`` that the shape admits."""
@@ -144,10 +144,10 @@ class ServicePool(Pool):
         max_replicas: int,
     ) -> None:
         super().__init__(nodes, shape)
-        self.counts = counts
-        self.penalties = penalties
-        self.max_replicas = max_replicas
-        self.dynamic = shape.dynamic or max_replicas > 0
+        self.counts: dict[int, int] = counts
+        self.penalties: Mapping[str, int] = penalties
+        self.max_replicas: int = max_replicas
+        self.dynamic: bool = shape.dynamic or max_replicas > 0
 
     def rank(self, info: NodeInfo) -> int:
         index = info.index

@@ -164,16 +164,20 @@ class Shape:
     )
 
     def __init__(self, needs: Needs) -> None:
-        self.needs = needs
+        self.needs: Needs = needs
         constraints = parse_all(needs.constraints) or ()
-        self.constraints = tuple(c for c in constraints if not c.names_nodes)
+        self.constraints: tuple[Constraint, ...] = tuple(
+            c for c in constraints if not c.names_nodes
+        )
         """The constraints on which all nodes of a class agree."""
-        self.node_constraints = tuple(c for c in constraints if c.names_nodes)
+        self.node_constraints: tuple[Constraint, ...] = tuple(
+            c for c in constraints if c.names_nodes
+        )
         """The constraints on id, host name or address of a single node."""
         # Nodes may offer named resources, but Swarm lets tasks reserve numbers only.
-        self.discrete = not any(need.names for need in needs.generic)
-        self.party = needs.party
-        self.dynamic = bool(
+        self.discrete: bool = not any(need.names for need in needs.generic)
+        self.party: Party | None = needs.party
+        self.dynamic: bool = bool(
             needs.nano_cpus or needs.memory_bytes or needs.generic or needs.ports or needs.party
         )
         """Whether placing a task on a node can make it unfit for this shape."""

@@ -101,12 +101,12 @@ class ScoredPool:
     __slots__ = ("nodes", "shape", "strategy", "heap", "scores", "position")
 
     def __init__(self, nodes: Sequence[NodeInfo | None], shape: Shape, strategy: Strategy) -> None:
-        self.nodes = nodes
-        self.shape = shape
-        self.strategy = strategy
+        self.nodes: Sequence[NodeInfo | None] = nodes
+        self.shape: Shape = shape
+        self.strategy: Strategy = strategy
         self.heap: list[tuple[Score, int]] = []
         self.scores: dict[int, Score] = {}
-        self.position = -1
+        self.position: int = -1
 
     def catch_up(self, group: TaskGroup, changes: ChangeLog) -> None:
         """Score the nodes that changed again, or all nodes if entries were dropped."""
@@ -156,7 +156,7 @@ class Leaf:
     __slots__ = ("path", "heap")
 
     def __init__(self, path: tuple[tuple[str, ...], ...]) -> None:
-        self.path = path
+        self.path: tuple[tuple[str, ...], ...] = path
         self.heap: list[tuple[Score, int]] = []
 
 

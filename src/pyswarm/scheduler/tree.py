@@ -34,11 +34,12 @@ class Branch:
     __slots__ = ("tasks", "order", "children", "heap", "pool")
 
     def __init__(self, order: int, pool: ServicePool | None) -> None:
-        self.tasks = 0
-        self.order = order  # as ranks are distinct, it only keeps heaps from comparing branches
+        self.tasks: int = 0
+        # As ranks are distinct, it only keeps heaps from comparing branches.
+        self.order: int = order
         self.children: dict[str, Branch] = {}
         self.heap: list[tuple[Key, int, Branch]] = []
-        self.pool = pool
+        self.pool: ServicePool | None = pool
 
     def best(self) -> Key | None:
         """Return the key of the best node that can take a task, without this branch's own count."""
@@ -103,16 +104,16 @@ class Tree:
         penalties: Mapping[str, int],
         max_replicas: int,
     ) -> None:
-        self.nodes = nodes
-        self.shape = shape
-        self.levels = levels
-        self.counts = counts
-        self.penalties = penalties
-        self.max_replicas = max_replicas
-        self.position = 0
-        self.layout = -1
-        self.members = 0
-        self.root = Branch(0, None)
+        self.nodes: Nodes = nodes
+        self.shape: Shape = shape
+        self.levels: tuple[Level, ...] = levels
+        self.counts: dict[int, int] = counts
+        self.penalties: Mapping[str, int] = penalties
+        self.max_replicas: int = max_replicas
+        self.position: int = 0
+        self.layout: int = -1
+        self.members: int = 0
+        self.root: Branch = Branch(0, None)
         self.paths: dict[int, list[Branch]] = {}
 
     def fill(self, admitted: list[NodeInfo], position: int, layout: int) -> None:

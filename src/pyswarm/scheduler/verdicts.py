@@ -39,11 +39,11 @@ class Verdicts:
     __slots__ = ("shape", "by_node", "counts", "position", "newly_fits")
 
     def __init__(self, shape: Shape) -> None:
-        self.shape = shape
+        self.shape: Shape = shape
         self.by_node: dict[int, int] = {}
-        self.counts = [0] * (PASSES + 1)
-        self.position = -1
-        self.newly_fits = False  # whether a node has begun to pass; reset by the reader
+        self.counts: list[int] = [0] * (PASSES + 1)
+        self.position: int = -1
+        self.newly_fits: bool = False  # whether a node has begun to pass; reset by the reader
 
     def catch_up(self, nodes: Sequence[NodeInfo | None], altered: ChangeLog) -> bool:
         """Update the verdicts on nodes that changed; returns whether there were any."""

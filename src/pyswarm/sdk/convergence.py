@@ -94,7 +94,7 @@ class Watcher:
         self._monitored = monitored
         self._rolled_back = ""
         self._newest = seen.spec_version
-        self.progress = Progress(0, 0)
+        self.progress: Progress = Progress(0, 0)
 
     def look(self, view: Reader) -> Outcome | None:
         """Return the outcome, or None. Raises ``NotFound`` if the service was removed."""

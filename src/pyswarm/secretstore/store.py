@@ -47,7 +47,7 @@ class SecretStore:
     """
 
     def __init__(self, sealer: Sealer | None = None, *, entropy: Entropy = system_entropy) -> None:
-        self.sealer = sealer or Sealer(entropy=entropy)
+        self.sealer: Sealer = sealer or Sealer(entropy=entropy)
         self._rng = Rng(entropy(32))
         self._secrets: dict[str, Secret] = {}
         self._id_by_name: dict[str, str] = {}

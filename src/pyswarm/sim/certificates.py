@@ -106,7 +106,7 @@ class Certificates:
     """Every host's certificate, in a swarm that is founded with ``root``."""
 
     def __init__(self, world: World, root: RootCAState) -> None:
-        self.refused = 0  # messages dropped because one host did not trust the other
+        self.refused: int = 0  # messages dropped because one host did not trust the other
         self.strangers: dict[tuple[str, str], float] = {}
         """(host, sender) → when the sender's certificate, though valid, led to no root that the
         host trusts. A rotation must never cause this."""

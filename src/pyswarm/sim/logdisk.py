@@ -49,7 +49,7 @@ class LogDisk:
     def __init__(self, faults: DiskFaults, rng: Rng) -> None:
         self.faults = faults
         self.is_full = False  # nothing can be written until there is room again
-        self.stored = StoredLog()
+        self.stored: StoredLog = StoredLog()
         self.pending: deque[Ready] = deque()  # the writes under way
         self._rng = rng
         self._refused: int | None = None

@@ -22,11 +22,13 @@ class Shrinking:
 
     def __init__(self, plan: Plan, seed: int, play: Play = Plan.play) -> None:
         self._seed, self._play = seed, play
-        self.tries = 1
-        self.history = play(plan, seed)
+        self.tries: int = 1
+        self.history: History = play(plan, seed)
         assert self.history.violations, "there is nothing to find"
         self._wanted = self.history.violations[0].invariant
-        self.plan = attrs.evolve(plan, only=(*(plan.only or CONSTANT), *self.history.decisions))
+        self.plan: Plan = attrs.evolve(
+            plan, only=(*(plan.only or CONSTANT), *self.history.decisions)
+        )
 
     def run(self) -> Plan:
         """Shrink the history in every way; return the plan of the smallest one."""

@@ -38,7 +38,7 @@ from pyswarm.sim.workloads.lifecycle import LifeWorkload
 from pyswarm.sim.workloads.members import MemberWorkload
 from pyswarm.sim.workloads.placement import PlacementWorkload
 from pyswarm.sim.workloads.production import Production, ProductionWorkload
-from pyswarm.sim.workloads.services import Workload
+from pyswarm.sim.workloads.services import Setting, Workload
 from pyswarm.sim.workloads.stacks import StackWorkload
 from pyswarm.sim.workloads.timers import TimersWorkload
 from pyswarm.sim.world import SimulatedHost, World
@@ -137,11 +137,11 @@ class Simulation:
         rng = Rng(seed)
         self.seed = seed
         kind = ProductionWorkload if isinstance(workload, Production) else WORKLOADS[workload]
-        self.setting = kind.setting(rng.child("setting"))
-        self.faults = faults or self.setting.faults or Faults.drawn(rng.child("faults"))
+        self.setting: Setting = kind.setting(rng.child("setting"))
+        self.faults: Faults = faults or self.setting.faults or Faults.drawn(rng.child("faults"))
         if only is not None:
             self.faults = self.faults.only(only)
-        self.world = World(
+        self.world: World = World(
             seed,
             network=self.faults.network,
             disk=self.faults.disk,
@@ -153,7 +153,7 @@ class Simulation:
         self.world.decisions.only = only
         self.violations: list[Violation] = []
         self.counts: dict[str, int] = {}
-        self.workload = kind(self.world, rng.child("workload"))
+        self.workload: Workload = kind(self.world, rng.child("workload"))
         if isinstance(workload, Production) and isinstance(self.workload, ProductionWorkload):
             self.workload.production = workload
         self._rng = rng.child("adversary")

@@ -145,14 +145,16 @@ class World:
         """A new swarm compacts its log after so many entries; 0: as its spec says."""
         self.records = records
         """Whether to keep every input and effect of every node, for :func:`~pyswarm.sim.replay`."""
-        self.now = 0.0
-        self.rng = Rng(seed).child("world")
-        self.decisions = Decisions(self.rng.child("decisions"))
+        self.now: float = 0.0
+        self.rng: Rng = Rng(seed).child("world")
+        self.decisions: Decisions = Decisions(self.rng.child("decisions"))
         self.hosts: dict[str, SimulatedHost] = {}
-        self.network = SimulatedNetwork(network or NetworkFaults(), self.rng.child("network"))
-        self.disk_faults = disk or DiskFaults()
-        self.executor_faults = executor or ExecutorFaults()
-        self.steps = 0
+        self.network: SimulatedNetwork = SimulatedNetwork(
+            network or NetworkFaults(), self.rng.child("network")
+        )
+        self.disk_faults: DiskFaults = disk or DiskFaults()
+        self.executor_faults: ExecutorFaults = executor or ExecutorFaults()
+        self.steps: int = 0
         self.observers: list[Observer] = []
         self._seed = seed
         self._queue: list[tuple[float, int, Callable[[], None]]] = []

@@ -51,7 +51,7 @@ class MemoryStorage:
     """A :class:`~.protocol.LogStorage` that survives as long as this object."""
 
     def __init__(self, deliver: Deliver | None = None) -> None:
-        self.instance = system_entropy(INSTANCE_BYTES)
+        self.instance: bytes = system_entropy(INSTANCE_BYTES)
         self._flusher = Flusher(deliver)
         self._log = StoredLog()
 

@@ -29,8 +29,8 @@ class SyncTimes(Durations):
 
     def __init__(self) -> None:
         super().__init__()
-        self.groups = 0
-        self.items = 0
+        self.groups: int = 0
+        self.items: int = 0
 
     def add(self, seconds: float, items: int = 1) -> None:
         """Count one group of ``items`` writes."""

@@ -108,8 +108,8 @@ class SyncEstimate:
     __slots__ = ("_latest", "expected", "rests_until")
 
     def __init__(self) -> None:
-        self.expected = UNKNOWN_SECONDS  # a moving average, in seconds
-        self.rests_until = 0.0
+        self.expected: float = UNKNOWN_SECONDS  # a moving average, in seconds
+        self.rests_until: float = 0.0
         self._latest: deque[float] = deque(maxlen=LEAST_OF)
 
     def add(self, seconds: float) -> None:
@@ -146,8 +146,8 @@ class DiskThread:
         self._loop_waits: CoreWait | None = None
         self._submitted = self._finished = 0  # items: counted on the loop, and on the thread
         self._completed: deque[tuple[Done, BaseException | None]] = deque()  # answers, for the loop
-        self.times = SyncTimes()
-        self.estimate = SyncEstimate()
+        self.times: SyncTimes = SyncTimes()
+        self.estimate: SyncEstimate = SyncEstimate()
 
     @trio.lowlevel.enable_ki_protection  # Ctrl-C is no fault of the disk
     def write_here(self, writer: Writer, item: Any, done: Done) -> bool:

@@ -32,7 +32,7 @@ class Index:
     __slots__ = ("buckets", "keys")
 
     def __init__(self, keys: Keys) -> None:
-        self.keys = keys
+        self.keys: Callable[[Any], tuple[Hashable, ...]] = keys
         self.buckets: dict[Hashable, Bucket] = {}
 
     def ids(self, key: Hashable) -> Collection[str]:

@@ -39,8 +39,8 @@ class Store(Reader):
     __slots__ = ("_history", "_swarm", "_tables", "has_swarm", "stamp", "version")
 
     def __init__(self, *, history_changes_max: int = HISTORY_CHANGES_MAX) -> None:
-        self.version = 0
-        self.stamp = 0.0
+        self.version: int = 0
+        self.stamp: float = 0.0
         self._tables = {kind: Table(kind) for kind in KINDS}
         self._history = History(0, history_changes_max)
         self._swarm: Swarm | None = None

@@ -18,7 +18,7 @@ class Table:
     __slots__ = ("_active", "_indexes", "_prefixes", "kind", "rows")
 
     def __init__(self, kind: str) -> None:
-        self.kind = kind
+        self.kind: str = kind
         self.rows: dict[str, Any] = {}
         self._indexes = standing_indexes(kind)
         self._active = tuple(self._indexes.values())

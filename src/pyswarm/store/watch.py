@@ -32,8 +32,8 @@ class History:
     """The last commits, oldest first, and the watches on them."""
 
     def __init__(self, compacted: int, changes_max: int = HISTORY_CHANGES_MAX) -> None:
-        self.compacted = compacted  # the version of the newest commit that was dropped
-        self.changes_max = changes_max
+        self.compacted: int = compacted  # the version of the newest commit that was dropped
+        self.changes_max: int = changes_max
         self._commits: list[Commit] = []
         self._first = 0  # the index of the oldest commit kept; older ones are removed in bulk
         self._dropped = 0  # commits removed so far: index + dropped is a watch's cursor
@@ -118,9 +118,9 @@ class Watch:
         wake: Callable[[], None] | None,
     ) -> None:
         self._history = history
-        self.kinds = None if kinds is None else frozenset(kinds)
-        self.wake = wake
-        self.version = version if after is None else after
+        self.kinds: frozenset[str] | None = None if kinds is None else frozenset(kinds)
+        self.wake: Callable[[], None] | None = wake
+        self.version: int = version if after is None else after
         self._cursor = history.open(self, after, version)
         self._ended = False
 

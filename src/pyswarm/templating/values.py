@@ -18,8 +18,8 @@ class Struct:
     __slots__ = ("fields", "type_name")
 
     def __init__(self, type_name: str, /, **fields: object) -> None:
-        self.type_name = type_name
-        self.fields = fields
+        self.type_name: str = type_name
+        self.fields: dict[str, object] = fields
 
     def __repr__(self) -> str:
         return f"<{self.type_name}>"

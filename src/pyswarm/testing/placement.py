@@ -77,12 +77,12 @@ class Fleet:
         strategy: Strategy = STRATEGIES["spread"],
         filters: Sequence[Filter] = (),
     ) -> None:
-        self.nodes = tuple(nodes)
-        self.services = tuple(services)
-        self.existing = tuple(existing)
-        self.networks = tuple(networks)
+        self.nodes: tuple[Node, ...] = tuple(nodes)
+        self.services: tuple[ServiceSpec, ...] = tuple(services)
+        self.existing: tuple[Task, ...] = tuple(existing)
+        self.networks: tuple[Network, ...] = tuple(networks)
         self.strategy = strategy
-        self.filters = tuple(filters)
+        self.filters: tuple[Filter, ...] = tuple(filters)
 
     @cached_property
     def plan(self) -> Plan:

@@ -78,7 +78,7 @@ class WebServer:
         self._token = token
         self._host = host
         self._questions = trio.CapacityLimiter(QUESTIONS_MAX)
-        self.feed = Feed(find)
+        self.feed: Feed = Feed(find)
 
     async def respond(
         self, method: str, target: str, headers: Mapping[str, str], body: bytes

@@ -22,7 +22,7 @@ from typing import Any
 from pyswarm.dataplane.mesh.pipe import Pipe
 from pyswarm.ioutil.open_files import raise_limit
 
-logger = logging.getLogger("pyswarm.mesh")
+logger: logging.Logger = logging.getLogger("pyswarm.mesh")
 
 IN, OUT = select.POLLIN, select.POLLOUT  # the same bits for ``epoll`` and for ``poll``
 READ_BYTES = 256 * 1024  # the size of a read: a quarter of what a socket's buffer grows to
@@ -53,11 +53,12 @@ class PollLoop:
         self.open_in_yard = open_in_yard
         """Opens a socket of the given kind in the yard
         (:mod:`pyswarm.dataplane.rootless.userns`)."""
-        self.now = time.monotonic()  # when the last events came
+        self.now: float = time.monotonic()  # when the last events came
         self._buffer = memoryview(bytearray(READ_BYTES))
-        self.window = self._buffer  # a shared buffer, which a handler may use until it returns
-        self.plain = memoryview(bytearray(PLAIN_BYTES))  # the same for decrypted data
-        self.pipe = Pipe.open(READ_BYTES)
+        # A shared buffer, which a handler may use until it returns.
+        self.window: memoryview = self._buffer
+        self.plain: memoryview = memoryview(bytearray(PLAIN_BYTES))  # the same for decrypted data
+        self.pipe: Pipe | None = Pipe.open(READ_BYTES)
         self._waiting = 0
         self._handlers: dict[int, Handler] = {}
         self._inbox: deque[Callable[[], None]] = deque()

@@ -43,7 +43,7 @@ from pyswarm.model.states import Protocol as Transport
 from pyswarm.network import Forward, Port, Target, TrafficView, data_plane
 from pyswarm.network.topology import Subject
 
-logger = logging.getLogger("pyswarm.mesh")
+logger: logging.Logger = logging.getLogger("pyswarm.mesh")
 
 Observe = Callable[[str, str, dict[str, Any]], None]  # ``observe(event, level, fields)``
 
@@ -82,12 +82,12 @@ class Mesh:
     def __init__(
         self, agent: Agent, endpoint: object, observe: Observe, networks: NodeNetworks
     ) -> None:
-        self.is_on = isinstance(endpoint, CarriesTraffic)
-        self.view = TrafficView()
+        self.is_on: bool = isinstance(endpoint, CarriesTraffic)
+        self.view: TrafficView = TrafficView()
         self.rules: dict[Port, Forward] = {}  # the rules in force
         self._hosts: Sequence[str] = ()
         self._own_host = ""
-        self.shares_host = True
+        self.shares_host: bool = True
         self._endpoint: CarriesTraffic | None = None
         if isinstance(endpoint, CarriesTraffic):
             self._hosts = published_at(endpoint.host)

@@ -57,18 +57,18 @@ class Side:
     def __init__(
         self, loop: PollLoop, sock: socket.socket, send: Callable[[Bytes], int] | None = None
     ) -> None:
-        self.loop = loop
-        self.sock = sock
-        self.send = send or sock.send
+        self.loop: PollLoop = loop
+        self.sock: socket.socket = sock
+        self.send: Callable[[Bytes], int] = send or sock.send
         """Sends as many bytes as there is room for, and returns their number."""
-        self.fd = sock.fileno()
-        self.events = 0
-        self.has_ended = False  # the peer sends nothing more
-        self.is_finished = False  # the peer was told that it receives nothing more
-        self.sends_much = False  # the last read brought more than a small message
-        self.rest = b""  # data that the socket has not accepted yet
-        self.room = READ_BYTES  # how much may be sent at once
-        self.since = 0.0  # when the socket last accepted some of ``rest``
+        self.fd: int = sock.fileno()
+        self.events: int = 0
+        self.has_ended: bool = False  # the peer sends nothing more
+        self.is_finished: bool = False  # the peer was told that it receives nothing more
+        self.sends_much: bool = False  # the last read brought more than a small message
+        self.rest: bytes = b""  # data that the socket has not accepted yet
+        self.room: int = READ_BYTES  # how much may be sent at once
+        self.since: float = 0.0  # when the socket last accepted some of ``rest``
 
     def ready(self, event: int) -> None:
         """Handle an event of the loop. Most are a small message that the other side takes at once:
@@ -233,11 +233,12 @@ class Relay:
     __slots__ = ("at", "client", "is_open", "loop", "on_end", "task")
 
     def __init__(self, client: Side, task: Side, on_end: Callable[[Relay], None]) -> None:
-        self.loop = client.loop
-        self.at = self.loop.now  # when a byte last came
-        self.on_end = on_end
-        self.is_open = True
-        self.client, self.task = client, task
+        self.loop: PollLoop = client.loop
+        self.at: float = self.loop.now  # when a byte last came
+        self.on_end: Callable[[Relay], None] = on_end
+        self.is_open: bool = True
+        self.client: Side = client
+        self.task: Side = task
         client.other, task.other = task, client
         for side in (client, task):
             side.relay = self

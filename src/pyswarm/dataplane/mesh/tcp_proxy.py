@@ -89,8 +89,8 @@ class TcpProxy:
         self.loop = loop
         self.around = around
         self.port = port
-        self.balancer = Balancer(rng=Rng(int.from_bytes(system_entropy(8), "big")))
-        self.forward = Forward("", "")
+        self.balancer: Balancer = Balancer(rng=Rng(int.from_bytes(system_entropy(8), "big")))
+        self.forward: Forward = Forward("", "")
         self.places: dict[str, Place] = {}  # task of this node → where it listens
         self.calls: dict[Call, None] = {}  # clients that wait for a task
         self.relays: dict[Relay, str] = {}  # joined connections → task
@@ -98,7 +98,7 @@ class TcpProxy:
         self._is_published = is_published
         """If not, a program of this host may have the port, and this is not reported."""
         self._listeners: list[socket.socket] = []
-        self.is_closed = False
+        self.is_closed: bool = False
         self._is_opening = False
         self._is_busy = False  # whether accepting pauses because CALLS_MAX clients wait
         self._expects_task = False
@@ -265,9 +265,9 @@ class Call:
     __slots__ = ("client", "deadline", "gate", "target", "tried")
 
     def __init__(self, gate: TcpProxy, client: socket.socket) -> None:
-        self.gate = gate
-        self.client = client
-        self.deadline = gate.loop.now + PATIENCE_S
+        self.gate: TcpProxy = gate
+        self.client: socket.socket = client
+        self.deadline: float = gate.loop.now + PATIENCE_S
         self.tried: dict[str, None] = {}
         self.target: Target | None = None
 

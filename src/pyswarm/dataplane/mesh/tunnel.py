@@ -20,6 +20,7 @@ from __future__ import annotations
 import ssl
 import struct
 from collections.abc import Callable
+from socket import socket
 
 import attrs
 import msgpack
@@ -87,14 +88,14 @@ class Tunnel:
         questions, and calls it with each new stream. ``on_closed`` is called once."""
         assert channel.tls is not None
         self.loop = loop
-        self.sock = channel.sock
+        self.sock: socket = channel.sock
         send_at_once(self.sock)
-        self.is_open = True
-        self.is_blocked = False  # whether the socket's buffer is full
+        self.is_open: bool = True
+        self.is_blocked: bool = False  # whether the socket's buffer is full
         self.streams: dict[int, Stream] = {}
         self.waiting: dict[Stream, None] = {}
         """Streams that have data to send while the tunnel is blocked."""
-        self.since = loop.now  # when its last stream ended
+        self.since: float = loop.now  # when its last stream ended
         self._on_asked, self._on_closed = on_asked, on_closed
         self._tls: ssl.SSLObject = channel.tls
         self._incoming, self._outgoing = channel.incoming, channel.outgoing
@@ -289,17 +290,18 @@ class Stream(Side):
 
     def __init__(self, tunnel: Tunnel, number: int) -> None:
         super().__init__(tunnel.loop, tunnel.sock, self._say)
-        self.tunnel, self.number = tunnel, number
+        self.tunnel: Tunnel = tunnel
+        self.number: int = number
         self.on_answer: Callable[[bool], None] = _ignore
         self.on_lost: Callable[[], None] = lambda: None
         """Called if the other end is lost before a relay has begun."""
         self.on_datagram: Callable[[bytes], None] | None = None
         """Set for a UDP flow, and called with each whole frame."""
-        self.room = FIRST_ROOM
+        self.room: int = FIRST_ROOM
         self._window = self._allowed = FIRST_ROOM  # the peer's window, and what is left of it
         self._part = b""
         self._is_lost = False
-        self.is_joined = False  # whether it is a side of a relay
+        self.is_joined: bool = False  # whether it is a side of a relay
 
     def put(self, data: Bytes) -> None:
         if self.rest or len(data) >= self.room or self.tunnel.is_blocked:

@@ -38,9 +38,9 @@ class Flow:
     __slots__ = ("at", "close", "early", "has_ended", "send", "target")
 
     def __init__(self, target: Target, at: float) -> None:
-        self.target = target
-        self.at = at
-        self.has_ended = False
+        self.target: Target = target
+        self.at: float = at
+        self.has_ended: bool = False
         self.early: list[bytes] = []
         self.send: Callable[[bytes], None] = self._keep
         self.close: Callable[[], None] = lambda: None
@@ -76,10 +76,10 @@ class DatagramGate:
         self.loop = loop
         self.around = around
         self.port = port
-        self.balancer = Balancer(rng=Rng(int.from_bytes(system_entropy(8), "big")))
-        self.forward = Forward("", "")
+        self.balancer: Balancer = Balancer(rng=Rng(int.from_bytes(system_entropy(8), "big")))
+        self.forward: Forward = Forward("", "")
         self.flows: dict[tuple[socket.socket, Address], Flow] = {}
-        self.is_closed = False
+        self.is_closed: bool = False
         self._hosts = hosts
         self._is_published = is_published
         self._sockets: list[socket.socket] = []

@@ -74,16 +74,16 @@ class Fabric:
         """Make the namespace. ``key`` is the node's private key, for encrypted networks."""
         self._key = key
         self._tunnels: tunnels.WireGuardInterface | None = None
-        self.host = namespaces.current()
+        self.host: int = namespaces.current()
         """The host's own namespace, in which VXLAN packets are sent and received."""
         namespaces.leave()
-        self.namespace = namespaces.current()
+        self.namespace: int = namespaces.current()
         namespaces.set_sysctls(SETTINGS)
-        self.links = IPRoute()
+        self.links: Any = IPRoute()
         self._on_host = self._links_in(self.host)
         self.links.link("set", index=1, state="up")
         filters.apply(filters.FABRIC)
-        self.pings = Pings()
+        self.pings: Pings = Pings()
         self._segments: dict[str, Segment] = {}
         self._indexes: dict[str, int] = {}
         self._mtus: dict[str, int] = {}

@@ -35,7 +35,7 @@ class Gateway:
 
     def __init__(self, fabric: Fabric, node_id: str) -> None:
         self._fabric = fabric
-        self.name = f"{filters.NAME}{crc32(node_id.encode()) & 0xFFFFFF:06x}"
+        self.name: str = f"{filters.NAME}{crc32(node_id.encode()) & 0xFFFFFF:06x}"
         self._left_out: dict[int, None] = {}
         fabric.add_bridge(BRIDGE)
         with namespaces.inside(fabric.host), IPRoute() as links:

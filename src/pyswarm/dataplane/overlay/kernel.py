@@ -12,6 +12,7 @@ from pyroute2.netlink.exceptions import NetlinkError
 from pyswarm.dataplane.overlay import namespaces
 from pyswarm.dataplane.overlay.fabric import Fabric, Plug
 from pyswarm.dataplane.overlay.gateway import Gateway
+from pyswarm.dataplane.overlay.pings import Pings
 from pyswarm.network.overlay import Rule, Segment, Tunnels
 
 P = ParamSpec("P")
@@ -38,7 +39,7 @@ class Kernel:
     @_refused
     def __init__(self, node_id: str, key: str) -> None:
         self._fabric = Fabric(key)
-        self.pings = self._fabric.pings
+        self.pings: Pings = self._fabric.pings
         try:
             self._gateway = Gateway(self._fabric, node_id)
         except BaseException:

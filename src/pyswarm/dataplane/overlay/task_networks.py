@@ -91,7 +91,7 @@ class TaskNetworks:
     """The overlay networks of one node's tasks."""
 
     def __init__(self, agent: Agent, view: NetworksView, observe: Observe) -> None:
-        self.is_on = False
+        self.is_on: bool = False
         self._view = view
         self.rules: dict[Subject, tuple[Rule, ...]] = {}  # the rules in force
         self._leaving: frozenset[str] = frozenset()

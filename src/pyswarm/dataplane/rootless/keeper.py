@@ -33,7 +33,7 @@ IP_FREEBIND = 15
 PACKET_BYTES_MAX = 1 << 17
 OWN = "/proc/self/ns/net"
 
-libc = ctypes.CDLL(None, use_errno=True)
+libc: ctypes.CDLL = ctypes.CDLL(None, use_errno=True)
 
 
 def call(result: int) -> None:

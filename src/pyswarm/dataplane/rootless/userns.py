@@ -30,7 +30,7 @@ from pyswarm.ipam import Subnet
 
 ENTER = ("unshare", "--user", "--map-current-user", "--keep-caps", "--net")
 
-STACKS = {
+STACKS: dict[str, tuple[str, ...]] = {
     "slirp4netns": ("--configure", "--mtu=65520", "--disable-host-loopback", "{pid}", "tap0"),
     "pasta": (
         *("--foreground", "--config-net", "--quiet", "--no-map-gw", "--ns-ifname=tap0"),
@@ -184,7 +184,7 @@ class UserNamespace:
     """The user namespace, its yard and its processes, which start when they are first needed."""
 
     def __init__(self) -> None:
-        self.owner = -1  # a descriptor of the user namespace
+        self.owner: int = -1  # a descriptor of the user namespace
         self._opening = Lock()
         self._asking = Lock(), Lock()
         self._lines: tuple[socket.socket, ...] = ()

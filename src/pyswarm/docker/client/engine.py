@@ -89,7 +89,7 @@ class EngineClient:
         self._oldest, self._newest = oldest, newest
         self._version = ""
         self._heard_at = 0.0
-        self.is_podman = False
+        self.is_podman: bool = False
         self.lacks: tuple[str, ...] = ()
         """The limits that the engine cannot set; known with its description."""
         self.api: tuple[int, ...] = ()

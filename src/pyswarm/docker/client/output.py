@@ -47,7 +47,7 @@ class Lines:
     def __init__(self, *, is_terminal: bool, is_raw: bool) -> None:
         self._is_terminal, self._is_raw = is_terminal, is_raw
         self._open: dict[Stream, tuple[str, bytes]] = {}
-        self.last = ""
+        self.last: str = ""
         self._count = 0  # of the frames with that time
         self.resume()
 

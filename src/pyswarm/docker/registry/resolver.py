@@ -20,7 +20,7 @@ from pyswarm.model.images import ImageReference
 from pyswarm.model.references import with_container
 from pyswarm.model.resources import Platform
 
-logger = logging.getLogger("pyswarm.images")
+logger: logging.Logger = logging.getLogger("pyswarm.images")
 
 WARNING = "warning"
 """The key, in the details of a resolver's error, of a text for the user that replaces the usual

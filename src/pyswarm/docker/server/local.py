@@ -52,7 +52,7 @@ class LocalNode:
         self._node = node
         self._executor = executor
         self._clock = clock
-        self.execs = Execs(executor, clock, entropy)
+        self.execs: Execs = Execs(executor, clock, entropy)
 
     async def answer(self, ask: operations.Local) -> Any:
         """Return the answer to ``ask``. Raises the executor's errors."""

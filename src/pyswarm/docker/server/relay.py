@@ -31,7 +31,7 @@ from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.ioutil.errorgroups import beside
 from pyswarm.ioutil.httpserver import CHUNK_BYTES, Respond, Stream, Streaming
 
-logger = logging.getLogger("pyswarm.api")
+logger: logging.Logger = logging.getLogger("pyswarm.api")
 
 SWARM = ("swarm", "nodes", "services", "tasks", "secrets", "configs")
 BOTH = ("_ping", "version", "info", "events", "networks")

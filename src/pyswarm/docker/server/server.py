@@ -48,7 +48,7 @@ from pyswarm.sdk.streams import Stream
 from pyswarm.sdk.swarm import replace_settings
 from pyswarm.version import version
 
-logger = logging.getLogger("pyswarm.api")
+logger: logging.Logger = logging.getLogger("pyswarm.api")
 
 
 class HostConfig(Protocol):
@@ -101,7 +101,7 @@ class Engine:
     ) -> None:
         self.host = host
         self.images = images
-        self.clock = clock or SystemClock()
+        self.clock: Clock = clock or SystemClock()
         self._rendered = Rendered()
         self._local = LocalNode(host.node, host.executor, self.clock)
         self._answers: dict[type, Callable[[Any], Awaitable[Any]]] = {

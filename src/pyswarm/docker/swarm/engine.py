@@ -58,7 +58,7 @@ class SwarmEngine:
     def __init__(self, address: EngineAddress) -> None:
         # Whole specs are written back, so the version must be one that has all their fields.
         newest = asked_version(os.environ)
-        self.client = EngineClient(address, oldest=OLDEST, newest=newest, keeps=True)
+        self.client: EngineClient = EngineClient(address, oldest=OLDEST, newest=newest, keeps=True)
         self._places = trio.CapacityLimiter(SLOW_MAX if address.is_slow else math.inf)
 
     @property

@@ -43,7 +43,7 @@ class ChangeWatcher:
         self._clock = clock
         self._mirror = mirror
         self._fetch = fetch
-        self.epoch = int.from_bytes(system_entropy(6), "big")
+        self.epoch: int = int.from_bytes(system_entropy(6), "big")
         """Identifies this connection, which counts the versions: those of another one mean nothing
         here."""
         self._events: dict[trio.Event, None] = {}

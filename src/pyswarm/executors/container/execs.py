@@ -21,7 +21,7 @@ from pyswarm.errors import SwarmError
 from pyswarm.ioutil.httpclient import CHUNK_BYTES
 from pyswarm.model.engine import Command
 
-logger = logging.getLogger("pyswarm.executor")
+logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 CANNOT_RUN, NOT_FOUND = 126, 127
 LOOK_FIRST_S, LOOK_MAX_S = 0.05, 1.0  # between two polls of a command without streams
@@ -52,7 +52,7 @@ class ContainerExecution:
     """Implements :class:`pyswarm.agent.abilities.Execution`."""
 
     def __init__(self, client: EngineClient, path: str, command: Command) -> None:
-        self.pid = 0
+        self.pid: int = 0
         self.exit_code: int | None = None
         self._client = client
         self._path = path

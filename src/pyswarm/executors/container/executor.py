@@ -59,7 +59,7 @@ from pyswarm.model.engine import Command, Image, Volume
 from pyswarm.model.objects import NodeDescription
 from pyswarm.model.resources import GenericResource
 
-logger = logging.getLogger("pyswarm.executor")
+logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 
 class ContainerExecutor:
@@ -80,7 +80,7 @@ class ContainerExecutor:
         memory_bytes: int | None = None,
         generic: Sequence[GenericResource] = (),
     ) -> None:
-        self.client = EngineClient(find_engine(engine))
+        self.client: EngineClient = EngineClient(find_engine(engine))
         self._wish = Overrides(hostname, dict(labels or {}), cpus, memory_bytes, tuple(generic))
         self._description: NodeDescription | None = None
         self._images = EngineImages(self.client)

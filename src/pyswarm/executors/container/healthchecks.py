@@ -25,7 +25,7 @@ from pyswarm.agent.health import (
 from pyswarm.docker.client.engine import EngineClient, fields, items
 from pyswarm.errors import SwarmError, Unavailable
 
-logger = logging.getLogger("pyswarm.executor")
+logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 NANO = 1_000_000_000
 

@@ -22,7 +22,7 @@ from pyswarm.model.engine import Image
 from pyswarm.model.images import ImageReference
 from pyswarm.model.specs import Healthcheck
 
-logger = logging.getLogger("pyswarm.executor")
+logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 NANO = 1_000_000_000
 

@@ -16,7 +16,7 @@ from pyswarm.errors import SwarmError
 from pyswarm.executors.container.mutations import delete
 from pyswarm.executors.container.ownership import NODE_LABEL, abandoned, is_abandoned
 
-logger = logging.getLogger("pyswarm.executor")
+logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 LATE_S = 10.0  # how long a starting node waits for the engine's list of containers
 

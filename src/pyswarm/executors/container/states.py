@@ -65,7 +65,7 @@ def engine_errors(kind: type[TaskRejected] | type[TaskFailed]) -> Iterator[None]
 
 READ_ALL, SIZE = 3, 10  # actions of syslog(2)
 
-libc = ctypes.CDLL(None)
+libc: ctypes.CDLL = ctypes.CDLL(None)
 
 
 def had_no_memory(container_id: str) -> bool:

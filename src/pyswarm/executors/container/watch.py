@@ -18,7 +18,7 @@ from pyswarm.errors import SwarmError
 from pyswarm.executors.container.leftovers import Leftovers
 from pyswarm.ioutil.errorgroups import beside
 
-logger = logging.getLogger("pyswarm.executor")
+logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 RETRY_FIRST_S, RETRY_MAX_S = 0.1, 2.0
 """Pause before the stream is opened again: an engine that restarts takes some seconds."""

@@ -77,7 +77,7 @@ class Execution:
     """One command, from its creation until no client needs it."""
 
     def __init__(self, command: Command) -> None:
-        self.pid = 0
+        self.pid: int = 0
         self.exit_code: int | None = None
         self._forked = trio.Event()
         self._ended = trio.Event()

@@ -124,7 +124,7 @@ class Launcher:
     def __init__(self, python: str) -> None:
         self._python = python
         self._zygote: Zygote | None = None
-        self.thread = OwnThread("pyswarm launcher")
+        self.thread: OwnThread = OwnThread("pyswarm launcher")
 
     async def start(
         self, frame: bytes, given: Sequence[int] = ()

@@ -51,7 +51,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-libc = ctypes.CDLL(None, use_errno=True)
+libc: ctypes.CDLL = ctypes.CDLL(None, use_errno=True)
 
 
 class Problem(Exception):
@@ -91,7 +91,7 @@ class _Tree:
         self.staging = staging
         self.own: list[str] = []  # where a missing target may be created: newest last
         self.covers: list[str] = []
-        self.count = 0
+        self.count: int = 0
 
     def stage(self, options: str) -> str:
         """Create a directory in memory outside of the task's tree."""

@@ -120,12 +120,12 @@ class Supervised:
         self._ended = trio.Event()
         self._news = trio.Event()
         self.supervisor_pid = pid
-        self.pid = 0
+        self.pid: int = 0
         self.exited: Exited | None = None
         self._error: TaskFailed | None = None
         self._probes: dict[int, _Probe] = {}
         self._probed = 0
-        self.probe_output = ""  # the end of what the last health check printed
+        self.probe_output: str = ""  # the end of what the last health check printed
         self._executions: dict[int, Execution] = {}
         self._executed = 0
         self._program = ""

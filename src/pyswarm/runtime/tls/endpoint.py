@@ -74,13 +74,13 @@ class PeerLink:
     __slots__ = ("addr", "connection", "dialing", "failures", "node_id", "queue", "retry_at")
 
     def __init__(self, node_id: str, addr: str) -> None:
-        self.node_id = node_id
-        self.addr = addr
-        self.queue = SendQueue()
+        self.node_id: str = node_id
+        self.addr: str = addr
+        self.queue: SendQueue = SendQueue()
         self.connection: Connection | None = None
-        self.dialing = False
-        self.failures = 0
-        self.retry_at = 0.0
+        self.dialing: bool = False
+        self.failures: int = 0
+        self.retry_at: float = 0.0
 
     @property
     def is_idle(self) -> bool:

@@ -100,7 +100,7 @@ class SendQueue:
     """The queue of one connection, by lane."""
 
     def __init__(self, limit: int = QUEUE_BYTES_MAX) -> None:
-        self.waiting_bytes = 0
+        self.waiting_bytes: int = 0
         self._limit = limit
         self._lanes: list[deque[bytes]] = [deque() for _ in Lane]
         self._sent = [0] * _LANES  # how much of each lane's first message is sent

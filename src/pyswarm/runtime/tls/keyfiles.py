@@ -117,8 +117,8 @@ class CertificateFiles:
     """Stores credentials in the files that this module's docstring describes."""
 
     def __init__(self, directory: FileDirectory) -> None:
-        self.path = directory.path / DIRECTORY
-        self.was_laid_open = False
+        self.path: Path = directory.path / DIRECTORY
+        self.was_laid_open: bool = False
         self._ring = directory.ring
         self._state = directory.state
         self._files = SystemFiles()

@@ -97,7 +97,7 @@ class NodeNetwork:
     ) -> None:
         self.external_ca = external_ca
         self.listen = listen
-        self.advertised = str(advertised)
+        self.advertised: str = str(advertised)
         self.credentials: Credentials | None = None
         self.endpoint: TlsEndpoint | None = None
         self._listener = listener

@@ -88,13 +88,13 @@ class CertificateWorkload(MemberWorkload):
 
     def __init__(self, world: World, rng: Rng, *, every_s: float = 1.0) -> None:
         super().__init__(world, rng, every_s=every_s * world.pace)
-        self.certificates = Certificates(world, first_root("root 0"))
+        self.certificates: Certificates = Certificates(world, first_root("root 0"))
         self._is_year = world.pace > 1.0
         self._roots = 0
         self._known: Store | None = None
         """The newest store at the last check: all managers may be down for a while."""
         self._heard: list[Violation] = []
-        self.expired = 0  # hosts that were off for longer than their certificate lasted
+        self.expired: int = 0  # hosts that were off for longer than their certificate lasted
         self._due: dict[str, float] = {}
         """Host → since when its certificate is due for renewal and nothing prevents that."""
 
@@ -282,4 +282,4 @@ class CertificateWorkload(MemberWorkload):
 class RotationWorkload(CertificateWorkload):
     """Rotations only: no history lasts a year."""
 
-    years = 0.0
+    years: float = 0.0

@@ -124,7 +124,7 @@ class Workload:
         self.every_s = every_s
         self._names = 0
         self._stopped = False
-        self.asked = 0
+        self.asked: int = 0
         self.confirmed: list[tuple[str, str, int]] = []
         """(kind, id, version) of the objects that successful requests returned."""
         self.refused: dict[str, int] = {}  # how often each error code was the answer

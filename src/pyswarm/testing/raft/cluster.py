@@ -63,7 +63,7 @@ class LocalRaft:
         **settings: int | bool,
     ) -> None:
         """Found a cluster of ``voters`` and ``learners``; ``settings`` are RaftConfig's."""
-        self.counts_starts = bool(counts_starts)
+        self.counts_starts: bool = bool(counts_starts)
         self.settings = settings
         self.nodes: dict[MemberID, LocalMember] = {}
         self.messages: list[Message] = []
@@ -71,7 +71,7 @@ class LocalRaft:
         self.on_ready: Callable[[MemberID, Ready], None] = lambda id, ready: None
         count = voters + learners
         members = tuple(Member(id, voter=id <= voters) for id in range(1, count + 1))
-        self.founders = Configuration(members, count + 1, EPOCH)
+        self.founders: Configuration = Configuration(members, count + 1, EPOCH)
         for member in members:
             self.add(member.id)
 

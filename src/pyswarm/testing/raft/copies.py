@@ -23,7 +23,7 @@ class OldCopies:
     """The copies of all disks, and the host that was started from one."""
 
     def __init__(self) -> None:
-        self.steady_until = 0
+        self.steady_until: int = 0
         self.returned: RaftHost | None = None
         self._copies: dict[MemberID, list[StoredLog]] = {}
 

@@ -96,8 +96,8 @@ class RaftHost:
         self.life = 0  # counts restarts, so that events of an earlier life are ignored
         self.value: object = None
         self.log: list[bytes] = []
-        self.applied = 0
-        self.compacted = 0
+        self.applied: int = 0
+        self.compacted: int = 0
         self.writes: dict[int, Waiting] = {}
         self.reads: dict[int, Waiting] = {}
         self.role = Role.FOLLOWER

@@ -89,8 +89,8 @@ class Words:
     All methods raise ``ScriptError`` for invalid arguments."""
 
     def __init__(self, words: Sequence[str], members: Container[MemberID]) -> None:
-        self.plain = [word for word in words if "=" not in word]
-        self.named = dict(word.split("=", 1) for word in words if "=" in word)
+        self.plain: list[str] = [word for word in words if "=" not in word]
+        self.named: dict[str, str] = dict(word.split("=", 1) for word in words if "=" in word)
         self._members = members
 
     def ids(self) -> list[MemberID]:
@@ -139,7 +139,7 @@ class Script:
     """Runs commands, and collects their output."""
 
     def __init__(self) -> None:
-        self.cluster = LocalRaft(0)
+        self.cluster: LocalRaft = LocalRaft(0)
         self.cluster.nodes.clear()
         self.roles: dict[MemberID, tuple[Role, int]] = {}
         self.out: list[str] = []

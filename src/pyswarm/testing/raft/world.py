@@ -47,29 +47,33 @@ class RaftWorld:
         self, seed: int, *, members: int, faults: Faults | None, lease_reads: bool | None
     ) -> None:
         self.seed = seed
-        self.root = Rng(seed)
-        self.rng = self.root.child("faults")
-        self.faults = faults or Faults.drawn(self.root.child("mix"))
-        self.steady_faults = self.faults.calm
-        self.network = SimulatedNetwork(self.faults.network, self.root.child("net"))
-        self.lease_reads = self.rng.chance(0.3) if lease_reads is None else lease_reads
+        self.root: Rng = Rng(seed)
+        self.rng: Rng = self.root.child("faults")
+        self.faults: Faults = faults or Faults.drawn(self.root.child("mix"))
+        self.steady_faults: Faults = self.faults.calm
+        self.network: SimulatedNetwork = SimulatedNetwork(
+            self.faults.network, self.root.child("net")
+        )
+        self.lease_reads: bool = self.rng.chance(0.3) if lease_reads is None else lease_reads
         self.append_bytes = self.root.child("appends").choice((1, 200))
         """With 1, each entry is sent alone, so that followers may have only some of a leader's."""
         self.heartbeat_ticks = self.root.child("heartbeats").choice((1, 3, 3))
         """Shorter timeouts give a history more leaders."""
-        self.now = 0
+        self.now: int = 0
         self.calm = False
         self.events: list[tuple[int, int, Callable[[], None]]] = []
-        self.sequence = 0
+        self.sequence: int = 0
         self.history: list[Operation] = []
-        self.next_value = 0
-        self.next_ctx = 0
-        self.trace = hashlib.sha256()
+        self.next_value: int = 0
+        self.next_ctx: int = 0
+        self.trace: hashlib._Hash = hashlib.sha256()
         self.stats: dict[str, int] = {}
-        self.checkers = Checkers()
-        self.copies = OldCopies()
+        self.checkers: Checkers = Checkers()
+        self.copies: OldCopies = OldCopies()
         ids = range(1, members + 1)
-        self.founders = Configuration(tuple(Member(id) for id in ids), members + 1, EPOCH)
+        self.founders: Configuration = Configuration(
+            tuple(Member(id) for id in ids), members + 1, EPOCH
+        )
         self.hosts: dict[MemberID, RaftHost] = {}
         for id in ids:
             self.add_host(id)

@@ -61,7 +61,7 @@ class Mirror:
     """The swarm as the engine last described it."""
 
     def __init__(self) -> None:
-        self.store = Store()
+        self.store: Store = Store()
         self.unread: dict[str, str] = {}
         """Objects that could not be read, by kind and id, with the reason: they are left out."""
         self._said: dict[str, dict[str, Json]] = {kind: {} for kind in ALL_KINDS}

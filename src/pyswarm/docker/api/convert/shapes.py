@@ -51,7 +51,7 @@ FLOAT32 = Named("float32", FLOAT)
 FILE_MODE = Named("fs.FileMode", UINT32)
 STRINGS = List(STRING)
 STRING_MAP = Map(STRING)
-ANNOTATIONS = {"Name": STRING, "Labels": STRING_MAP}
+ANNOTATIONS: dict[str, JsonType] = {"Name": STRING, "Labels": STRING_MAP}
 DRIVER = Struct("swarm.Driver", Name=STRING, Options=STRING_MAP)
 
 
