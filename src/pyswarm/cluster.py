@@ -5,21 +5,22 @@
 directory. The swarm's objects are attributes (``cluster.services``) with methods of their own, and
 each method here is one call into :mod:`pyswarm.sdk`, which does the work.
 
-Leaving the block stops this node; it stays a member of its swarm (``await cluster.leave()`` ends
-its membership). All arguments are keyword-only and checked at once. Errors are those of
-:mod:`pyswarm.errors`.
+It works under asyncio and trio. Leaving the block stops this node, which stays a member of its
+swarm until ``await cluster.leave()``. Without a block, use ``await Cluster.init().start()`` and
+``await cluster.aclose()``. Errors are those of :mod:`pyswarm.errors`.
 """
 
 from __future__ import annotations
 
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from pyswarm import sdk
 from pyswarm.daemon import HostVerbs, remote
 from pyswarm.docker import swarm as docker
+from pyswarm.ioutil.startable import Closeable, Startable
 from pyswarm.model import Availability, Role, Swarm
 from pyswarm.scheduler import Filter, Strategy
 from pyswarm.sdk import (
@@ -40,9 +41,10 @@ from pyswarm.sdk import (
     resolution,
     scaling,
 )
+from pyswarm.sdk.operations import ApiObject, reads, streams, writes
 from pyswarm.sdk.rebalancing import Rebalanced, rebalanced
 from pyswarm.sdk.scaling import Load as Load, by_cpu as by_cpu
-from pyswarm.sdk.startup import GuardedContext
+from pyswarm.sdk.startup import running
 
 if TYPE_CHECKING:
     from pyswarm.web import Page
@@ -50,8 +52,14 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class Cluster:
+async def _absolute_path(_: Cluster, arguments: dict[str, Any]) -> None:
+    arguments["path"] = os.path.abspath(arguments["path"])  # noqa: ASYNC240 - looks at no file
+
+
+class Cluster(ApiObject, Closeable, target="cluster"):
     """One node of a swarm, and through it the swarm. The class methods create it."""
+
+    _member: sdk.Member
 
     def __init__(self, member: sdk.Member) -> None:
         self._member = member
@@ -89,7 +97,7 @@ class Cluster:
         filters: Sequence[Filter] | None = None,
         root_cert: authority.Pem | None = None,
         root_key: authority.Pem | None = None,
-    ) -> AbstractAsyncContextManager[Cluster]:
+    ) -> Startable[Cluster]:
         """Found a swarm; this node is its first manager, and leads when the block begins.
 
         ``state_dir`` None keeps everything in memory. ``network`` connects nodes of one process
@@ -122,7 +130,7 @@ class Cluster:
     @classmethod
     def join(
         cls, remote_addrs: str | Sequence[str], token: str, **options: Any
-    ) -> AbstractAsyncContextManager[Cluster]:
+    ) -> Startable[Cluster]:
         """Join the swarm whose managers listen at ``remote_addrs``; the token decides the role.
 
         Options as in :meth:`init`, without pools; ``network`` is needed. The block begins when the
@@ -141,7 +149,7 @@ class Cluster:
         unlock_key: str | None = None,
         force_new_cluster: bool = False,
         **options: Any,
-    ) -> AbstractAsyncContextManager[Cluster]:
+    ) -> Startable[Cluster]:
         """Restart the node whose state is in ``state_dir``; options as in :meth:`join`.
 
         If the swarm's managers were locked when this node last ran, ``unlock_key`` is the key of
@@ -166,7 +174,7 @@ class Cluster:
         autolock: bool = False,
         unlock_key: str | None = None,
         **options: Any,
-    ) -> AbstractAsyncContextManager[Cluster]:
+    ) -> Startable[Cluster]:
         """Restart the node of the directory, or found a swarm if it holds none."""
         settings = sdk.settings({**options, "state_dir": state_dir})
         swarm = sdk.new_swarm(
@@ -182,7 +190,7 @@ class Cluster:
         *,
         write: bool | None = None,
         certificates: str | os.PathLike[str] | None = None,
-    ) -> AbstractAsyncContextManager[Cluster]:
+    ) -> Startable[Cluster]:
         """Connect to a swarm that another process runs: pyswarm's daemon, or Docker.
 
         ``url`` is ``unix:///path`` of a daemon's control socket (see docs/daemon.md) or of a Docker
@@ -196,7 +204,7 @@ class Cluster:
         if nothing answers, and ``FailedPrecondition`` or ``Locked`` if what answers is not a
         running manager (:class:`Daemon` can make pyswarm's daemon one).
         """
-        return GuardedContext("Cluster", cls._connected(url, write, certificates))
+        return Startable("Cluster", cls._connected(url, write, certificates))
 
     @classmethod
     @asynccontextmanager
@@ -211,24 +219,26 @@ class Cluster:
             async with docker.docker_swarm(cls, engine, write=bool(write)) as cluster:
                 yield cluster
             return
-        async with remote.open_connection(url, write=write is not False) as line:
-            cluster = remote.cluster_over(cls, line)
-            if not line.is_in_swarm:
+        async with remote.open_connection(url, write=write is not False) as connection:
+            cluster = cls(connection.as_member())
+            if not connection.is_in_swarm:
                 await cluster.status()  # raises why
             yield cluster
 
     @classmethod
     def _enter(
         cls, settings: sdk.Settings, prepare: sdk.Prepare, wait: sdk.Wait
-    ) -> AbstractAsyncContextManager[Cluster]:
-        return GuardedContext("Cluster", cls._entered(settings, prepare, wait))
+    ) -> Startable[Cluster]:
+        return Startable(
+            "Cluster", cls._entered(settings, prepare, wait), own_thread=settings.own_thread
+        )
 
     @classmethod
     @asynccontextmanager
     async def _entered(
         cls, settings: sdk.Settings, prepare: sdk.Prepare, wait: sdk.Wait
     ) -> AsyncIterator[Cluster]:
-        async with sdk.entered(settings, prepare, wait) as member:
+        async with running(settings, prepare, wait) as member:
             yield cls(member)
 
     # -- this node
@@ -258,22 +268,27 @@ class Cluster:
         """This node, as the swarm last described it."""
         return sdk.own_node(self._member)
 
+    @reads(on_workers=True)
     async def status(self) -> sdk.Status:
         """Return this node's view of itself and the swarm, without waiting; on workers too."""
         return await sdk.status(self._member)
 
+    @reads(on_workers=True)
     async def wait_ready(self, *, timeout: float | None = None) -> None:
         """Wait until there is a leader and this node is ready. Raises ``DeadlineExceeded``."""
         await sdk.wait_ready(self._member, timeout)
 
+    @reads(on_workers=True)
     async def wait_stopped(self) -> str:
         """Wait until the node has stopped by itself (left, or removed); return the reason."""
         return await self._member.wait_stopped()
 
+    @writes
     async def leave(self, *, force: bool = False) -> None:
         """Leave the swarm; the node stops and forgets it. A manager needs ``force``."""
         await sdk.leave(self._member, force=force)
 
+    @writes
     async def crash(self) -> None:
         """Stop this node and its tasks at once, as if its process had died, to test failures. Its
         state directory can be opened again."""
@@ -281,28 +296,34 @@ class Cluster:
 
     # -- the swarm
 
+    @reads
     async def swarm(self) -> Swarm:
         """Return the swarm's own object: settings and pools, without keys and tokens."""
         return await sdk.swarm_object(self._member)
 
+    @reads
     async def join_token(self, role: Role | str = "worker") -> str:
         """Return the token that admits ``"worker"`` or ``"manager"`` nodes. It is a secret."""
         return await sdk.join_token(self._member, role)
 
+    @writes
     async def rotate_join_token(self, role: Role | str = "worker") -> str:
         """Replace the token and return the new one; the old one admits no more nodes."""
         return await sdk.rotate_join_token(self._member, role)
 
+    @reads
     async def unlock_key(self) -> str:
         """Return the key that unlocks a restarted manager while autolock is on, ``SWMKEY-1-…``; ""
         while it is off. Keep it outside the swarm, and handle it like a password."""
         return await sdk.unlock_key(self._member)
 
+    @writes
     async def rotate_unlock_key(self) -> str:
         """Replace the unlock key and return the new one; "" while autolock is off. A manager that
         is down now needs the previous key to restart."""
         return await sdk.rotate_unlock_key(self._member)
 
+    @writes
     async def rotate_ca(
         self,
         *,
@@ -320,16 +341,19 @@ class Cluster:
         """
         return await authority.rotate_ca(self._member, cert, key, cross_signed)
 
+    @reads
     async def ca_rotation(self) -> authority.RotationProgress:
         """Return the progress of the root's rotation; ``is_done`` is true if there is none."""
         return await authority.rotation_progress(self._member)
 
+    @writes
     async def update(self, **settings: Any) -> Swarm:
         """Change settings: ``autolock``, ``labels``, ``task_history_retention_limit``,
         ``heartbeat_period`` (seconds), ``default_log_driver``, ``node_cert_expiry`` (seconds),
         ``snapshot_interval``, ``keep_old_snapshots``, ``log_entries_for_slow_followers``."""
         return await sdk.update(self._member, settings)
 
+    @writes(prepare=_absolute_path)
     async def backup(self, path: str | os.PathLike[str], *, stale: bool = False) -> sdk.Backup:
         """Write a backup of the swarm to the new directory ``path``, from this running manager: all
         that was settled at the time of the call (with ``stale``, as far as this member knows, which
@@ -341,6 +365,7 @@ class Cluster:
         """
         return await sdk.backup(self._member, path, stale=stale)
 
+    @reads
     async def resolve(self, name: str) -> resolution.Resolved:
         """Return the addresses of a service, alias or task, as DNS gives them on its network.
 
@@ -349,6 +374,7 @@ class Cluster:
         """
         return await resolution.resolve(self._member, name)
 
+    @streams
     def events(
         self, after: sdk.After = None, *, kinds: Collection[str] | None = None
     ) -> sdk.Stream[sdk.Event]:
@@ -367,7 +393,7 @@ class Cluster:
         *,
         token: str | None = None,
         certificate: tuple[sdk.StateDir, sdk.StateDir] | None = None,
-    ) -> AbstractAsyncContextManager[Page]:
+    ) -> Startable[Page]:
         """Serve a page that shows the swarm in a browser, for the duration of the block:
         ``async with cluster.web() as page: print(page.url)``. Needs the extra ``web``.
 
@@ -376,7 +402,7 @@ class Cluster:
         address contains a secret ``token``. See docs/web.md. Raises ``InvalidArgument``,
         ``AlreadyExists`` and ``Unavailable`` for the address.
         """
-        return GuardedContext("Page", self._served(address, token, certificate))
+        return Startable("Page", self._served(address, token, certificate), self._member.loop)
 
     @asynccontextmanager
     async def _served(
@@ -397,7 +423,7 @@ class Cluster:
         max: int,
         cooldown: float | str = 60.0,
         every: float | str = 15.0,
-    ) -> AbstractAsyncContextManager[scaling.Autoscaler]:
+    ) -> Startable[scaling.Autoscaler]:
         """Scale a service by a rule, for the duration of the block:
         ``async with cluster.autoscale("web", rule, max=10):``.
 
@@ -408,7 +434,8 @@ class Cluster:
         change with its reason. If the rule raises, this is logged and the service stays as it is.
         """
         how = scaling.Scaling(rule, min, max, cooldown, every)
-        return GuardedContext("Autoscaler", scaling.autoscaled(self.services, service, how))
+        block = scaling.autoscaled(self.services, service, how)
+        return Startable("Autoscaler", block, self._member.loop)
 
     def collector(self) -> Any:
         """Return a collector of this node's metrics for a program's own ``prometheus_client``
@@ -421,6 +448,7 @@ class Cluster:
 
         return collector(self._member)
 
+    @reads
     async def plan(
         self,
         change: sdk.Hypothesis | Sequence[sdk.Hypothesis] = (),
@@ -440,6 +468,7 @@ class Cluster:
         changes = sdk.hypotheses(change, drain=drain, lose=lose, scale=scale, remove=remove)
         return await sdk.plan(self._member, changes)
 
+    @writes
     async def rebalance(
         self,
         services: str | Sequence[str] | None = None,
@@ -458,11 +487,13 @@ class Cluster:
         """
         return await rebalanced(self._member, services, max_moves, dry_run=dry_run, timeout=timeout)
 
+    @reads
     async def explain(self, what: Any) -> Any:
         """Explain why a task (a handle, a ``Task``, an id) is on its node or has none. For a
         service (also by name), return one :class:`Explanation` for each task it wants."""
         return await sdk.explain(self._member, what)
 
+    @reads
     async def check(self) -> list[sdk.Violation]:
         """Return the invariants that the swarm's state breaks; each is a bug of pyswarm."""
         return await sdk.check(self._member)
@@ -471,7 +502,7 @@ class Cluster:
         return f"<Cluster node={self.node_id} addr={self.addr}>"
 
 
-class Daemon(HostVerbs):
+class Daemon(HostVerbs, Closeable):
     """A daemon, in a swarm or not: ``async with Daemon.connect("unix:///…/control.sock")``.
 
     ``cluster`` is the handle on its swarm, as :meth:`Cluster.connect` returns it. While the daemon
@@ -481,22 +512,23 @@ class Daemon(HostVerbs):
     cluster: Cluster
 
     @classmethod
-    def connect(cls, url: str | os.PathLike[str]) -> AbstractAsyncContextManager[Daemon]:
+    def connect(cls, url: str | os.PathLike[str]) -> Startable[Daemon]:
         """Connect to the daemon at the control socket ``unix:///path``. Raises ``Unavailable``."""
-        return GuardedContext("Daemon", cls._connected(url))
+        return Startable("Daemon", cls._connected(url))
 
     @classmethod
     @asynccontextmanager
     async def _connected(cls, url: str | os.PathLike[str]) -> AsyncIterator[Daemon]:
-        async with remote.open_connection(url) as line:
-            daemon = remote.daemon_over(cls, line)
-            daemon.cluster = remote.cluster_over(Cluster, line)
+        async with remote.open_connection(url) as connection:
+            daemon = cls.__new__(cls)  # the constructor is for the daemon's own process
+            daemon._member, daemon.cluster = connection, Cluster(connection.as_member())
             yield daemon
 
 
 async def run_in_asyncio(main: Callable[..., Awaitable[T]], *args: Any) -> T:
     """Run ``await main(*args)``, a trio function, inside a running asyncio program.
 
+    ``Cluster`` works under asyncio without this; it is for code that is written for trio.
     trio runs as a guest of asyncio's loop, in the same thread. Cancelling the asyncio task cancels
     ``main``, and waits for it.
     """

@@ -85,6 +85,10 @@ class FailedPrecondition(SwarmError):
     code = "failed_precondition"
 
 
+class NotStarted(FailedPrecondition, AttributeError):
+    """A cluster was used before ``async with``, ``with`` or ``start()`` started it."""
+
+
 class OutOfSequence(SwarmError):
     """The object has changed since the caller read it: read it again and retry."""
 

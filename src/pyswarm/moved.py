@@ -139,7 +139,7 @@ MODULES = {
     "runtime.front.logbroker": "runtime.log_broker",
     "runtime.front.logdesk": "runtime.log_broker",
     "runtime.front.logstatus": "sdk.raft_status",
-    "runtime.front.loops": "runtime.loops",
+    "runtime.front.loops": "ioutil.loops",
     "runtime.front.options": "sdk.logs",
     "runtime.front.pinning": "sdk.pinning",
     "runtime.front.places": "runtime.location",

@@ -13,15 +13,14 @@ from collections.abc import Iterator
 import click
 
 from pyswarm import Cluster, ProcessExecutor
+from pyswarm.cli.commands import pyswarm
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.routes import TABLES, request_of, route
 from pyswarm.docker.api.versions import MIN_VERSION, version_text
-from pyswarm.cli.commands import pyswarm
 from pyswarm.errors import SwarmError
 from pyswarm.model import GenericResource
 from pyswarm.node import lookup
-from pyswarm.daemon import HostVerbs
-from pyswarm.daemon.rpc_methods import CLUSTER, COLLECTIONS, DAEMON, HANDLES, verbs_of
+from pyswarm.sdk.operations import TARGETS, remote_methods
 from pyswarm.store import Store
 from released import surface
 
@@ -133,10 +132,10 @@ def unknown(line: str) -> str:
 
 def verbs() -> Iterator[str]:
     """Stubs: a class for each target, with its verbs. A client may be older than the daemon."""
-    targets = {DAEMON: HostVerbs, CLUSTER: Cluster, **COLLECTIONS, **HANDLES}
-    for target, cls in targets.items():
+    for target, cls in TARGETS.items():
         yield f"class {target}:"
-        yield from (f"    {surface.function(*one)}" for one in sorted(verbs_of(cls).items()))
+        for name, operation in sorted(remote_methods(cls).items()):
+            yield f"    {surface.function(name, operation.function)}"
 
 
 # -- tasks

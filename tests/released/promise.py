@@ -82,6 +82,8 @@ def by_griffe(then: Any, now: Any) -> Iterator[str]:
         value = one.old_value or one.new_value
         place, change = "", ""
         if isinstance(value, griffe.Parameter):
+            if value.kind is griffe.ParameterKind.var_keyword and "blocking" in one.obj.path:
+                continue  # it passed its keywords on to the async method, which is compared too
             place = f"({value.name})"
             if one.kind is griffe.BreakageKind.PARAMETER_CHANGED_DEFAULT:
                 change = f": {one.old_value.default} -> {one.new_value.default}"

@@ -80,7 +80,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "web": FACADE | {"daemon", "cryptography", "prometheus_client"},
     "daemon": FACADE | {"docker.registry", "docker.server", "storage", "web"},
     "cluster": FACADE | {"daemon", "docker.swarm", "web"},
-    "blocking": VOCABULARY | {"cluster", "model", "trio"},
+    "blocking": {"cluster", "ioutil", "sdk"},
     "testing": None,
     "cli": None,
     "__main__": {"cli"},

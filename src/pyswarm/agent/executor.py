@@ -87,6 +87,11 @@ def drop_line(line: str) -> None:
     """Discard a line: the default of :attr:`TaskContext.log` and :attr:`TaskContext.progress`."""
 
 
+def _never(seconds: float | None) -> bool:
+    """Return at once: only tasks that are functions can wait for a request to stop."""
+    return False
+
+
 @attrs.frozen
 class TaskContext:
     """One task, as an executor sees it.
@@ -118,6 +123,9 @@ class TaskContext:
     None if the task shares the host's network."""
     wants_host_network: bool = False
     """Whether the service asks for the host's network, on a node where tasks have their own."""
+    wait_stop: Callable[[float | None], bool] = attrs.field(default=_never, repr=False, eq=False)
+    """For a task that is a plain function: blocks for that many seconds (None: without limit) or
+    until the task is asked to stop, and returns whether it was. ``while not task.wait_stop(1):``"""
 
     def on_host(self) -> TaskContext:
         """Return the same task for an executor without networks: its environment names an address

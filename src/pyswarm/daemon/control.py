@@ -28,13 +28,14 @@ from pyswarm.daemon.frames import (
 )
 from pyswarm.daemon.host import Host
 from pyswarm.daemon.listener import Address, SocketStream, accept_all, listening
-from pyswarm.daemon.rpc_methods import CLUSTER, COLLECTIONS, DAEMON, HANDLES, HostVerbs, verbs_of
+from pyswarm.daemon.rpc_methods import HostVerbs
 from pyswarm.daemon.wire import Wire, encode_error
 from pyswarm.errors import Internal, InvalidArgument, ResourceExhausted, SwarmError
 from pyswarm.ioutil.errorgroups import leaves
 from pyswarm.ioutil.observe import log_event
 from pyswarm.model import Node
 from pyswarm.sdk.handles import Handle
+from pyswarm.sdk.operations import TARGETS, has_state, remote_methods
 
 CONNECTIONS_MAX = 32  # further ones wait until one ends; the clients are people and scripts
 CALLS_MAX = 64  # calls and streams under way on one connection
@@ -44,6 +45,8 @@ ITEMS_MAX = 500
 
 GONE = (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError)
 """The errors by which a connection ends that the client did not close."""
+
+OTHER_VERSION = "the daemon may be of another version than this client"
 
 MakeCluster = Callable[[sdk.Member], Any]
 """Creates a member's ``pyswarm.Cluster``. It is passed in: this package must not import it."""
@@ -155,7 +158,7 @@ class _Client:
             async with self._writing:
                 await self._frames.write(answer)
 
-    # -- verbs
+    # -- methods
 
     async def _refuse(self, number: int, *rest: Any) -> list[Any]:
         raise ResourceExhausted(
@@ -167,7 +170,7 @@ class _Client:
     async def _call(
         self, number: int, target: Any, verb: Any, own: Any, args: Any, kwargs: Any
     ) -> list[Any]:
-        thing, method = self._meant(target, verb, own)
+        thing, method = self._resolve(target, verb, own)
         value = await method(*self._wire.decode(args), **self._wire.decode(kwargs))
         state = self._wire.encode(thing) if isinstance(thing, Handle) else None
         return [await self._encoded(value), state, self._news()]
@@ -180,7 +183,7 @@ class _Client:
         """
         try:
             target, verb, own, args, kwargs = question
-            _, method = self._meant(target, verb, own)
+            _, method = self._resolve(target, verb, own)
             stream = method(*self._wire.decode(args), **self._wire.decode(kwargs))
             if not isinstance(stream, sdk.Stream):
                 raise InvalidArgument(f"{target}.{verb} gives no stream")
@@ -204,40 +207,33 @@ class _Client:
             return [None]
         return [[self._wire.encode(item) for item in items]]
 
-    def _meant(self, target: Any, verb: Any, own: Any) -> tuple[Any, Callable[..., Any]]:
-        """Return the object that a verb is called on, and its method. Raises ``InvalidArgument`` if
-        either is unknown, and the reason if this node cannot answer for the swarm.
-        """
-        thing: Any
-        if target == DAEMON:
+    def _resolve(self, target: Any, name: Any, own: Any) -> tuple[Any, Callable[..., Any]]:
+        """Return the object that a method is called on, and the method. Raises ``InvalidArgument``
+        if either is unknown, and the reason if this node cannot answer for the swarm."""
+        if (target, name) == ("cluster", "leave"):
+            target = "daemon"  # the host leaves, as it also wipes the disk
+        cls: Any = TARGETS.get(target)
+        if cls is None:
+            raise InvalidArgument(f"there is no {target!r} here", hint=OTHER_VERSION)
+        operation = remote_methods(cls).get(name)
+        if operation is None:
+            raise InvalidArgument(f"{target} has no method {name!r} here", hint=OTHER_VERSION)
+        if cls is HostVerbs:
             thing = self._verbs
-        elif target == CLUSTER and verb == "leave":
-            thing = self._verbs  # the host leaves, as it also wipes the disk
-        elif target in HANDLES:
+        elif has_state(cls):
             thing = self._wire.decode(own)
-            if not isinstance(thing, HANDLES[target]):
-                raise InvalidArgument(f"a verb of a {target} needs a handle of one")
+            if not isinstance(thing, cls):
+                raise InvalidArgument(f"a method of a {target} needs a handle of one")
         else:
-            member = self._member(target, verb)
-            cluster = self._make_cluster(member)
-            thing = getattr(cluster, target) if target in COLLECTIONS else cluster
-            if thing is cluster and target != CLUSTER:
-                raise InvalidArgument(f"there is no {target!r} here")
-        if verb not in verbs_of(type(thing)):
-            raise InvalidArgument(
-                f"{target} has no verb {verb!r} here",
-                hint="the daemon may be of another version than this client",
-            )
-        return thing, getattr(thing, verb)
+            member = (self._host.node() if operation.on_workers else None) or self._host.member()
+            thing = self._make_cluster(member) if target == "cluster" else cls(member)
+        return thing, getattr(thing, name)
 
-    def _member(self, target: Any, verb: Any) -> sdk.Member:
-        """Return the node. A worker answers only for itself; the other verbs need a manager."""
-        if target == CLUSTER and verb in WORKERS_VERBS and (node := self._host.node()) is not None:
-            return node
-        return self._host.member()
-
-    def _handle(self, kind: str, value: Any) -> Any:
-        return HANDLES[kind](self._host.member(), value)
+    def _handle(self, target: str, state: Any) -> Any:
+        cls: Any = TARGETS[target]
+        if not has_state(cls):
+            raise InvalidArgument(f"{target} is not a kind of handle")
+        return cls(self._host.member(), state)
 
     async def _encoded(self, value: Any) -> Any:
         """Encode the value; a long list in slices, so that the node continues meanwhile."""
@@ -268,9 +264,6 @@ class _Client:
             *(member.node_id, member.addr, member.is_manager, member.is_leader),
             self._wire.encode(own),
         ]
-
-
-WORKERS_VERBS = {"status", "wait_ready", "wait_stopped"}  # verbs that workers answer too
 
 
 @asynccontextmanager

@@ -1,8 +1,8 @@
-"""The client side of the control socket: the public classes, with methods that call the daemon.
+"""The client side of the control socket.
 
-A :class:`Connection` is one connection to a daemon. :func:`mirrored` derives a class with the same
-methods, arguments and documentation from a public class, and sends each call to the daemon. So no
-method is written twice, and local and remote handles behave alike.
+A :class:`Connection` takes the place of the node behind ``Cluster``, its collections and handles.
+Their declared methods (:mod:`pyswarm.sdk.operations`) pass each call to it, and the daemon runs the
+same method there. No method is written twice, so local and remote objects behave alike.
 """
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ from __future__ import annotations
 import functools
 import inspect
 import os
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
-from typing import Any, TypeVar
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from typing import Any, cast
 
 import trio
 
@@ -26,34 +26,21 @@ from pyswarm.daemon.frames import (
     Frames,
     Op,
 )
-from pyswarm.daemon.rpc_methods import (
-    CLUSTER,
-    COLLECTIONS,
-    DAEMON,
-    HANDLES,
-    READING,
-    STREAMS,
-    verbs_of,
-)
 from pyswarm.daemon.wire import Wire, decode_error
 from pyswarm.errors import InvalidArgument, PermissionDenied, Unavailable
 from pyswarm.ioutil.errorgroups import plain_errors
+from pyswarm.ioutil.loops import trio_loop
 from pyswarm.model import Node
 from pyswarm.model.strings import trimmed
-from pyswarm.runtime.loops import SameLoop
-from pyswarm.sdk.convergence import chained
-from pyswarm.sdk.deployment import read_stack, with_credentials
 from pyswarm.sdk.handles import Handle, Handles
 from pyswarm.sdk.member import MAY_WRITE, READ_ONLY
-from pyswarm.sdk.sources import read_payload, with_host_paths
+from pyswarm.sdk.operations import TARGETS, ApiObject, Operation, has_state
 from pyswarm.sdk.streams import Stream
 from pyswarm.storage.files import checked_path
 
-T = TypeVar("T")
-
 SCHEME = "unix://"
 
-BROKEN = "the line to the daemon is broken"
+BROKEN = "the connection to the daemon was lost"
 
 
 class _Question:
@@ -78,8 +65,9 @@ class Connection:
         self._out, self._waiting = trio.open_memory_channel[list[Any]](float("inf"))
         self._is_broken = False
         self._about: list[Any] | None = None
-        self.may_write = True  # whether verbs that change something are sent
-        self.loop = SameLoop()
+        self.may_write = True  # whether methods that change something are sent
+        self.loop = trio_loop()
+        self.remote = self
         self.wire = Wire(self._handle, trusted=True)
 
     # -- the node, as the daemon last reported it
@@ -110,16 +98,53 @@ class Connection:
         return self._about is not None and bool(self._about[3])
 
     @property
-    def own_node(self) -> sdk.NodeHandle:
+    def own_node(self) -> Node:
         """The node as the daemon last saw it."""
-        value = Node("") if self._about is None else self.wire.decode(self._about[4])
-        handle: sdk.NodeHandle = self._handle("node", value)
-        return handle
+        return Node("") if self._about is None else cast("Node", self.wire.decode(self._about[4]))
 
-    def _handle(self, kind: str, value: Any) -> Any:
-        return mirrored(HANDLES[kind], kind)(self, value)
+    def as_member(self) -> sdk.Member:
+        """Return this connection as the ``member`` that API objects take. They use only the
+        attributes above, since the bodies of their methods run in the daemon."""
+        return cast("sdk.Member", self)
 
-    # -- asking
+    def _handle(self, target: str, state: Any) -> Any:
+        cls: Any = TARGETS[target]
+        return cls(self, state)
+
+    # -- methods
+
+    async def call(
+        self, operation: Operation, target: ApiObject, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Any:
+        """Run a method in the daemon and return its result."""
+        bound = _signature(operation).bind(target, *args, **kwargs)
+        if operation.prepare is not None:
+            await operation.prepare(target, bound.arguments)
+        if operation.kind == "writes" and not self.may_write:
+            raise PermissionDenied(READ_ONLY, hint=MAY_WRITE)
+        question = self._encode_call(operation, target, bound)
+        value, state, _ = await self.answer(self.ask(Op.CALL, *question))
+        if state is not None:
+            _refresh(target, self.wire.decode(state))
+        found = self.wire.decode(value)
+        is_list = isinstance(found, list) and all(isinstance(one, Handle) for one in found)
+        return Handles(found) if is_list else found
+
+    def open(
+        self, operation: Operation, target: ApiObject, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Stream[Any]:
+        """Open a stream in the daemon and return it. Any thread may call this."""
+        bound = _signature(operation).bind(target, *args, **kwargs)
+        return Stream(self.loop, _RemoteSource(self, self._encode_call(operation, target, bound)))
+
+    def _encode_call(
+        self, operation: Operation, target: ApiObject, bound: inspect.BoundArguments
+    ) -> tuple[Any, ...]:
+        encode = self.wire.encode
+        own = encode(target) if has_state(type(target)) else None
+        return target._target, operation.name, own, encode([*bound.args[1:]]), encode(bound.kwargs)
+
+    # -- frames
 
     def ask(self, op: Op, *content: Any, number: int = 0) -> int:
         """Send a call; :meth:`answer` returns its outcome. Calls arrive in order."""
@@ -221,15 +246,15 @@ async def open_connection(
             hint="`pyswarm daemon --state-dir DIR` listens at DIR/control.sock",
         ) from None
     frames = Frames(stream, bytes_max=ANSWER_BYTES_MAX)
-    line = Connection(frames)
-    line.may_write = write
+    connection = Connection(frames)
+    connection.may_write = write
     try:
-        await line.handshake()
+        await connection.handshake()
         with plain_errors():
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(line.run)
+                nursery.start_soon(connection.run)
                 try:
-                    yield line
+                    yield connection
                 finally:
                     nursery.cancel_scope.cancel()
     finally:
@@ -250,145 +275,57 @@ def socket_path(url: str | os.PathLike[str]) -> str:
     return text
 
 
-# -- classes whose verbs run in the daemon
-
-
-_mirrors: dict[type, type] = {}
-
-
-def mirrored(cls: type[T], target: str) -> type[T]:
-    """Return a class like ``cls`` whose verbs are sent over the ``Connection`` in ``_member``."""
-    if cls not in _mirrors:
-        _mirrors[cls] = _mirror(cls, target)
-    return _mirrors[cls]
-
-
-def _mirror(cls: type, target: str) -> type:
-    content: dict[str, Any] = {
-        name: _streaming(target, name, function)
-        if name in STREAMS
-        else _calling(target, name, function)
-        for name, function in verbs_of(cls).items()
-    }
-    if target == CLUSTER:
-        content["node"] = property(lambda self: self._member.own_node)
-    content.update(__module__=cls.__module__, __doc__=cls.__doc__, __qualname__=cls.__qualname__)
-    return type(cls.__name__, (cls,), content)
-
-
-def cluster_over(cls: type[T], line: Connection) -> T:
-    """Return a ``Cluster`` for the daemon's swarm."""
-    made: Any = mirrored(cls, CLUSTER)
-    cluster: T = made(line)
-    for name, collection in COLLECTIONS.items():
-        setattr(cluster, name, mirrored(collection, name)(line))
-    return cluster
-
-
-def daemon_over(cls: type[T], line: Connection) -> T:
-    """Return a ``Daemon`` with the verbs of its host."""
-    made: Any = mirrored(cls, DAEMON)
-    daemon: T = made.__new__(made)
-    daemon._member = line  # type: ignore[attr-defined]
-    return daemon
-
-
-def _calling(target: str, verb: str, function: Callable[..., Any]) -> Callable[..., Any]:
-    signature = inspect.signature(function)
-
-    @functools.wraps(function)
-    async def call(self: Any, *args: Any, **kwargs: Any) -> Any:
-        bound = signature.bind(self, *args, **kwargs)  # raises for wrong arguments
-        await _read_here(target, verb, bound.arguments)
-        line: Connection = self._member
-        if not line.may_write and verb not in READING:
-            raise PermissionDenied(READ_ONLY, hint=MAY_WRITE)
-        content = _question(line, target, verb, self, bound.args[1:], bound.kwargs)
-        value, state, _ = await line.answer(line.ask(Op.CALL, *content))
-        if state is not None:
-            _refresh(self, line.wire.decode(state))
-        found = line.wire.decode(value)
-        is_list = isinstance(found, list) and all(isinstance(one, Handle) for one in found)
-        return Handles(found) if is_list else found
-
-    return call if inspect.iscoroutinefunction(function) else chained(call)
-
-
-def _streaming(target: str, verb: str, function: Callable[..., Any]) -> Callable[..., Any]:
-    signature = inspect.signature(function)
-
-    @functools.wraps(function)
-    def stream(self: Any, *args: Any, **kwargs: Any) -> Stream[Any]:
-        bound = signature.bind(self, *args, **kwargs)
-        line: Connection = self._member
-        content = _question(line, target, verb, self, bound.args[1:], bound.kwargs)
-        return Stream(line.loop, _Far(line, content))
-
-    return stream
-
-
-def _question(
-    line: Connection,
-    target: str,
-    verb: str,
-    own: Any,
-    args: tuple[Any, ...],
-    kwargs: dict[str, Any],
-) -> tuple[Any, ...]:
-    encode = line.wire.encode
-    thing = encode(own) if target in HANDLES else None
-    return (target, verb, thing, encode(list(args)), encode(kwargs))
+@functools.cache
+def _signature(operation: Operation) -> inspect.Signature:
+    return inspect.signature(operation.function)
 
 
 def _refresh(handle: Any, seen: Any) -> None:
-    """Update the handle after the verb, like the daemon's own handle."""
+    """Update the handle after a call, like the daemon's own handle."""
     handle.value = seen.value
     if hasattr(seen, "warnings"):
         handle.warnings = seen.warnings
 
 
-async def _read_here(target: str, verb: str, arguments: dict[str, Any]) -> None:
-    """Read payloads and stack files here, and make paths absolute: they are the client's."""
-    if target in ("secrets", "configs") and arguments.get("data") is not None:
-        kind: Any = COLLECTIONS[target].handle.kind
-        arguments["data"] = await read_payload(kind, arguments["data"])
-    for name in ("spec", "options", "changes"):
-        if name in arguments:
-            arguments[name] = with_host_paths(arguments[name])
-    if target == "stacks" and "files" in arguments:
-        files, env = arguments["files"], arguments.pop("env", None)
-        stack = await read_stack(arguments["name"], files, env)
-        has_auth = arguments.pop("with_registry_auth", False)
-        arguments["files"] = await with_credentials(stack) if has_auth else stack
-    if target == CLUSTER and verb == "backup":
-        arguments["path"] = os.path.abspath(arguments["path"])  # noqa: ASYNC240 - looks at no file
+class _RemoteSource:
+    """A stream from the daemon. It is requested at once, so that it begins before later calls."""
 
-
-class _Far:
-    """A stream from the daemon, requested at once, so that it begins at the time of the call."""
-
-    def __init__(self, line: Connection, content: Sequence[Any]) -> None:
-        self._line = line
-        self._number = line.ask(Op.OPEN, *content)
+    def __init__(self, connection: Connection, question: Sequence[Any]) -> None:
+        self._connection = connection
+        self._question = question
+        self._number = 0
         self._is_asked = False
         self._is_over = False
+        if connection.loop.is_current:
+            self._request()
+        else:
+            connection.loop.soon(self._try_request)
+
+    def _request(self) -> None:
+        self._number = self._connection.ask(Op.OPEN, *self._question)
+
+    def _try_request(self) -> None:
+        with suppress(Unavailable):  # `open` raises it to the reader
+            self._request()
 
     async def open(self) -> None:
-        await self._line.answer(self._number, takes_back=False)
+        if not self._number:
+            self._request()
+        await self._connection.answer(self._number, takes_back=False)
 
     async def take(self) -> list[Any] | None:
         """Return the next items. The request stays open for a cancelled reader."""
         if not self._is_asked:
-            self._line.ask(Op.TAKE, number=self._number)
+            self._connection.ask(Op.TAKE, number=self._number)
             self._is_asked = True
-        (items,) = await self._line.answer(self._number, takes_back=False)
+        (items,) = await self._connection.answer(self._number, takes_back=False)
         self._is_asked = False
         if items is None:
             self._is_over = True
             return None
-        return [self._line.wire.decode(item) for item in items]
+        return [self._connection.wire.decode(item) for item in items]
 
     def close(self) -> None:
-        if not self._is_over:
+        if self._number and not self._is_over:
             self._is_over = True
-            self._line.tell(Op.CLOSE, self._number)
+            self._connection.tell(Op.CLOSE, self._number)

@@ -1,72 +1,33 @@
-"""The verbs of a control socket: the methods of the public API, found by inspection.
-
-A *target* is an object of the public API: the daemon, the cluster, a collection, a handle. Every
-public coroutine function of its class is a verb, so other processes can call a new method at once.
-This module lists only the methods that return streams, and the few that work in the node's own
-process alone.
-"""
+"""The methods of a daemon itself, which :class:`pyswarm.Daemon` calls over the control socket."""
 
 from __future__ import annotations
 
-import inspect
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Sequence
 
 import attrs
 
-from pyswarm import sdk
 from pyswarm.daemon.host import Host
 from pyswarm.docker.api.host_operations import HostStatus, InitSwarm, JoinSwarm
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil.addresses import DEFAULT_LISTEN
+from pyswarm.ioutil.loops import trio_loop
 from pyswarm.model import Availability, SwarmSpec
-from pyswarm.sdk.authority import Rotation
-
-ROTATION = "rotation"
-
-COLLECTIONS: dict[str, type[Any]] = {
-    "services": sdk.Services,
-    "tasks": sdk.Tasks,
-    "nodes": sdk.Nodes,
-    "networks": sdk.Networks,
-    "secrets": sdk.Secrets,
-    "configs": sdk.Configs,
-    "stacks": sdk.Stacks,
-}
-HANDLES: dict[str, type[Any]] = {
-    **{cls.handle.kind: cls.handle for cls in COLLECTIONS.values()},
-    ROTATION: Rotation,
-}
-"""The classes of objects that have verbs and that verbs return, by kind. An object is made from a
-member and a value; only the value is sent."""
-
-CLUSTER, DAEMON = "cluster", "daemon"
-
-STREAMS = {"events", "logs", "update_progress"}
-"""Verbs that return a stream, without waiting."""
-
-READING = {
-    *("get", "list", "refresh", "running", "services", "tasks", "usage", "data", "diff", "export"),
-    *("plan", "explain", "check", "resolve", "progress", "progress_after"),
-    *("status", "state", "swarm", "node", "join_token", "unlock_key"),
-    *("wait", "wait_converged", "wait_ready", "wait_stopped", "ca_rotation"),
-}
-"""Verbs that change nothing; a test knows the others."""
-
-ELSEWHERE = {"autoscale", "collector", "register_driver", "resolve_images", "web"}
-"""Methods that take or return functions or live objects: only the node's own process has them."""
+from pyswarm.sdk.operations import ApiObject, InProcess, reads, writes
 
 
-class HostVerbs:
-    """A host's verbs with plain arguments, as users call them."""
+class HostVerbs(ApiObject, target="daemon"):
+    """A host's methods with plain arguments, as users call them."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
+        self._member = InProcess(trio_loop())
 
+    @reads
     async def state(self) -> HostStatus:
         """Return the state: ``.state`` is inactive, pending, active, error or locked."""
         return self._host.state()
 
+    @writes
     async def init(
         self,
         *,
@@ -102,6 +63,7 @@ class HostVerbs:
         )
         return await self._host.init(wish)
 
+    @writes
     async def join(
         self,
         remote_addrs: str | Sequence[str],
@@ -128,21 +90,12 @@ class HostVerbs:
         )
         await self._host.join(wish)
 
+    @writes
     async def unlock(self, key: str) -> None:
         """Start the manager whose disk is locked. Raises ``WrongKey``, ``NotLocked``."""
         await self._host.unlock(key)
 
+    @writes
     async def leave(self, *, force: bool = False) -> None:
         """Leave the swarm; a manager needs ``force``. Raises ``NotInSwarm``, ``LeaveRefused``."""
         await self._host.leave(force=force)
-
-
-def verbs_of(cls: type) -> dict[str, Callable[..., Any]]:
-    """Return the verbs of a target's class, by name."""
-    found: dict[str, Callable[..., Any]] = {}
-    for name, function in inspect.getmembers(cls, inspect.isfunction):
-        if name.startswith("_") or name in ELSEWHERE:
-            continue
-        if inspect.iscoroutinefunction(inspect.unwrap(function)) or name in STREAMS:
-            found[name] = function
-    return found

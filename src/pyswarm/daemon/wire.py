@@ -23,7 +23,6 @@ from typing import Any
 import attrs
 import msgpack
 
-from pyswarm.daemon.rpc_methods import ROTATION
 from pyswarm.document import Place
 from pyswarm.errors import InvalidArgument, SwarmError, from_wire
 from pyswarm.machine import Reason
@@ -32,9 +31,8 @@ from pyswarm.model.labels import FrozenDict
 from pyswarm.scheduler import Plan
 from pyswarm.scheduler.explain import Explanation, Explanations
 from pyswarm.scheduler.scheduler import Scheduler
-from pyswarm.sdk.authority import Rotation
 from pyswarm.sdk.events import blanked
-from pyswarm.sdk.handles import Handle
+from pyswarm.sdk.operations import has_state
 from pyswarm.store import Change
 
 FORMAT = 1  # the version of this layout
@@ -117,10 +115,9 @@ class Wire:
 
     def _encode_object(self, value: Any) -> Any:
         cls = type(value)
-        if isinstance(value, Handle):
-            return ["h", value.kind, self.encode(value.value), list(getattr(value, "warnings", ()))]
-        if isinstance(value, Rotation):
-            return ["h", ROTATION, value.cert, []]
+        if has_state(cls):
+            warnings = list(getattr(value, "warnings", ()))
+            return ["h", value._target, self.encode(value._state), warnings]
         if self._model.get(cls.__name__) is cls:
             return ["m", cls.__name__, model_wire.encode(blanked(value))]
         if self._others.get(_name_of(cls)) is cls:

@@ -1,4 +1,4 @@
-"""Runs tasks as async Python functions: ``async def work(task: TaskContext)``, by image name.
+"""Runs tasks as Python functions, such as ``async def work(task: TaskContext)``, by image name.
 
 A function receives its arguments, environment, secrets and configs, and ``task.log(text)``. Its
 return value is the exit code (None is 0); an exception is exit code 1 with the traceback in the
@@ -10,12 +10,15 @@ A health check names a function too: ``Healthcheck(test=("CMD", "ready"))`` call
 as ``checks={"ready": …}``. It receives the task and returns True or None for healthy, False for
 unhealthy (or an exit code); an exception is unhealthy, with the traceback in the task's log.
 
-By default the functions share a second trio loop in a thread of its own, so that a blocking
-function does not cost the node its heartbeats. ``own_thread=False`` runs them in the node's loop.
+In an asyncio application, async functions run in the application's own loop. Otherwise they are
+trio functions and share a second trio loop in a thread, so that one that blocks does not cost the
+node its heartbeats. Each plain function gets a thread, and learns from ``task.wait_stop`` that it
+should return. Under trio, ``own_thread=False`` calls both kinds in the node's loop.
 """
 
 from __future__ import annotations
 
+import inspect
 import logging
 import os
 import platform
@@ -25,7 +28,6 @@ import time
 import traceback
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from itertools import islice
 
@@ -47,6 +49,15 @@ from pyswarm.agent.health import healthcheck_of
 from pyswarm.dataplane.host_ports import reached_at
 from pyswarm.executors.field_support import FUNCTIONS, Support, refuse
 from pyswarm.executors.images import find_image
+from pyswarm.ioutil.loops import (
+    AsyncioLoop,
+    Loop,
+    LoopThread,
+    is_async,
+    resolve,
+    trio_loop,
+    user_loop,
+)
 from pyswarm.model.engine import Image
 from pyswarm.model.objects import NodeDescription, Plugin
 from pyswarm.model.resources import NANO, GenericResource, Platform, Resources
@@ -54,7 +65,9 @@ from pyswarm.version import version
 
 logger = logging.getLogger("pyswarm.executor")
 
-TaskFunction = Callable[[TaskContext], Awaitable[object]]
+TaskFunction = Callable[[TaskContext], object]
+
+_AsyncFunction = Callable[[TaskContext], Awaitable[object]]
 
 LOG_LINES_MAX = 10_000  # lines of a task that are kept, in memory; the oldest go first
 LOG_BYTES_MAX = 1024 * 1024  # bytes of a task's lines that are kept
@@ -98,23 +111,23 @@ class TaskLog:
 
 @attrs.define(eq=False)
 class _Run:
-    """One task. Fields after ``log`` belong to the functions' loop."""
+    """One task."""
 
     context: TaskContext
     function: TaskFunction
     log: TaskLog
     ended: trio.Event
     news: trio.Event
+    stopping: threading.Event
     began: trio.Event = attrs.field(factory=trio.Event)
     exited: Exited | None = None
     started: bool = False
-    scope: trio.CancelScope | None = None
-    stop: bool = False
+    cancel: Callable[[], None] | None = None
     probe_output: str = ""
 
 
 class CallableExecutor:
-    """Runs the functions of ``images`` (image name → async function). It belongs to one node.
+    """Runs the functions of ``images`` (image name → function). It belongs to one node.
 
     :meth:`register` adds more of them later. ``cpus`` and ``memory_bytes`` are what the node offers
     to the scheduler; nothing enforces them.
@@ -135,11 +148,11 @@ class CallableExecutor:
         self._images = dict(images or {})
         self._checks = dict(checks or {})
         self._own_thread = own_thread
-        self._hostname = hostname or socket.gethostname()
+        self._hostname = hostname
         self._labels = dict(labels or {})
         self._resources = Resources(round(cpus * NANO), memory_bytes, tuple(generic))
         self._runs: dict[str, _Run] = {}
-        self._loop: _Loop | None = None
+        self._runner: _Runner | None = None
         self._closed = False
 
     def register(self, image: str, function: TaskFunction) -> None:
@@ -163,7 +176,12 @@ class CallableExecutor:
         machine = Platform(platform.system().lower(), platform.machine())
         plugins = (Plugin("Log", "json-file"), Plugin("Network", "overlay"))
         return NodeDescription(
-            self._hostname, machine, self._resources, version(), dict(self._labels), plugins
+            self._hostname or socket.gethostname(),
+            machine,
+            self._resources,
+            version(),
+            dict(self._labels),
+            plugins,
         )
 
     # -- one task
@@ -176,22 +194,22 @@ class CallableExecutor:
             function = find_image(self._images, task.container.image)
             refuse(task.container, FUNCTIONS)
             self._check(task)
-            log = TaskLog()
-            context = attrs.evolve(task.on_host(), log=log.write)
-            self._runs[task.id] = _Run(context, function, log, trio.Event(), trio.Event())
+            log, stopping = TaskLog(), threading.Event()
+            context = attrs.evolve(task.on_host(), log=log.write, wait_stop=stopping.wait)
+            self._runs[task.id] = _Run(context, function, log, trio.Event(), trio.Event(), stopping)
 
     async def start(self, task_id: str, /) -> Started:
         run = self._get(task_id)
         if self._closed:
             raise TaskFailed("the executor was closed")
-        if self._loop is None:
-            self._loop = _Loop(self._own_thread)
+        if self._runner is None:
+            self._runner = _Runner(self._own_thread)
         if not run.started:
             if run.began.is_set():
                 raise TaskFailed("the task was stopped before it was started")
             run.started = True
             run.began.set()
-            self._loop.start(run)
+            self._runner.start(run)
         await trio.lowlevel.checkpoint()
         return Started(task_id)
 
@@ -207,10 +225,10 @@ class CallableExecutor:
         """Call the function that the task's health check names, in the functions' loop."""
         run = self._get(task_id)
         check = self._check(run.context)
-        if check is None or not run.started or run.ended.is_set() or self._loop is None:
+        if check is None or not run.started or run.ended.is_set() or self._runner is None:
             await trio.lowlevel.checkpoint()
             return 1
-        return await self._loop.probe(run, check)
+        return await self._runner.probe(run, check)
 
     def probe_output(self, task_id: str, /) -> str:
         """Return the exception that the last check raised; "" if it raised none."""
@@ -286,9 +304,10 @@ class CallableExecutor:
         if self._closed:
             return
         self._closed = True
-        if self._loop is not None:
+        if self._runner is not None:
+            self.kill()
             with trio.CancelScope(shield=True):
-                await self._loop.aclose()
+                await self._runner.aclose()
         for run in self._runs.values():
             run.began.set()
         self._runs.clear()
@@ -296,8 +315,8 @@ class CallableExecutor:
     def kill(self) -> None:
         """Cancel every task at once, without waiting, as when a node is killed."""
         for run in self._live():
-            assert self._loop is not None
-            self._loop.stop(run)
+            assert self._runner is not None
+            self._runner.stop(run)
 
     async def __aenter__(self) -> CallableExecutor:
         return self
@@ -332,10 +351,10 @@ class CallableExecutor:
     async def _stop(self, run: _Run, grace_seconds: float) -> None:
         """Cancel the task, give it ``grace_seconds`` to clean up, then abandon it."""
         run.began.set()
-        if not run.started or run.ended.is_set() or self._loop is None:
+        if not run.started or run.ended.is_set() or self._runner is None:
             await trio.lowlevel.checkpoint()
             return
-        self._loop.stop(run)
+        self._runner.stop(run)
         with trio.move_on_after(max(grace_seconds, GIVE_UP_SECONDS_MIN)):
             await run.ended.wait()
         if not run.ended.is_set():
@@ -351,121 +370,98 @@ GIVE_UP_SECONDS_MIN = 0.25
 CLOSE_SECONDS = 5.0  # how long closing waits for functions that do not end
 
 
-class _Loop:
-    """The functions' trio loop, in a thread or the node's own."""
+class _Runner:
+    """Calls the functions of one executor, each where it belongs. It is used in the node's loop."""
 
     def __init__(self, own_thread: bool) -> None:
-        self._host = trio.lowlevel.current_trio_token()
-        self._token: trio.lowlevel.TrioToken | None = None if own_thread else self._host
-        self._nursery: trio.Nursery | None = None
-        self._waiting: list[_Run] = []
-        self._lock = threading.Lock()
-        self._closed = trio.Event()
-        self._thread: threading.Thread | None = None
-        if own_thread:
-            self._thread = threading.Thread(
-                target=trio.run, args=(self._main,), name="pyswarm tasks", daemon=True
-            )
-            self._thread.start()
+        self._host = trio_loop()
+        self._thread: LoopThread | None = None
+        self._calls: dict[trio.Event, Callable[[], None]] = {}  # the end of each, and its cancel
+        application = user_loop()
+        self._async_loop: Loop
+        if isinstance(application, AsyncioLoop):
+            self._async_loop = application
         else:
-            trio.lowlevel.spawn_system_task(self._main)
+            self._async_loop = self._own_loop() if own_thread else self._host
+
+    def _own_loop(self) -> LoopThread:
+        if self._thread is None:
+            self._thread = LoopThread("pyswarm tasks")
+            self._thread.start()
+        return self._thread
 
     def start(self, run: _Run) -> None:
         """Call the function of ``run`` soon."""
-        run.log.on_news = lambda: self._tell_host(run.news.set)
-        with self._lock:
-            if self._nursery is None:
-                self._waiting.append(run)
-                return
-        self._inside(self._begin, run)
+        exits = [CANCELLED]
+
+        async def work(function: _AsyncFunction) -> None:
+            exits.append(await call(run.context, function, run.log))
+
+        run.log.on_news = lambda: self._host.soon(run.news.set)
+        run.cancel = self._spawn(work, run.function, lambda: finish(run, exits[-1]))
 
     def stop(self, run: _Run) -> None:
-        """Cancel the function, even before it started."""
-        run.stop = True
-        self._inside(self._cancel, run)
+        """Cancel the function, or ask a plain one to return."""
+        run.stopping.set()
+        if run.cancel is not None:
+            run.cancel()
 
     async def probe(self, run: _Run, check: TaskFunction) -> int:
-        """Call ``check`` in the functions' loop; return its answer as an exit code."""
-        scope, answered = trio.CancelScope(), trio.Event()
-        codes: list[int] = []
+        """Call ``check`` and return its answer as an exit code."""
+        answered, codes = trio.Event(), [1]
 
-        async def ask() -> None:
-            try:
-                with scope:
-                    codes.append(await verdict(run, check))
-            finally:
-                self._tell_host(answered.set)
+        async def work(function: _AsyncFunction) -> None:
+            codes.append(await verdict(run, function))
 
-        def begin() -> None:
-            if self._nursery is None or self._nursery.cancel_scope.cancel_called:
-                self._tell_host(answered.set)
-            else:
-                self._nursery.start_soon(ask)
-
-        self._inside(begin)
+        cancel = self._spawn(work, check, answered.set)
         try:
             await answered.wait()
         finally:
-            self._inside(scope.cancel)
-        return codes[0] if codes else 1
+            cancel()
+        return codes[-1]
+
+    def _spawn(
+        self,
+        work: Callable[[_AsyncFunction], Awaitable[None]],
+        function: TaskFunction,
+        on_done: Callable[[], None],
+    ) -> Callable[[], None]:
+        """Start ``work`` with an async form of ``function``; return a function that cancels it."""
+        ended = trio.Event()
+
+        def done() -> None:
+            del self._calls[ended]
+            ended.set()
+            on_done()
+
+        loop, adapted = self._async_loop, partial(resolve, function)
+        if not is_async(function) and loop is not self._host:
+            loop, adapted = self._own_loop(), partial(self._call_in_thread, function)
+        cancel = loop.spawn(work, adapted, on_done=partial(self._host.soon, done))
+        self._calls[ended] = cancel
+        return cancel
+
+    async def _call_in_thread(self, function: TaskFunction, task: TaskContext) -> object:
+        unlimited = trio.CapacityLimiter(1)  # trio's shared limit would allow only 40 tasks
+        result = await trio.to_thread.run_sync(function, task, limiter=unlimited)
+        if inspect.isawaitable(result):  # as from `lambda task: serve(task, 8080)`
+            return await self._async_loop.run(resolve, lambda: result)
+        return result
 
     async def aclose(self) -> None:
         """Cancel everything, and wait for a limited time."""
-        self._inside(self._cancel_all)
-        with trio.move_on_after(CLOSE_SECONDS) as scope:
-            await self._closed.wait()
-        if scope.cancelled_caught:
-            logger.warning("tasks did not end in time: the thread they run in is left behind")
-        elif self._thread is not None:
-            self._thread.join()
-
-    async def _main(self) -> None:
-        """The main task of the functions' loop."""
-        try:
-            async with trio.open_nursery() as nursery:
-                with self._lock:
-                    self._token = trio.lowlevel.current_trio_token()
-                    self._nursery = nursery
-                for run in self._waiting:
-                    self._begin(run)
-                await trio.sleep_forever()
-        finally:
-            self._tell_host(self._closed.set)
-
-    def _begin(self, run: _Run) -> None:
-        assert self._nursery is not None
-        self._nursery.start_soon(self._call, run)
-
-    async def _call(self, run: _Run) -> None:
-        exited = CANCELLED
-        try:
-            with trio.CancelScope() as run.scope:
-                if run.stop:
-                    run.scope.cancel()
-                exited = await call(run.context, run.function, run.log)
-        finally:
-            self._tell_host(lambda: finish(run, exited))
-
-    def _cancel(self, run: _Run) -> None:
-        if run.scope is not None:
-            run.scope.cancel()
-
-    def _cancel_all(self) -> None:
-        if self._nursery is not None:
-            self._nursery.cancel_scope.cancel()
-
-    def _inside(self, function: Callable[..., object], *args: object) -> None:
-        """Call ``function`` in the functions' loop."""
-        token = self._token
-        if token is None:  # the thread is only just starting
-            self._host.run_sync_soon(self._inside, function, *args)
-            return
-        with suppress(trio.RunFinishedError):
-            token.run_sync_soon(function, *args)
-
-    def _tell_host(self, function: Callable[[], object]) -> None:
-        with suppress(trio.RunFinishedError):  # the host's loop ended without closing us
-            self._host.run_sync_soon(function)
+        for cancel in self._calls.values():
+            cancel()
+        with trio.move_on_after(CLOSE_SECONDS):
+            while self._calls and self._async_loop.is_running:
+                await next(iter(self._calls)).wait()
+        if self._calls:
+            logger.warning("tasks did not end in time and are left running")
+        if self._thread is not None:
+            if self._calls:
+                self._thread.stop(wait=False)
+            else:
+                await self._thread.aclose()
 
 
 def finish(run: _Run, exited: Exited) -> None:
@@ -476,7 +472,7 @@ def finish(run: _Run, exited: Exited) -> None:
     run.news.set()
 
 
-async def call(context: TaskContext, function: TaskFunction, log: TaskLog) -> Exited:
+async def call(context: TaskContext, function: _AsyncFunction, log: TaskLog) -> Exited:
     """Call the function and turn its outcome into an exit code."""
     try:
         result = await function(context)
@@ -489,7 +485,7 @@ async def call(context: TaskContext, function: TaskFunction, log: TaskLog) -> Ex
     return Exited(result & 0xFF if isinstance(result, int) and result is not True else 0)
 
 
-async def verdict(run: _Run, check: TaskFunction) -> int:
+async def verdict(run: _Run, check: _AsyncFunction) -> int:
     """Turn a health check's answer into an exit code: 0 is healthy."""
     run.probe_output = ""
     try:

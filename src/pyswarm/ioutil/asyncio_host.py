@@ -1,4 +1,4 @@
-"""Runs a swarm in an asyncio program: trio is a guest of asyncio's loop, in the same thread."""
+"""Runs a trio function in an asyncio program, as a guest of asyncio's loop in the same thread."""
 
 from __future__ import annotations
 
@@ -9,20 +9,6 @@ from typing import Any, TypeVar
 import trio
 
 T = TypeVar("T")
-
-
-def check_trio() -> None:
-    """Raise ``RuntimeError`` in a coroutine of asyncio, which cannot await pyswarm's functions."""
-    if trio.lowlevel.in_trio_task():
-        return
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return  # no loop at all: trio reports that itself
-    raise RuntimeError(
-        "this is asyncio, and pyswarm runs under trio: put what uses the swarm, from "
-        "`async with` on, into an async function f, and `await pyswarm.run_in_asyncio(f)`"
-    )
 
 
 async def run_in_asyncio(main: Callable[..., Awaitable[T]], *args: Any) -> T:

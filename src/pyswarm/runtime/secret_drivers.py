@@ -1,9 +1,9 @@
 """Secrets and configs from the program's own functions: from a vault, a key service, a file.
 
 A driver is called with a :class:`DriverRequest` and returns bytes or text; it may be a coroutine
-function (awaited in the node's loop) or a plain one (called in a thread). The leader's runtime
-calls it when a node gets its first task that needs the payload (on the leader's own node, for every
-task). So every manager needs the driver.
+function (awaited in the application's loop) or a plain one (called in a thread). The leader's
+runtime calls it when a node gets its first task that needs the payload (on the leader's own node,
+for every task). So every manager needs the driver.
 
 A turn never waits for a driver: the message to the agent leaves the machine with the driver's name
 in place of the payload, and waits *here*, as do all later messages to that agent, so that they stay
@@ -13,7 +13,6 @@ need its payload are rejected, with the reason. Its payloads are never stored or
 
 from __future__ import annotations
 
-import inspect
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
@@ -24,6 +23,7 @@ import trio
 
 from pyswarm.agent import FileSource, TaskRejected
 from pyswarm.errors import NotFound, SwarmError
+from pyswarm.ioutil.loops import call_user
 from pyswarm.model import Task, TaskSpec
 from pyswarm.model.session import (
     Assignments,
@@ -167,12 +167,7 @@ class Drivers:
         self.check(driven.driver.name)
         function = self._functions[driven.driver.name]
         request = _request(self._store(), dependency, driven)
-        if inspect.iscoroutinefunction(function):
-            answer = await function(request)
-        else:
-            answer = await trio.to_thread.run_sync(function, request, abandon_on_cancel=True)
-            if inspect.isawaitable(answer):
-                answer = await answer
+        answer = await call_user(function, request, may_block=True)
         data = answer.encode() if isinstance(answer, str) else bytes(memoryview(answer))
         check_payload_size("secret" if dependency.kind == "secret" else "config", len(data))
         return data

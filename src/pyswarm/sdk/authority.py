@@ -23,6 +23,7 @@ from pyswarm.runtime.tls import ExternalCA, TlsEndpoint, TlsNetwork
 from pyswarm.runtime.tls.external import probe
 from pyswarm.sdk.autolock import change_swarm
 from pyswarm.sdk.member import Member
+from pyswarm.sdk.operations import ApiObject, reads
 from pyswarm.store import Store
 
 Pem = bytes | str  # PEM text
@@ -45,19 +46,27 @@ class RotationProgress:
     back, or removed."""
 
 
-class Rotation:
+class Rotation(ApiObject, target="rotation"):
     """A rotation under way: :meth:`wait` for its end, or iterate over its steps."""
+
+    _member: Member
 
     def __init__(self, member: Member, cert: bytes) -> None:
         self.cert = cert
         self._member = member
 
+    @property
+    def _state(self) -> bytes:
+        return self.cert
+
+    @reads
     async def progress(self) -> RotationProgress:
         """Return the present progress. Raises ``FailedPrecondition`` after a newer rotation
         began.
         """
         return await self._member.read(self._look)
 
+    @reads
     async def wait(self, *, timeout: float | None = None) -> RotationProgress:
         """Wait until every node has a certificate of the new root and trusts only that root.
 
@@ -89,6 +98,7 @@ class Rotation:
             last = await self.progress_after(last)
             yield last
 
+    @reads
     async def progress_after(self, known: RotationProgress) -> RotationProgress:
         """Return the next progress that differs from ``known``."""
 

@@ -15,6 +15,7 @@ from pyswarm.errors import OutOfSequence, SwarmError
 from pyswarm.model import StoreObject
 from pyswarm.notebook import table
 from pyswarm.sdk.member import Member, with_timeout
+from pyswarm.sdk.operations import ApiObject, reads
 
 T = TypeVar("T", bound=StoreObject)
 V = TypeVar("V")
@@ -37,14 +38,19 @@ async def retry_on_conflict(
     return await once()
 
 
-class Handle(Generic[T]):
+class Handle(ApiObject, Generic[T]):
     """One object of the swarm. ``value`` is the object as this handle last read it."""
 
     kind: ClassVar[str]
+    _member: Member
 
     def __init__(self, member: Member, value: T) -> None:
         self._member = member
         self.value: T = value
+
+    @property
+    def _state(self) -> T:
+        return self.value
 
     @property
     def id(self) -> str:
@@ -62,6 +68,7 @@ class Handle(Generic[T]):
             raise AttributeError(name)
         return getattr(self.value, name)
 
+    @reads
     async def refresh(self, *, stale: bool = False) -> T:
         """Read the object again. Raises ``NotFound`` if it was removed."""
         self.value = await self._member.read(self._current, stale=stale)
@@ -118,10 +125,11 @@ class Handles(list[H]):
         return table(tuple(rows[0]) if rows else (), [tuple(row.values()) for row in rows])
 
 
-class Collection(Generic[H]):
+class Collection(ApiObject, Generic[H]):
     """All objects of one kind. Reads are linearizable, unless ``stale`` is set."""
 
     handle: ClassVar[type[Handle[Any]]]
+    _member: Member
 
     def __init__(self, member: Member) -> None:
         self._member = member
@@ -129,6 +137,7 @@ class Collection(Generic[H]):
     def _wrap(self, value: Any) -> H:
         return self.handle(self._member, value)  # type: ignore[return-value]
 
+    @reads
     async def get(self, reference: str, *, stale: bool = False) -> H:
         """Return the object with this id, name or unique prefix of an id.
 
@@ -136,6 +145,7 @@ class Collection(Generic[H]):
         """
         return self._wrap(await self._member.find(self.handle.kind, reference, stale=stale))
 
+    @reads
     async def list(self, *, stale: bool = False, **filters: Any) -> list[H]:
         """Return the objects that match every filter; the values of one filter are alternatives.
 

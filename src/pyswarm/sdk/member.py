@@ -14,19 +14,20 @@ import trio
 
 from pyswarm.docker.registry.resolver import ImageResolver
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError, Unavailable
+from pyswarm.ioutil.loops import TrioLoop
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Config, Node, Sealed, Secret
 from pyswarm.model.strings import trimmed
 from pyswarm.node.lookup import find, list_objects
 from pyswarm.node.machine import NOT_A_MANAGER
 from pyswarm.runtime.log_broker import LogBroker, LogSource
-from pyswarm.runtime.loops import Loop
 from pyswarm.runtime.node import REQUEST_TIMEOUT_S, RunningNode
 from pyswarm.runtime.node_disk import Disk
 from pyswarm.runtime.secret_drivers import Drivers
 from pyswarm.runtime.usage import UsageBroker
 from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.sdk import traces
+from pyswarm.sdk.operations import Remote
 from pyswarm.storage import StateDirectory
 from pyswarm.store import Store
 
@@ -56,7 +57,11 @@ class ComparesSecrets(Protocol):
 class Member:
     """One running node and the loop it runs in."""
 
-    def __init__(self, node: RunningNode, loop: Loop, nursery: trio.Nursery, disk: Disk) -> None:
+    remote: Remote | None = None  # the methods of the public API run in this process
+
+    def __init__(
+        self, node: RunningNode, loop: TrioLoop, nursery: trio.Nursery, disk: Disk
+    ) -> None:
         self.node = node
         self.loop = loop
         self.nursery = nursery  # for background tasks in the node's loop; they end with the node

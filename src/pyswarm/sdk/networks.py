@@ -11,9 +11,10 @@ from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec
 from pyswarm.model.requests import CreateNetwork, RemoveNetwork
 from pyswarm.model.strings import trimmed
 from pyswarm.sdk.handles import Collection, Handle
+from pyswarm.sdk.operations import writes
 
 
-class NetworkHandle(Handle[Network]):
+class NetworkHandle(Handle[Network], target="network"):
     """One network. Networks cannot be changed, only removed."""
 
     kind = "network"
@@ -23,16 +24,18 @@ class NetworkHandle(Handle[Network]):
         """The network's subnets as CIDR."""
         return tuple(config.subnet for config in self.value.ipam)
 
+    @writes
     async def remove(self) -> None:
         """Remove the network. Raises ``FailedPrecondition`` while a service or task uses it."""
         await self._member.request(RemoveNetwork(self.id))
 
 
-class Networks(Collection[NetworkHandle]):
+class Networks(Collection[NetworkHandle], target="networks"):
     """``cluster.networks``."""
 
     handle = NetworkHandle
 
+    @writes
     async def create(
         self,
         spec: NetworkSpec | str,

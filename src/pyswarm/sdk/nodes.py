@@ -23,11 +23,12 @@ from pyswarm.model.requests import RemoveNode, UpdateNode
 from pyswarm.orchestrator.moves import successors
 from pyswarm.orchestrator.task import is_wanted, may_hold_node, waits_for_successor
 from pyswarm.sdk.handles import Collection, Handle
+from pyswarm.sdk.operations import reads, writes
 from pyswarm.sdk.tasks import TaskHandle, Tasks
 from pyswarm.store import Reader
 
 
-class NodeHandle(Handle[Node]):
+class NodeHandle(Handle[Node], target="node"):
     """One node of the swarm. ``name`` is its hostname."""
 
     kind = "node"
@@ -56,6 +57,7 @@ class NodeHandle(Handle[Node]):
         """Whether the node takes tasks: active, pause or drain."""
         return self.value.spec.availability
 
+    @writes
     async def drain(
         self,
         *,
@@ -89,22 +91,27 @@ class NodeHandle(Handle[Node]):
                 emptying.look, timeout=timeout, late=lambda: emptying.late(timeout or 0.0)
             )
 
+    @writes
     async def pause(self) -> None:
         """Give the node no new tasks; it keeps those it has."""
         await self.update(availability=Availability.PAUSE)
 
+    @writes
     async def activate(self) -> None:
         """Let the node take tasks again. Tasks do not move back by themselves."""
         await self.update(availability=Availability.ACTIVE)
 
+    @writes
     async def promote(self) -> None:
         """Make the node a manager. It votes once it has caught up with the log."""
         await self.update(desired_role=Role.MANAGER)
 
+    @writes
     async def demote(self) -> None:
         """Make the node a worker. Raises ``FailedPrecondition`` for the last manager."""
         await self.update(desired_role=Role.WORKER)
 
+    @writes
     async def label(self, **labels: str | None) -> None:
         """Set labels; None removes one. For names like ``a.b``: ``label(**{"a.b": "1"})``."""
 
@@ -114,6 +121,7 @@ class NodeHandle(Handle[Node]):
 
         await self._put(kept)
 
+    @writes
     async def update(self, **fields: Any) -> None:
         """Change fields of ``NodeSpec``: ``labels`` (all of them), ``availability``,
         ``desired_role``, ``name``. Raises ``InvalidArgument``, ``FailedPrecondition``."""
@@ -125,18 +133,20 @@ class NodeHandle(Handle[Node]):
             lambda one: UpdateNode(one.id, one.version, changed_spec(one.spec, fields(one.spec)))
         )
 
+    @writes
     async def remove(self, *, force: bool = False) -> None:
         """Remove a worker that is down (with ``force``: any worker) from the swarm. Managers refuse
         it from then on. Raises ``FailedPrecondition``.
         """
         await self._member.request(RemoveNode(self.id, force))
 
+    @reads
     async def tasks(self, **filters: Any) -> list[TaskHandle]:
         """Return the node's tasks, ended ones included; filters as in ``tasks.list``."""
         return await Tasks(self._member).list(node=self.id, **filters)
 
 
-class Nodes(Collection[NodeHandle]):
+class Nodes(Collection[NodeHandle], target="nodes"):
     """``cluster.nodes``. Nodes are not created here: they join (``Cluster.join``)."""
 
     handle = NodeHandle

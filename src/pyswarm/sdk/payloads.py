@@ -22,31 +22,35 @@ from pyswarm.model.requests import (
 from pyswarm.model.strings import trimmed
 from pyswarm.runtime.secret_drivers import DriverFunction
 from pyswarm.sdk.handles import Collection, H, Handle
+from pyswarm.sdk.operations import reads, writes
 from pyswarm.sdk.rotation import rotate
 from pyswarm.sdk.sources import Source, read_payload
 from pyswarm.secretstore import check_name, check_payload_size
 from pyswarm.templating import check_payload
 
 
-class SecretHandle(Handle[Secret]):
+class SecretHandle(Handle[Secret], target="secret"):
     """One secret, without its payload."""
 
     kind = "secret"
 
+    @writes
     async def update(self, *, labels: Mapping[str, str]) -> None:
         """Replace the labels. Nothing else of a secret can change."""
         await self._change(lambda one: UpdateSecret(one.id, one.version, labels=labels))
 
+    @writes
     async def remove(self) -> None:
         """Remove the secret. Raises ``InvalidArgument`` while a service refers to it."""
         await self._member.request(RemoveSecret(self.id))
 
 
-class ConfigHandle(Handle[Config]):
+class ConfigHandle(Handle[Config], target="config"):
     """One config."""
 
     kind = "config"
 
+    @reads
     async def data(self) -> bytes:
         """Return the payload: configs are not secret."""
         config = await self.refresh()
@@ -54,13 +58,22 @@ class ConfigHandle(Handle[Config]):
             raise FailedPrecondition("a driver brings this config, to tasks only")
         return await self._member.open_sealed(config.payload)
 
+    @writes
     async def update(self, *, labels: Mapping[str, str]) -> None:
         """Replace the labels. Nothing else of a config can change."""
         await self._change(lambda one: UpdateConfig_(one.id, one.version, labels=labels))
 
+    @writes
     async def remove(self) -> None:
         """Remove the config. Raises ``InvalidArgument`` while a service refers to it."""
         await self._member.request(RemoveConfig(self.id))
+
+
+async def _read_data(collection: _Payloads[Any], arguments: dict[str, Any]) -> None:
+    """Read the payload in the client's process, since a daemon cannot see its files."""
+    if arguments.get("data") is not None:
+        kind: Any = collection.handle.kind
+        arguments["data"] = await read_payload(kind, arguments["data"])
 
 
 class _Payloads(Collection[H]):
@@ -76,6 +89,7 @@ class _Payloads(Collection[H]):
         """
         self._member.drivers.register(name, function)
 
+    @writes(prepare=_read_data)
     async def create(
         self,
         name: str,
@@ -115,6 +129,7 @@ class _Payloads(Collection[H]):
         check_payload(plain, templating)
         return await self._member.seal(plain)
 
+    @writes(prepare=_read_data)
     async def rotate(
         self, name: str, data: Source, *, timeout: float | None = None, remove_old: bool = True
     ) -> H:
@@ -138,7 +153,7 @@ class _Payloads(Collection[H]):
         )
 
 
-class Secrets(_Payloads[SecretHandle]):
+class Secrets(_Payloads[SecretHandle], target="secrets"):
     """``cluster.secrets``."""
 
     handle = SecretHandle
@@ -146,7 +161,7 @@ class Secrets(_Payloads[SecretHandle]):
     create_class = CreateSecret
 
 
-class Configs(_Payloads[ConfigHandle]):
+class Configs(_Payloads[ConfigHandle], target="configs"):
     """``cluster.configs``."""
 
     handle = ConfigHandle

@@ -7,7 +7,6 @@ the same request as ``service.scale``, with the reason. How a decision is limite
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
@@ -17,6 +16,7 @@ import trio
 
 from pyswarm.errors import InvalidArgument, NotFound, Unimplemented
 from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.loops import call_user
 from pyswarm.ioutil.observe import log_event
 from pyswarm.model import Replicated
 from pyswarm.model.parse import parse_duration
@@ -27,14 +27,19 @@ from pyswarm.orchestrator.autoscale import (
     by_cpu as by_cpu,
     load_of,
 )
+from pyswarm.sdk.operations import ApiObject, local
+from pyswarm.sdk.services import ServiceHandle
 
 
-class Autoscaler:
+class Autoscaler(ApiObject):
     """A service that is scaled by a rule. ``last`` says what happened last, or what is wrong."""
 
-    def __init__(self, service: Any, rule: Rule | None, limits: Limits, every: float) -> None:
+    def __init__(
+        self, service: ServiceHandle, rule: Rule | None, limits: Limits, every: float
+    ) -> None:
+        self._member = service._member
         self.service = service
-        self.last = "nothing has changed yet"
+        self.last: str = "nothing has changed yet"
         self._rule = rule or by_cpu()
         self._needs_usage = rule is None
         self._limits = limits
@@ -44,6 +49,7 @@ class Autoscaler:
         """For each task, the time of its last measurement, and its CPU seconds then."""
         self._problem = ""
 
+    @local
     async def run(self) -> None:
         """Ask the rule again and again, until the service is removed."""
         while True:
@@ -62,13 +68,11 @@ class Autoscaler:
         if self.last != self._problem:
             self._problem = self.last
             fields = {"service": self.service.name, "error": self.last, "exc": problem}
-            log_event(self.service._member.node_id, "autoscale.failed", "warning", fields)
+            log_event(self._member.node_id, "autoscale.failed", "warning", fields)
 
     async def _ask(self) -> None:
         load = await self.measure()
-        answer: Any = self._rule(load)
-        if inspect.isawaitable(answer):
-            answer = await answer
+        answer = await call_user(self._rule, load)
         chosen = self._limits.choose(load, answer, trio.current_time() - self._changed_at)
         if chosen is None:
             return
@@ -77,6 +81,7 @@ class Autoscaler:
         self._changed_at = trio.current_time()
         self.last = f"scaled from {load.replicas} to {count} replicas: {why}"
 
+    @local
     async def measure(self) -> Load:
         """Measure the load for the rule. CPU use is known from the second time on."""
         service = await self.service.refresh()

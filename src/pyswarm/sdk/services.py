@@ -31,15 +31,16 @@ from pyswarm.sdk.convergence import Outcome, Progress, Watcher, chained
 from pyswarm.sdk.handles import Collection, Handle, retry_on_conflict
 from pyswarm.sdk.logs import LogOptions, TaskLine, read_logs
 from pyswarm.sdk.member import Member
+from pyswarm.sdk.operations import reads, streams, writes
 from pyswarm.sdk.pinning import pin_image
-from pyswarm.sdk.sources import with_host_paths
+from pyswarm.sdk.sources import resolve_host_paths, with_host_paths
 from pyswarm.sdk.streams import Stream
 from pyswarm.sdk.tasks import TaskHandle, Tasks
 from pyswarm.sdk.update_status import UpdateSource, UpdateStep
 from pyswarm.store import Reader, Store
 
 
-class ServiceHandle(Handle[Service]):
+class ServiceHandle(Handle[Service], target="service"):
     """One service."""
 
     kind = "service"
@@ -57,6 +58,7 @@ class ServiceHandle(Handle[Service]):
         }
 
     @chained
+    @writes
     async def scale(self, replicas: int, *, because: str = "") -> None:
         """Run this many tasks. Raises ``InvalidArgument`` for a negative number, or if the
         service is global (one task on each node).
@@ -76,6 +78,7 @@ class ServiceHandle(Handle[Service]):
         await self._change(change)
 
     @chained
+    @writes(prepare=resolve_host_paths)
     async def update(
         self, spec: ServiceSpec | None = None, **changes: Unpack[ServiceChanges]
     ) -> None:
@@ -122,11 +125,13 @@ class ServiceHandle(Handle[Service]):
         await retry_on_conflict(once)
 
     @chained
+    @writes
     async def rollback(self) -> None:
         """Return to the previous spec. Raises ``FailedPrecondition`` if there is none."""
         await self._change(lambda one: UpdateService(one.id, one.version, rollback=True))
 
     @chained
+    @writes
     async def resume(self) -> None:
         """Let a paused update or rollback continue, whether it paused by its settings
         (``pause_after``) or because of failures. Raises ``FailedPrecondition`` if none is paused.
@@ -134,6 +139,7 @@ class ServiceHandle(Handle[Service]):
         await self._change(lambda one: UpdateService(one.id, one.version, resume=True))
 
     @chained
+    @writes
     async def force_update(self) -> None:
         """Replace every task by a new one of the same spec, rolling."""
 
@@ -143,24 +149,29 @@ class ServiceHandle(Handle[Service]):
 
         await self._change(change)
 
+    @writes
     async def remove(self) -> None:
         """Remove the service; its tasks are shut down."""
         await self._member.request(RemoveService(self.id))
 
+    @reads
     async def tasks(self, **filters: Any) -> list[TaskHandle]:
         """Return the service's tasks, ended ones included; filters as in ``tasks.list``."""
         return await Tasks(self._member).list(service=self.id, **filters)
 
+    @reads
     async def running(self) -> list[TaskHandle]:
         """Return the service's tasks that run and should run."""
         return [task for task in await self.tasks() if task.is_running]
 
+    @reads
     async def usage(self) -> list[TaskUsage]:
         """Measure the service's running tasks. Those whose node does not answer are left out."""
         member = self._member
         tasks = [task.value for task in await self.running()]
         return await member.loop.run(member.usage_broker.of, tasks)
 
+    @reads
     async def wait_converged(
         self, *, timeout: float | None = None, monitored: bool = False
     ) -> Outcome:
@@ -179,6 +190,7 @@ class ServiceHandle(Handle[Service]):
         self.value = outcome.service
         return outcome
 
+    @reads
     async def progress(self) -> Progress:
         """Return the service's progress: slots wanted and done, and what the others wait for."""
         watcher = Watcher(self.value, self._member.make_scheduler)
@@ -189,6 +201,7 @@ class ServiceHandle(Handle[Service]):
 
         return await self._member.read(look)
 
+    @streams
     def update_progress(self) -> Stream[UpdateStep]:
         """Yield the steps of the update (or rollback, or scaling) that is under way, as they come:
         ``async for step in service.update_progress(): print(step)``.
@@ -198,12 +211,14 @@ class ServiceHandle(Handle[Service]):
         """
         return Stream(self._member.loop, UpdateSource(self._member, self.value))
 
+    @reads
     async def explain(self) -> tuple[Explanation, ...]:
         """Explain for each wanted task why it is where it is, or has no node. Waiting ones come
         first."""
         make, now = self._member.make_scheduler, SystemClock().realtime()
         return await self._member.read(lambda s: explain_service(s, self._current(s), make, now))
 
+    @streams
     def logs(self, **options: Unpack[LogOptions]) -> Stream[TaskLine]:
         """Stream the output of its tasks, as it arrives from their nodes: ``follow``, ``tail``,
         ``since``, ``timestamps``, ``details``, ``stdout``, ``stderr`` (see :class:`LogOptions`).
@@ -220,11 +235,12 @@ class ServiceHandle(Handle[Service]):
         return read_logs(self._member, those, options)
 
 
-class Services(Collection[ServiceHandle]):
+class Services(Collection[ServiceHandle], target="services"):
     """``cluster.services``."""
 
     handle = ServiceHandle
 
+    @writes(prepare=resolve_host_paths)
     async def create(
         self, spec: ServiceSpec | str | None = None, **options: Unpack[ServiceOptions]
     ) -> ServiceHandle:
@@ -252,6 +268,7 @@ class Services(Collection[ServiceHandle]):
         """
         self._member.images = resolver
 
+    @writes(prepare=resolve_host_paths)
     async def apply(
         self, spec: ServiceSpec | str | None = None, **options: Unpack[ServiceOptions]
     ) -> ServiceHandle:

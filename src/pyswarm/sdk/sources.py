@@ -6,7 +6,6 @@ payload, or anything else that was passed by mistake.
 
 from __future__ import annotations
 
-import inspect
 import os
 from collections.abc import Awaitable, Mapping
 from typing import Any, Protocol, TypeVar
@@ -15,6 +14,7 @@ import attrs
 import trio
 
 from pyswarm.errors import InvalidArgument
+from pyswarm.ioutil.loops import call_user
 from pyswarm.model import Mount, MountType, ServiceSpec
 from pyswarm.model.parse import parse_mount
 from pyswarm.model.references import with_container
@@ -65,7 +65,7 @@ async def _read_all(kind: Kind, reader: Any) -> bytes:
     """Read in pieces, in a thread unless the reader is asynchronous."""
     data, limit = b"", DATA_BYTES_LIMIT
     while len(data) < limit:
-        piece = await _read_piece(reader, limit - len(data))
+        piece = await call_user(reader.read, limit - len(data), may_block=True)
         if isinstance(piece, str):
             piece = piece.encode()
         if not isinstance(piece, (bytes, bytearray)):
@@ -74,13 +74,6 @@ async def _read_all(kind: Kind, reader: Any) -> bytes:
             break
         data += piece
     return data
-
-
-async def _read_piece(reader: Any, size: int) -> Any:
-    if inspect.iscoroutinefunction(reader.read):
-        return await reader.read(size)
-    piece = await trio.to_thread.run_sync(reader.read, size)
-    return await piece if inspect.isawaitable(piece) else piece
 
 
 T = TypeVar("T")
@@ -102,6 +95,11 @@ def with_host_paths(given: T) -> T:
         listed = {key: given[key] for key in KEYWORDS if isinstance(given.get(key), (list, tuple))}
         result = {**given, **{key: [*map(_absolute, each)] for key, each in listed.items()}}
     return result  # type: ignore[no-any-return]
+
+
+async def resolve_host_paths(_: object, arguments: dict[str, Any]) -> None:
+    """Apply :func:`with_host_paths` to the arguments of a call that is sent to a daemon."""
+    arguments.update({name: with_host_paths(value) for name, value in arguments.items()})
 
 
 def _absolute(given: str | Mount) -> Mount:

@@ -58,6 +58,7 @@ from pyswarm.sdk.deployment import (
 )
 from pyswarm.sdk.handles import CHANGE_TRIES, Collection, Handle, retry_on_conflict
 from pyswarm.sdk.member import Member
+from pyswarm.sdk.operations import reads, writes
 from pyswarm.sdk.services import ServiceHandle
 from pyswarm.sdk.tasks import TaskHandle
 from pyswarm.store import Reader, Store
@@ -113,7 +114,7 @@ def _why(problem: Failed | Blocked) -> str:
     return "; ".join([problem.reason, *errors])
 
 
-class StackHandle(Handle[Any]):
+class StackHandle(Handle[Any], target="stack"):
     """One stack: all objects that have its label."""
 
     kind = "stack"
@@ -132,11 +133,13 @@ class StackHandle(Handle[Any]):
     def _current(self, store: Any) -> DeployedStack:
         return deployed_stack(store, self.id)
 
+    @reads
     async def services(self) -> list[ServiceHandle]:
         """Return the stack's services, in order of creation."""
         stack = await self.refresh()
         return [ServiceHandle(self._member, service) for service in stack.services]
 
+    @reads
     async def tasks(self) -> list[TaskHandle]:
         """Return the tasks of the stack's services, ended ones included."""
 
@@ -146,6 +149,7 @@ class StackHandle(Handle[Any]):
 
         return [TaskHandle(self._member, task) for task in await self._member.read(look)]
 
+    @reads
     async def wait_converged(
         self, *, timeout: float | None = None, monitored: bool = False
     ) -> StackOutcome:
@@ -171,6 +175,7 @@ class StackHandle(Handle[Any]):
             await trio.sleep(rest)
             left = None if timeout is None else ends - trio.current_time()
 
+    @writes
     async def rollback(self) -> None:
         """Make the stack what it was before the last deployment, in one request: services that it
         created go, those that it removed return, and the others get their previous specs. If a
@@ -189,6 +194,7 @@ class StackHandle(Handle[Any]):
         await remove_rest(self._member, await retry_on_conflict(once))
         self.value = await self._member.read(partial(_deployed, self.name))
 
+    @writes
     async def remove(self, *, timeout: float | None = None) -> None:
         """Remove all of it, and wait until it is gone: tasks, networks, secrets and configs.
         Volumes stay, with their data.
@@ -333,11 +339,19 @@ async def remove_stack(member: Member, name: str, timeout: float | None) -> None
         await member.request(Together(tuple(RemoveNetwork(one.id) for one in stack.networks)))
 
 
-class Stacks(Collection[StackHandle]):
+async def _read_files(_: Stacks, arguments: dict[str, Any]) -> None:
+    """Read the stack in the client's process, which has its files, variables and credentials."""
+    stack = await read_stack(arguments["name"], arguments["files"], arguments.pop("env", None))
+    has_auth = arguments.pop("with_registry_auth", False)
+    arguments["files"] = await with_credentials(stack) if has_auth else stack
+
+
+class Stacks(Collection[StackHandle], target="stacks"):
     """``cluster.stacks``."""
 
     handle = StackHandle
 
+    @writes(prepare=_read_files)
     async def deploy(
         self,
         name: str,
@@ -382,6 +396,7 @@ class Stacks(Collection[StackHandle]):
         handle.warnings = draft.warnings
         return handle
 
+    @reads(prepare=_read_files)
     async def diff(
         self,
         name: str,
@@ -412,6 +427,7 @@ class Stacks(Collection[StackHandle]):
         unknown = await unknown_secrets(self._member, stack)
         return StackDiff(stack.name, changes, (*draft.warnings, *unknown))
 
+    @reads
     async def export(self, name: str, *, everything: bool = False) -> ExportedStack:
         """Return the compose file of a stack, and a list of what must be added by
         hand: contents of secrets cannot be read, and some settings have no key.
@@ -454,6 +470,7 @@ class Stacks(Collection[StackHandle]):
         if draft.steps:
             await self._member.request(draft.request)
 
+    @reads
     async def get(self, reference: str, *, stale: bool = False) -> StackHandle:
         """Return the stack of that name. Raises ``NotFound``."""
         name = trimmed(str(getattr(reference, "name", reference)))
@@ -461,6 +478,7 @@ class Stacks(Collection[StackHandle]):
             await self._member.read(lambda store: deployed_stack(store, name), stale=stale)
         )
 
+    @reads
     async def list(self, *, stale: bool = False, **filters: Any) -> list[StackHandle]:
         """Return all stacks by name, also those of the docker CLI."""
         if filters:

@@ -7,29 +7,26 @@ periods, its disk is closed, its executor leaves nothing behind.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import asynccontextmanager
 from functools import partial
-from types import TracebackType
-from typing import Any, NoReturn, TypeVar
 
 import attrs
 import trio
 
 from pyswarm.agent import DescriptionChanged
 from pyswarm.errors import SwarmError
-from pyswarm.ioutil.asyncio_host import check_trio
 from pyswarm.ioutil.collector import keep_frozen
 from pyswarm.ioutil.errorgroups import plain_errors
+from pyswarm.ioutil.loops import trio_loop
+from pyswarm.ioutil.startable import Startable
 from pyswarm.model import NodeDescription, Role
 from pyswarm.node import FromExecutor
 from pyswarm.runtime.bootstrap import JOIN_TIMEOUT_S, Prepare, Prepared, Settings, described
 from pyswarm.runtime.location import start_certificates
-from pyswarm.runtime.loops import Loop, OtherLoop, SameLoop, own_loop
 from pyswarm.runtime.node import RunningNode, run_node
 from pyswarm.sdk.member import Member
 from pyswarm.sdk.swarm import wait_joined, wait_ready
 
-T = TypeVar("T")
 Wait = Callable[[Member], Awaitable[None]]  # waits for what the block needs before it begins
 
 FOUND_TIMEOUT_S = 20.0  # how long a first manager may take to elect itself and open its own session
@@ -59,25 +56,22 @@ async def until_joined(member: Member) -> None:
     await wait_joined(member, role, JOIN_TIMEOUT_S)
 
 
+def entered(settings: Settings, prepare: Prepare, wait: Wait) -> Startable[Member]:
+    """Return :func:`running`, in a thread of its own if the settings or the caller need one."""
+    return Startable("node", running(settings, prepare, wait), own_thread=settings.own_thread)
+
+
 @asynccontextmanager
-async def entered(settings: Settings, prepare: Prepare, wait: Wait) -> AsyncIterator[Member]:
-    """Run the node that ``prepare`` creates, in its own thread if the settings say so."""
+async def running(settings: Settings, prepare: Prepare, wait: Wait) -> AsyncIterator[Member]:
+    """Run the node that ``prepare`` creates in this loop; the block begins after ``wait``."""
     with plain_errors():
-        if not settings.own_thread:
-            async with _running(settings, prepare, SameLoop()) as member:
-                await wait(member)
-                yield member
-            return
-        async with (
-            own_loop() as loop,
-            _in_other_loop(loop, _running(settings, prepare, loop)) as member,
-        ):
+        async with _member(settings, prepare) as member:
             await wait(member)
             yield member
 
 
 @asynccontextmanager
-async def _running(settings: Settings, prepare: Prepare, loop: Loop) -> AsyncIterator[Member]:
+async def _member(settings: Settings, prepare: Prepare) -> AsyncIterator[Member]:
     prepared: Prepared = await prepare()
     try:
         async with (
@@ -97,38 +91,11 @@ async def _running(settings: Settings, prepare: Prepare, loop: Loop) -> AsyncIte
             if settings.tune_gc:
                 nursery.start_soon(keep_frozen, lambda: prepared.machine.is_leader)
             try:
-                yield Member(node, loop, nursery, prepared.disk)
+                yield Member(node, trio_loop(), nursery, prepared.disk)
             finally:
                 nursery.cancel_scope.cancel()
     finally:
         await prepared.disk.aclose()
-
-
-@asynccontextmanager
-async def _in_other_loop(
-    loop: OtherLoop, manager: AbstractAsyncContextManager[T]
-) -> AsyncIterator[T]:
-    """Enter and leave ``manager`` in another loop, within a single task of that loop."""
-    home = trio.lowlevel.current_trio_token()
-    leave: list[Callable[[], object]] = []
-
-    async def hold(started: Callable[[T], None]) -> None:
-        there = trio.lowlevel.current_trio_token()
-        left = trio.Event()
-        leave.append(lambda: there.run_sync_soon(left.set))
-        async with manager as value:
-            home.run_sync_soon(started, value)
-            await left.wait()
-
-    async def run(*, task_status: trio.TaskStatus[T]) -> None:
-        await loop.run(hold, task_status.started)
-
-    async with trio.open_nursery() as nursery:
-        value = await nursery.start(run)
-        try:
-            yield value
-        finally:
-            leave[0]()
 
 
 DESCRIBE_EVERY_S = 20.0  # as in Swarm
@@ -148,52 +115,3 @@ async def keep_described(node: RunningNode, describe: Callable[[], NodeDescripti
             continue
         if found != known and node.halted is None:
             node.driver.post(FromExecutor(DescriptionChanged(found)))
-
-
-T_co = TypeVar("T_co", covariant=True)
-
-
-class GuardedContext(AbstractAsyncContextManager[T_co]):
-    """The result of ``Cluster.init(…)`` and its siblings: a context manager for one ``async with``
-    that enters a ``noun`` (``Cluster``). Other uses raise an error that shows the right call."""
-
-    def __init__(self, noun: str, inside: AbstractAsyncContextManager[T_co]) -> None:
-        self._noun = noun
-        self._inside = inside
-        self._has_begun = False
-
-    async def __aenter__(self) -> T_co:
-        check_trio()
-        if self._has_begun:
-            raise RuntimeError(f"a block is entered once: make another {self._noun} for another")
-        self._has_begun = True
-        return await self._inside.__aenter__()
-
-    async def __aexit__(
-        self,
-        cls: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> bool | None:
-        return await self._inside.__aexit__(cls, error, traceback)
-
-    def __repr__(self) -> str:
-        return f"<a {self._noun} to be entered: {self._how}>"
-
-    @property
-    def _how(self) -> str:
-        return f"async with {self._noun}.…(…) as {self._noun.lower()}:"
-
-    def __getattr__(self, name: str) -> NoReturn:
-        raise AttributeError(f"{name}: no {self._noun} yet, it begins with `{self._how}`")
-
-    def __await__(self) -> NoReturn:
-        raise TypeError(f"this is not awaited, but entered: `{self._how}`")
-
-    def __enter__(self) -> NoReturn:
-        raise TypeError(
-            f"this is entered by `{self._how}`; pyswarm.blocking.{self._noun} is for `with`"
-        )
-
-    def __exit__(self, *_: Any) -> None:
-        """Exists so that ``with`` reaches :meth:`__enter__`, which explains the right call."""

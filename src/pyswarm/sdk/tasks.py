@@ -12,11 +12,12 @@ from pyswarm.orchestrator.event_messages import hindrance
 from pyswarm.scheduler.explain import Explanation
 from pyswarm.sdk.handles import Collection, Handle
 from pyswarm.sdk.logs import LogOptions, TaskLine, read_logs
+from pyswarm.sdk.operations import reads, streams, writes
 from pyswarm.sdk.streams import Stream
 from pyswarm.store import Store
 
 
-class TaskHandle(Handle[Task]):
+class TaskHandle(Handle[Task], target="task"):
     """One task. ``name`` is ``service.slot.id``."""
 
     kind = "task"
@@ -36,11 +37,13 @@ class TaskHandle(Handle[Task]):
         task = self.value
         return task.state is TaskState.RUNNING and task.desired_state is TaskState.RUNNING
 
+    @reads
     async def explain(self) -> Explanation:
         """Explain the task's placement, or why it has none: filter by filter, node by node."""
         make, now = self._member.make_scheduler, SystemClock().realtime()
         return await self._member.read(lambda s: explain_task(s, self._current(s), make, now))
 
+    @streams
     def logs(self, **options: Unpack[LogOptions]) -> Stream[TaskLine]:
         """Yield the task's output line by line, from whichever node it runs on.
 
@@ -55,17 +58,19 @@ class TaskHandle(Handle[Task]):
 
         return read_logs(self._member, this, options, task_id=self.id)
 
+    @writes
     async def remove(self) -> None:
         """Remove the task at once, whatever its state."""
         await self._member.request(RemoveTask(self.id))
 
 
-class Tasks(Collection[TaskHandle]):
+class Tasks(Collection[TaskHandle], target="tasks"):
     """``cluster.tasks``. Filters of ``list`` beside the common ones: ``service``, ``node``,
     ``desired_state`` (running, shutdown, accepted), ``state``, ``slot``."""
 
     handle = TaskHandle
 
+    @reads
     async def running(self, **filters: Any) -> list[TaskHandle]:
         """Return the tasks that run and should run."""
         found = await self.list(**filters)

@@ -16,8 +16,8 @@ from typing import Any
 import trio
 
 from pyswarm.errors import SwarmError
+from pyswarm.ioutil.loops import Loop
 from pyswarm.model import Service, Task, TaskState
-from pyswarm.runtime.loops import Loop
 from pyswarm.runtime.node import RunningNode
 from pyswarm.store import Commit
 

@@ -18,11 +18,14 @@ import trio
 
 from pyswarm.agent import Executor
 from pyswarm.cluster import Cluster
-from pyswarm.errors import DeadlineExceeded, InvalidArgument
+from pyswarm.errors import DeadlineExceeded, InvalidArgument, NotStarted
 from pyswarm.executors import CallableExecutor
-from pyswarm.ioutil.asyncio_host import check_trio
+from pyswarm.ioutil.errorgroups import plain_errors
+from pyswarm.ioutil.loops import TrioLoop, trio_loop
+from pyswarm.ioutil.startable import Closeable, Startable
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.runtime import MemoryNetwork
+from pyswarm.sdk.operations import ApiObject, InProcess, local
 from pyswarm.storage import MemoryDirectory
 
 MakeExecutor = Callable[[str], Executor]  # makes the executor of the node with this name
@@ -37,8 +40,8 @@ is 5 s, too long for tests."""
 StateOf = Path | MemoryDirectory
 
 
-class LocalSwarm:
-    """A swarm in this process, as an async context manager.
+class LocalSwarm(ApiObject, Closeable):
+    """A swarm in this process, for ``async with`` or :meth:`start`, under asyncio or trio.
 
     ``executor`` is ``"callable"`` (async functions, those in ``images``; the default),
     ``"process"`` (OS processes, Linux), or a function that makes a node's executor from its name.
@@ -84,7 +87,7 @@ class LocalSwarm:
         self._options = options
         self._running: dict[str, _Node] = {}
         self._nursery: trio.Nursery | None = None
-        self._stack: Any = None
+        self._loop: TrioLoop | None = None
 
     # -- nodes
 
@@ -116,6 +119,7 @@ class LocalSwarm:
                 return name
         raise InvalidArgument("this node does not run in this swarm")
 
+    @local
     async def leader(self, *, timeout: float = READY_S) -> Cluster:
         """Wait for a leader and return it."""
         with trio.move_on_after(checked_timeout(timeout)):
@@ -126,18 +130,21 @@ class LocalSwarm:
                 await trio.sleep(0.01)
         raise DeadlineExceeded(f"the swarm has no leader within {timeout:g} s")
 
+    @local
     async def crash(self, node: Cluster | str) -> str:
         """Crash a node as if its process had died; its tasks die with it. Return its name."""
         name = self.name_of(node)
         await self._running.pop(name).crash()
         return name
 
+    @local
     async def stop(self, node: Cluster | str) -> str:
         """Stop a node cleanly; it stays a member. Return its name."""
         name = self.name_of(node)
         await self._running.pop(name).stop()
         return name
 
+    @local
     async def restart(self, name: str, *, wait: bool = True, **options: Any) -> Cluster:
         """Start a stopped node from its disk; ``wait`` until it is ready. Options (``unlock_key``,
         ``force_new_cluster``) go to ``Cluster.open``.
@@ -150,6 +157,7 @@ class LocalSwarm:
             await cluster.wait_ready(timeout=READY_S)
         return cluster
 
+    @local
     async def join(self, name: str, role: str = "worker") -> Cluster:
         """Join one more node."""
         if name in self._states:
@@ -160,23 +168,28 @@ class LocalSwarm:
 
     # -- life
 
+    async def start(self) -> LocalSwarm:
+        """Start the swarm without a block. It runs until ``aclose()``."""
+        return await Startable("LocalSwarm", self._live()).start()
+
     async def __aenter__(self) -> LocalSwarm:
-        check_trio()
-        self._stack = self._live()
-        swarm: LocalSwarm = await self._stack.__aenter__()
-        return swarm
+        self._block = Startable("LocalSwarm", self._live())
+        return await self._block.__aenter__()
 
     async def __aexit__(self, *error: Any) -> bool | None:
-        done: bool | None = await self._stack.__aexit__(*error)
-        return done
+        return await self._block.__aexit__(*error)
+
+    @property
+    def _member(self) -> InProcess:
+        if self._loop is None:
+            raise NotStarted("this LocalSwarm was not started: use `async with` or `await start()`")
+        return InProcess(self._loop)
 
     @asynccontextmanager
     async def _live(self) -> AsyncIterator[LocalSwarm]:
-        from pyswarm.ioutil.errorgroups import plain_errors
-
         with plain_errors():
             async with trio.open_nursery() as nursery:
-                self._nursery = nursery
+                self._nursery, self._loop = nursery, trio_loop()
                 try:
                     await self._found()
                     yield self

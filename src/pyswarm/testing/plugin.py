@@ -57,14 +57,14 @@ def local_swarm() -> Callable[..., LocalSwarm]:
 
 
 @pytest.fixture
-def blocking_swarm() -> Iterator[Callable[..., Block]]:
+def blocking_swarm() -> Iterator[Callable[..., Block[Any]]]:
     """``swarm = blocking_swarm(managers=1, workers=2)``: the same names, blocking calls."""
     from pyswarm.blocking import Block
     from pyswarm.testing.local import LocalSwarm
 
     with ExitStack() as stack:
 
-        def make(*args: Any, **options: Any) -> Block:
+        def make(*args: Any, **options: Any) -> Any:
             return stack.enter_context(Block(LocalSwarm(*args, **options)))
 
         yield make

@@ -14,12 +14,11 @@ import pytest
 import trio
 
 from pyswarm import blocking
-from pyswarm.cluster import Cluster, Daemon, run_in_asyncio
+from pyswarm.cluster import Cluster, run_in_asyncio
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.runtime import MemoryNetwork
 from pyswarm.sdk import Converged
 from pyswarm.storage import MemoryDirectory
-from pyswarm.testing import LocalSwarm
 from swarms import IMAGES, WAIT_S, executor
 
 # -- blocking
@@ -143,19 +142,8 @@ def test_cancelling_the_asyncio_task_stops_the_swarm() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("way", [Cluster.init, lambda: Daemon.connect("/x"), LocalSwarm])
-def test_a_way_in_names_what_runs_in_asyncio(way: Callable[[], Any]) -> None:
-    async def main() -> None:
-        async with way():
-            pass
-
-    with pytest.raises(RuntimeError, match=r"this is asyncio, .*`await pyswarm\.run_in_asyncio"):
-        asyncio.run(main())
-
-
 @pytest.mark.parametrize("own_thread", [False, True])
-def test_a_verb_names_what_runs_in_asyncio(own_thread: bool) -> None:
-    """The swarm runs as it should, but its handle is used outside."""
+def test_asyncio_calls_a_cluster_that_runs_as_its_guest(own_thread: bool) -> None:
     box: list[Cluster] = []
     is_up = asyncio.Event()
 
@@ -168,9 +156,9 @@ def test_a_verb_names_what_runs_in_asyncio(own_thread: bool) -> None:
     async def main() -> None:
         task = asyncio.create_task(run_in_asyncio(swarm))
         await is_up.wait()
-        for verb in (box[0].services.list, box[0].join_token, box[0].events().__anext__):
-            with pytest.raises(RuntimeError, match="this is asyncio"):
-                await verb()
+        events = box[0].events(kinds=["config"])
+        await box[0].configs.create("settings", b"1")
+        assert (await anext(events)).name == "settings"
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import os
 import socket
 import stat
@@ -30,7 +29,6 @@ from pyswarm.daemon.frames import (
     Op,
 )
 from pyswarm.daemon.process import notify
-from pyswarm.daemon.rpc_methods import COLLECTIONS, ELSEWHERE, HANDLES, STREAMS, verbs_of
 from pyswarm.daemon.wire import Wire, decode_error, encode_error
 from pyswarm.docker.api import host_operations
 from pyswarm.errors import (
@@ -45,6 +43,7 @@ from pyswarm.errors import (
 from pyswarm.model import NodeState, ServiceSpec, objects, specs
 from pyswarm.runtime import MemoryNetwork, TlsNetwork
 from pyswarm.runtime.backup import Backup
+from pyswarm.sdk.operations import TARGETS
 from swarms import WAIT_S, executor, until
 
 
@@ -275,23 +274,6 @@ def test_blocking(tmp_path: Path) -> None:
 # -- what can be called
 
 
-def test_every_public_method_is_a_verb_or_said_not_to_be() -> None:
-    for cls in (Cluster, *COLLECTIONS.values(), *HANDLES.values()):
-        verbs = verbs_of(cls)
-        for name in dir(cls):
-            found = getattr(cls, name)
-            if name.startswith("_") or not callable(found) or isinstance(found, type):
-                continue
-            if getattr(found, "__self__", None) is cls:  # a class method is a way in
-                continue
-            if inspect.isasyncgenfunction(found):  # made of verbs
-                continue
-            assert name in verbs or name in ELSEWHERE, f"{cls.__name__}.{name}"
-    assert all(
-        any(name in verbs_of(cls) for cls in (Cluster, *HANDLES.values())) for name in STREAMS
-    )
-
-
 def test_an_error_travels_with_its_class() -> None:
     error = Unavailable("no", hint="later", details={"a": (1,)}, outcome="unknown")
     back = decode_error(msgpack.unpackb(msgpack.packb(encode_error(error))))
@@ -324,7 +306,7 @@ def test_an_error_travels_with_its_class() -> None:
 )
 def test_garbage_is_refused(garbage: Any) -> None:
     with pytest.raises(InvalidArgument):
-        Wire(lambda kind, value: HANDLES[kind](None, value), trusted=False).decode(garbage)
+        Wire(lambda kind, value: TARGETS[kind](None, value), trusted=False).decode(garbage)
 
 
 def test_depth_is_limited() -> None:

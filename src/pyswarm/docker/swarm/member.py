@@ -46,12 +46,12 @@ from pyswarm.errors import (
 )
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.collector import not_collecting
+from pyswarm.ioutil.loops import trio_loop
 from pyswarm.ioutil.observe import log_event
 from pyswarm.model import Config, Node, Sealed, Secret, ServiceSpec
 from pyswarm.model.requests import CreateService, Step, Together
 from pyswarm.node.batch import about, with_ids
 from pyswarm.node.stack_record import remember
-from pyswarm.runtime.loops import SameLoop
 from pyswarm.scheduler import Constraint, Scheduler
 from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.sdk.convergence import Blocked
@@ -87,7 +87,7 @@ class DockerMember(Member):
     ) -> None:
         self.engine = engine
         self.info = info  # what the engine said of its node when the connection was made
-        self.loop = SameLoop()
+        self.loop = trio_loop()
         self.nursery = nursery
         # The first answer told the engine's version.
         self.images = EngineImages(engine.client) if engine.client.api >= SINCE else None

@@ -15,6 +15,7 @@ from pyswarm.errors import Unimplemented
 from pyswarm.model import Role, Swarm
 from pyswarm.model.requests import UpdateSwarm
 from pyswarm.sdk.autolock import change_swarm
+from pyswarm.sdk.operations import reads, writes
 
 
 def _refuse(what: str, hint: str) -> NoReturn:
@@ -26,6 +27,7 @@ class DockerVerbs:
 
     _member: DockerMember
 
+    @reads
     async def status(self) -> sdk.Status:
         """Return the manager's view of itself and the swarm, as the engine reports it now."""
         member = self._member
@@ -65,16 +67,19 @@ class DockerVerbs:
             counters={},
         )
 
+    @reads
     async def wait_ready(self, *, timeout: float | None = None) -> None:
         """Wait until the swarm has a leader that answers. Raises ``DeadlineExceeded``."""
         await self._member.wait_until(lambda store: store.has_swarm or None, timeout=timeout)
 
+    @reads
     async def unlock_key(self) -> str:
         """Return the key that unlocks a manager which starts again; "" while autolock is off."""
         said = await self._member.engine.ask("GET", "/swarm/unlockkey")
         key: str = (said or {}).get("UnlockKey", "")
         return key
 
+    @writes
     async def rotate_unlock_key(self) -> str:
         """Have Docker draw a new unlock key and return it; "" while autolock is off."""
 
@@ -84,26 +89,32 @@ class DockerVerbs:
         await change_swarm(self._member, make)
         return await self.unlock_key()
 
+    @reads
     async def wait_stopped(self) -> str:
         """Raise ``Unimplemented``: an engine that ends may come back."""
         _refuse("be waited for to stop", "wait for what you need: service.wait_converged()")
 
+    @writes
     async def leave(self, *, force: bool = False) -> None:
         """Raise ``Unimplemented``: this process is not a node of the swarm."""
         _refuse("be left", "on the node itself: docker swarm leave")
 
+    @writes
     async def crash(self) -> None:
         """Raise ``Unimplemented``."""
         _refuse("be crashed", "pyswarm's simulator and LocalSwarm are for tests of failure")
 
+    @writes
     async def rotate_ca(self, **_: Any) -> Any:
         """Raise ``Unimplemented``."""
         _refuse("get another root certificate", "docker swarm ca --rotate")
 
+    @reads
     async def ca_rotation(self) -> Any:
         """Raise ``Unimplemented``."""
         _refuse("tell of a rotation of its root", "docker swarm ca --rotate, without --detach")
 
+    @writes
     async def backup(self, path: Any, *, stale: bool = False) -> Any:
         """Raise ``Unimplemented``."""
         _refuse(

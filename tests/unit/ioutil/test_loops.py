@@ -4,15 +4,26 @@ from __future__ import annotations
 
 import gc
 import threading
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
 
 import pytest
 import trio
 import trio.testing
 
 from pyswarm.errors import Cancelled, NotFound
-from pyswarm.runtime.loops import SameLoop, own_loop
+from pyswarm.ioutil.loops import LoopThread, trio_loop
 from pyswarm.sdk.streams import Stream
+
+
+@asynccontextmanager
+async def own_loop(name: str = "pyswarm") -> AsyncIterator[LoopThread]:
+    loop = LoopThread(name)
+    loop.start()
+    try:
+        yield loop
+    finally:
+        await loop.aclose()
 
 
 async def where() -> str:
@@ -27,7 +38,7 @@ async def fail() -> None:
 async def test_a_call_runs_over_there() -> None:
     async with own_loop("over there") as loop:
         assert await loop.run(where) == "over there"
-        assert await SameLoop().run(where) != "over there"
+        assert await trio_loop().run(where) != "over there"
         with pytest.raises(NotFound, match="gone"):
             await loop.run(fail)
         many: list[str] = []
@@ -45,7 +56,7 @@ async def test_a_call_runs_over_there() -> None:
 async def test_what_cancels_the_caller_goes_before_the_error_that_follows_from_it() -> None:
     home = trio.lowlevel.current_trio_token()
     async with own_loop() as there:
-        for loop in (SameLoop(), there):
+        for loop in (trio_loop(), there):
             with trio.CancelScope() as scope:
 
                 async def halted(here: bool, scope: trio.CancelScope = scope) -> None:
@@ -117,7 +128,7 @@ class Numbers:
 
 async def test_streams_end_and_let_go() -> None:
     """Read to the end, left early, closed by hand, or never begun: closed once each time."""
-    loop = SameLoop()
+    loop = trio_loop()
     source = Numbers()
     assert [number async for number in Stream(loop, source)] == [1, 2, 3]
     await trio.testing.wait_all_tasks_blocked()

@@ -1,0 +1,831 @@
+# Generated from the asynchronous API by `pytest -n 0 --rewrite tests/unit/test_blocking.py`.
+# ruff: noqa
+# fmt: off
+"""The same API without ``await``, for scripts, WSGI applications and notebooks.
+
+``with Cluster.init() as cluster``, or ``cluster = Cluster.init().start()``, runs the node in a
+thread of its own. Classes, methods, arguments and errors are those of :class:`pyswarm.Cluster`:
+what is awaited there blocks here, ``async for`` is ``for``, and ``async with`` is ``with``. Several
+threads may use one object. Ctrl-C cancels the call that is waiting.
+"""
+
+import builtins
+from collections.abc import Collection as Collection_
+from collections.abc import Mapping
+from collections.abc import Sequence
+from os import PathLike
+from pyswarm.agent.executor import Executor
+from pyswarm.compose.stack import ExportedStack
+from pyswarm.docker.api.host_operations import HostStatus
+from pyswarm.docker.registry.resolver import ImageResolver
+from pyswarm.invariants.state import Violation
+from pyswarm.ioutil.observe import Observer
+from pyswarm.model.build import ServiceOptions
+from pyswarm.model.change import ServiceChanges
+from pyswarm.model.objects import Config
+from pyswarm.model.objects import Network as Network_
+from pyswarm.model.objects import Node
+from pyswarm.model.objects import Secret
+from pyswarm.model.objects import Service
+from pyswarm.model.objects import Swarm
+from pyswarm.model.objects import Task
+from pyswarm.model.specs import NetworkSpec
+from pyswarm.model.specs import ServiceSpec
+from pyswarm.model.specs import SwarmSpec
+from pyswarm.model.states import Availability
+from pyswarm.model.states import Role
+from pyswarm.model.states import UpdateOrder
+from pyswarm.node.stack_diff import StackDiff
+from pyswarm.node.whatif import Hypothesis
+from pyswarm.node.whatif import WhatIf
+from pyswarm.orchestrator.autoscale import Load
+from pyswarm.orchestrator.autoscale import Rule
+from pyswarm.raft.config import RaftConfig
+from pyswarm.runtime.backup import Backup
+from pyswarm.runtime.bootstrap import StateDir
+from pyswarm.runtime.network import Network
+from pyswarm.runtime.secret_drivers import DriverFunction
+from pyswarm.runtime.usage import TaskUsage
+from pyswarm.scheduler.explain import Explanation
+from pyswarm.scheduler.filters import Filter
+from pyswarm.scheduler.strategy import Strategy
+from pyswarm.sdk.authority import Pem
+from pyswarm.sdk.authority import RotationProgress
+from pyswarm.sdk.convergence import Outcome
+from pyswarm.sdk.convergence import Progress
+from pyswarm.sdk.deployment import Files
+from pyswarm.sdk.deployment import ResolveImage
+from pyswarm.sdk.events import After
+from pyswarm.sdk.events import Event
+from pyswarm.sdk.handles import T
+from pyswarm.sdk.logs import LogOptions
+from pyswarm.sdk.logs import TaskLine
+from pyswarm.sdk.rebalancing import Rebalanced
+from pyswarm.sdk.resolution import Resolved
+from pyswarm.sdk.sources import Source
+from pyswarm.sdk.stacks import StackOutcome
+from pyswarm.sdk.status import Status
+from pyswarm.sdk.update_status import UpdateStep
+from pyswarm.web.server import Page
+from typing import Any
+from typing import ClassVar
+from typing import Generic
+from typing import Self
+from typing import TypeVar
+from typing import Unpack
+
+from pyswarm.ioutil.loops import LoopThread
+from pyswarm.sdk.sync import Block as Block, Startable as Startable, Stream as Stream
+from pyswarm.sdk.sync import SyncProxy, to_blocking
+
+Part = Startable
+Portal = LoopThread
+Shadow = SyncProxy
+shadowed = to_blocking
+
+H = TypeVar('H', bound=Handle[Any])
+
+class HostVerbs(SyncProxy):
+    """A host's methods with plain arguments, as users call them."""
+    def state(self) -> HostStatus:
+        """Return the state: ``.state`` is inactive, pending, active, error or locked."""
+    def init(
+        self,
+        *,
+        listen_addr: str = ...,
+        advertise_addr: str = '',
+        data_path_addr: str = '',
+        data_path_port: int = 0,
+        default_addr_pools: Sequence[str] = ('10.0.0.0/8',),
+        subnet_size: int = 24,
+        availability: Availability | str = 'active',
+        autolock: bool = False,
+        force_new_cluster: bool = False,
+        spec: SwarmSpec | None = None,
+    ) -> str:
+        """Found a swarm with the daemon as its first manager; return the node's id.
+
+        ``force_new_cluster`` restarts a swarm that lost its quorum, with this manager alone. Raises
+        ``AlreadyInSwarm``, ``InvalidArgument``, ``AlreadyExists``.
+        """
+    def join(
+        self,
+        remote_addrs: str | Sequence[str],
+        token: str,
+        *,
+        listen_addr: str = ...,
+        advertise_addr: str = '',
+        data_path_addr: str = '',
+        availability: Availability | str = 'active',
+    ) -> None:
+        """Join a swarm; the token decides the daemon's role.
+
+        Raises ``AlreadyInSwarm``, ``InvalidArgument``, the manager's refusal, and ``JoinContinues``
+        if no manager answers within 20 seconds: joining then continues in the background.
+        """
+    def unlock(self, key: str) -> None:
+        """Start the manager whose disk is locked. Raises ``WrongKey``, ``NotLocked``."""
+    def leave(self, *, force: bool = False) -> None:
+        """Leave the swarm; a manager needs ``force``. Raises ``NotInSwarm``, ``LeaveRefused``."""
+
+class Rotation(SyncProxy):
+    """A rotation under way: :meth:`wait` for its end, or iterate over its steps."""
+    cert: bytes
+    def progress(self) -> RotationProgress:
+        """Return the present progress. Raises ``FailedPrecondition`` after a newer rotation
+        began.
+        """
+    def wait(self, *, timeout: float | None = None) -> RotationProgress:
+        """Wait until every node has a certificate of the new root and trusts only that root.
+
+        Raises ``DeadlineExceeded``, which names the nodes that are missing (the rotation
+        continues), and ``FailedPrecondition`` if another rotation replaced this one.
+        """
+    def __iter__(self) -> Stream[RotationProgress]:
+        ...
+    def steps(self) -> Stream[RotationProgress]:
+        """Yield each new progress until the rotation is done."""
+    def progress_after(self, known: RotationProgress) -> RotationProgress:
+        """Return the next progress that differs from ``known``."""
+
+class Autoscaler(SyncProxy):
+    """A service that is scaled by a rule. ``last`` says what happened last, or what is wrong."""
+    service: ServiceHandle
+    last: str
+    def run(self) -> None:
+        """Ask the rule again and again, until the service is removed."""
+    def measure(self) -> Load:
+        """Measure the load for the rule. CPU use is known from the second time on."""
+
+class Cluster(Block[Cluster]):
+    """One node of a swarm, and through it the swarm. The class methods create it."""
+    services: Services
+    tasks: Tasks
+    nodes: Nodes
+    networks: Networks
+    secrets: Secrets
+    configs: Configs
+    stacks: Stacks
+    @classmethod
+    def init(
+        cls,
+        *,
+        state_dir: StateDir | None = None,
+        network: Network | None = None,
+        executor: Executor | None = None,
+        advertise_addr: str | None = None,
+        listen_addr: str | None = None,
+        data_path_addr: str | None = None,
+        availability: Availability | str = 'active',
+        default_addr_pools: Sequence[str] = ('10.0.0.0/8',),
+        subnet_size: int = 24,
+        autolock: bool = False,
+        name: str | None = None,
+        labels: Mapping[str, str] | None = None,
+        own_thread: bool = False,
+        tune_gc: bool = False,
+        observer: Observer | None = None,
+        raft: RaftConfig | None = None,
+        strategy: Strategy | str | None = None,
+        filters: Sequence[Filter] | None = None,
+        root_cert: Pem | None = None,
+        root_key: Pem | None = None,
+    ) -> Self:
+        """Found a swarm; this node is its first manager, and leads when the block begins.
+
+        ``state_dir`` None keeps everything in memory. ``network`` connects nodes of one process
+        (:class:`~pyswarm.runtime.MemoryNetwork`) or of many hosts
+        (:class:`~pyswarm.runtime.TlsNetwork`, which listens at ``listen_addr``, by default
+        0.0.0.0:2377: see docs/networks.md); None is a new one in memory, or a ``TlsNetwork`` if
+        there is a ``listen_addr``. ``executor`` None runs processes on Linux. ``advertise_addr`` is
+        the address at which other nodes find this one, None any free one; ``data_path_addr`` is the
+        one for the traffic of its networks, if it differs. With ``autolock``, the swarm's unlock
+        key seals this node's disk from the start. ``name`` and ``labels`` (``engine.labels.*``)
+        describe the node. ``own_thread`` runs it in a trio loop of its own. ``tune_gc``: see
+        docs/embedding.md. ``observer`` receives events and values, ``raft`` overrides timings.
+        ``strategy`` (an object, ``"spread"`` or ``"binpack"``) and ``filters`` place tasks while
+        this node leads: see docs/scheduler.md. ``root_cert`` and ``root_key``, PEM, are used as
+        certificate authority instead of a new one; without the key, the network's ``external_ca``
+        signs.
+
+        Raises ``InvalidArgument`` at once, ``FailedPrecondition`` if the directory holds a node.
+        """
+    @classmethod
+    def join(cls, remote_addrs: str | Sequence[str], token: str, **options: Any) -> Self:
+        """Join the swarm whose managers listen at ``remote_addrs``; the token decides the role.
+
+        Options as in :meth:`init`, without pools; ``network`` is needed. The block begins when the
+        node has a session with the leader and, as a manager, its vote. Raises ``InvalidArgument``
+        (a wrong token), ``Unavailable`` (no manager answers), ``FailedPrecondition``.
+        """
+    @classmethod
+    def open(
+        cls,
+        state_dir: StateDir,
+        *,
+        unlock_key: str | None = None,
+        force_new_cluster: bool = False,
+        **options: Any,
+    ) -> Self:
+        """Restart the node whose state is in ``state_dir``; options as in :meth:`join`.
+
+        If the swarm's managers were locked when this node last ran, ``unlock_key`` is the key of
+        that time. ``force_new_cluster`` makes this manager the only one of the swarm, with all that
+        its disk holds, when most managers are lost for good: see docs/operations.md.
+
+        The block begins as soon as the node runs: ``await cluster.wait_ready()`` waits until the
+        swarm has a leader again. Raises ``Locked``, and ``FailedPrecondition`` if the directory has
+        no node or a state that must not be used (subclasses say why; nothing is changed then).
+        """
+    @classmethod
+    def open_or_init(
+        cls,
+        state_dir: StateDir,
+        *,
+        default_addr_pools: Sequence[str] = ('10.0.0.0/8',),
+        subnet_size: int = 24,
+        autolock: bool = False,
+        unlock_key: str | None = None,
+        **options: Any,
+    ) -> Self:
+        """Restart the node of the directory, or found a swarm if it holds none."""
+    @classmethod
+    def connect(
+        cls,
+        url: str | PathLike[str],
+        *,
+        write: bool | None = None,
+        certificates: str | PathLike[str] | None = None,
+    ) -> Self:
+        """Connect to a swarm that another process runs: pyswarm's daemon, or Docker.
+
+        ``url`` is ``unix:///path`` of a daemon's control socket (see docs/daemon.md) or of a Docker
+        engine, ``tcp://`` (with ``certificates``, a directory with ``ca.pem``, ``cert.pem`` and
+        ``key.pem``) or ``ssh://`` of an engine, a docker context's name, or ``"docker"`` for the
+        engine that the docker CLI would use (see docs/docker-swarm.md).
+
+        ``write`` allows changes to the swarm. None allows them for pyswarm's, not for Docker's.
+
+        This process does not become a member. Leaving the block disconnects. Raises ``Unavailable``
+        if nothing answers, and ``FailedPrecondition`` or ``Locked`` if what answers is not a
+        running manager (:class:`Daemon` can make pyswarm's daemon one).
+        """
+    @property
+    def node_id(self) -> str:
+        """This node's id."""
+    @property
+    def addr(self) -> str:
+        """The address at which other nodes find this one."""
+    @property
+    def is_manager(self) -> bool:
+        """Whether this node is a manager now."""
+    @property
+    def is_leader(self) -> bool:
+        """Whether this node leads now."""
+    @property
+    def node(self) -> NodeHandle:
+        """This node, as the swarm last described it."""
+    def status(self) -> Status:
+        """Return this node's view of itself and the swarm, without waiting; on workers too."""
+    def wait_ready(self, *, timeout: float | None = None) -> None:
+        """Wait until there is a leader and this node is ready. Raises ``DeadlineExceeded``."""
+    def wait_stopped(self) -> str:
+        """Wait until the node has stopped by itself (left, or removed); return the reason."""
+    def leave(self, *, force: bool = False) -> None:
+        """Leave the swarm; the node stops and forgets it. A manager needs ``force``."""
+    def crash(self) -> None:
+        """Stop this node and its tasks at once, as if its process had died, to test failures. Its
+        state directory can be opened again.
+        """
+    def swarm(self) -> Swarm:
+        """Return the swarm's own object: settings and pools, without keys and tokens."""
+    def join_token(self, role: Role | str = 'worker') -> str:
+        """Return the token that admits ``"worker"`` or ``"manager"`` nodes. It is a secret."""
+    def rotate_join_token(self, role: Role | str = 'worker') -> str:
+        """Replace the token and return the new one; the old one admits no more nodes."""
+    def unlock_key(self) -> str:
+        """Return the key that unlocks a restarted manager while autolock is on, ``SWMKEY-1-…``; ""
+        while it is off. Keep it outside the swarm, and handle it like a password.
+        """
+    def rotate_unlock_key(self) -> str:
+        """Replace the unlock key and return the new one; "" while autolock is off. A manager that
+        is down now needs the previous key to restart.
+        """
+    def rotate_ca(
+        self,
+        *,
+        cert: Pem | None = None,
+        key: Pem | None = None,
+        cross_signed: Pem | None = None,
+    ) -> Rotation:
+        """Begin to replace the root of the swarm's certificates: by a new one, or by ``cert`` with
+        its ``key`` (PEM; without a key the network's ``external_ca`` must sign for it).
+
+        The swarm works on meanwhile; join tokens change at the end. ``await rotation.wait()``, or
+        ``async for progress in rotation``. Another call starts over; one with the present root's
+        ``cert`` cancels the rotation. ``cross_signed``, the new root's certificate signed by the
+        present one, is needed if the swarm lacks the present one's key. Raises ``InvalidArgument``.
+        """
+    def ca_rotation(self) -> RotationProgress:
+        """Return the progress of the root's rotation; ``is_done`` is true if there is none."""
+    def update(self, **settings: Any) -> Swarm:
+        """Change settings: ``autolock``, ``labels``, ``task_history_retention_limit``,
+        ``heartbeat_period`` (seconds), ``default_log_driver``, ``node_cert_expiry`` (seconds),
+        ``snapshot_interval``, ``keep_old_snapshots``, ``log_entries_for_slow_followers``.
+        """
+    def backup(self, path: str | PathLike[str], *, stale: bool = False) -> Backup:
+        """Write a backup of the swarm to the new directory ``path``, from this running manager: all
+        that was settled at the time of the call (with ``stale``, as far as this member knows, which
+        needs no leader). Commands continue meanwhile.
+
+        The backup holds the swarm's secrets: sealed by the unlock key while autolock is on, else
+        readable for the files' owner. ``pyswarm restore`` makes a state directory of it. Raises
+        ``AlreadyExists``, ``ResourceExhausted`` (no room) and ``Unavailable``.
+        """
+    def resolve(self, name: str) -> Resolved:
+        """Return the addresses of a service, alias or task, as DNS gives them on its network.
+
+        ``tasks.web`` are the addresses of the tasks of ``web``. A worker knows the networks of its
+        own tasks. Raises ``NotFound``. See docs/networks.md.
+        """
+    def events(
+        self,
+        after: After = None,
+        *,
+        kinds: Collection_[str] | None = None,
+    ) -> Stream[Event]:
+        """Return a stream of all changes after ``after`` (None: this call), tasks included.
+
+        To resume, pass the ``position`` of an event that ``is_last``, or its text. A plain version
+        also works, unless the swarm is restored from a backup meanwhile. Raises ``Compacted`` if
+        the history does not reach back so far, for a position from before a restore, and for a
+        reader that is too slow: then list the objects and watch again.
+        """
+    def web(
+        self,
+        address: str = '127.0.0.1:8090',
+        *,
+        token: str | None = None,
+        certificate: tuple[StateDir, StateDir] | None = None,
+    ) -> Startable[Page]:
+        """Serve a page that shows the swarm in a browser, for the duration of the block:
+        ``async with cluster.web() as page: print(page.url)``. Needs the extra ``web``.
+
+        The page is read-only. On a loopback address, programs of this host can read it. On others,
+        it is served over TLS with ``certificate`` (PEM files of certificate and key), and its
+        address contains a secret ``token``. See docs/web.md. Raises ``InvalidArgument``,
+        ``AlreadyExists`` and ``Unavailable`` for the address.
+        """
+    def autoscale(
+        self,
+        service: str | ServiceHandle,
+        rule: Rule | None = None,
+        *,
+        min: int = 1,
+        max: int,
+        cooldown: float | str = 60.0,
+        every: float | str = 15.0,
+    ) -> Startable[Autoscaler]:
+        """Scale a service by a rule, for the duration of the block:
+        ``async with cluster.autoscale("web", rule, max=10):``.
+
+        ``rule`` is any function, also an asynchronous one, of a :class:`Load`. It returns a number
+        of replicas, None for no change, or a pair of either and the reason. The default aims at
+        tasks that use 70 % of their CPU (:func:`by_cpu`). The rule is called every ``every``
+        seconds, and a change is followed by ``cooldown`` seconds without one. Events report each
+        change with its reason. If the rule raises, this is logged and the service stays as it is.
+        """
+    def collector(self) -> Any:
+        """Return a collector of this node's metrics for a program's own ``prometheus_client``
+        registry: ``REGISTRY.register(cluster.collector())``. Needs the extra ``metrics``.
+
+        A scrape may come from any thread. Raises ``FailedPrecondition`` for a daemon's swarm: the
+        daemon serves its metrics itself (``--web``).
+        """
+    def plan(
+        self,
+        change: Hypothesis | Sequence[Hypothesis] = (),
+        *,
+        drain: str | Sequence[str] = (),
+        lose: str | Sequence[str] = (),
+        scale: Mapping[str, int] | None = None,
+        remove: str | Sequence[str] = (),
+    ) -> WhatIf:
+        """Return what ``change`` would do at once, without doing it: :class:`Drain`, :class:`Lose`,
+        :class:`Scale`, :class:`AddService`, :class:`ChangeService`, :class:`Remove`,
+        :class:`Rebalance`.
+
+        The keywords are short for these: ``plan(drain="node-3", scale={"web": 9})``. Nodes are
+        given by name or by a constraint: ``lose="node.labels.rack==3"``.
+        """
+    def rebalance(
+        self,
+        services: str | Sequence[str] | None = None,
+        *,
+        max_moves: int | None = None,
+        dry_run: bool = False,
+        timeout: float | None = None,
+    ) -> Rebalanced:
+        """Move running tasks to where they would be placed now, as after a node was added.
+
+        It covers the named ``services``, or all replicated ones, and begins with those that need
+        the fewest moves; ``max_moves`` limits the moves. Each new task is healthy before the old
+        one stops; as many move at once as the service's updates may replace. The first failure ends
+        it, and the result says so. With ``dry_run`` nothing moves. Raises ``DeadlineExceeded``
+        after ``timeout`` seconds; the swarm then continues by itself.
+        """
+    def explain(self, what: Any) -> Any:
+        """Explain why a task (a handle, a ``Task``, an id) is on its node or has none. For a
+        service (also by name), return one :class:`Explanation` for each task it wants.
+        """
+    def check(self) -> builtins.list[Violation]:
+        """Return the invariants that the swarm's state breaks; each is a bug of pyswarm."""
+
+class Handle(SyncProxy, Generic[T]):
+    """One object of the swarm. ``value`` is the object as this handle last read it."""
+    kind: ClassVar[str]
+    value: T
+    @property
+    def id(self) -> str:
+        """The object's id."""
+    @property
+    def name(self) -> str:
+        """The name people gave it."""
+    def refresh(self, *, stale: bool = False) -> T:
+        """Read the object again. Raises ``NotFound`` if it was removed."""
+
+class Collection(SyncProxy, Generic[H]):
+    """All objects of one kind. Reads are linearizable, unless ``stale`` is set."""
+    def get(self, reference: str, *, stale: bool = False) -> H:
+        """Return the object with this id, name or unique prefix of an id.
+
+        Raises ``NotFound``, and ``InvalidArgument`` if a prefix fits several objects.
+        """
+    def list(self, *, stale: bool = False, **filters: Any) -> builtins.list[H]:
+        """Return the objects that match every filter; the values of one filter are alternatives.
+
+        Common filters: ``id``, ``name`` (prefixes), ``label`` (``"key"`` or ``"key=value"``); the
+        others are in :func:`pyswarm.node.lookup.list_objects`. Raises ``InvalidArgument``.
+        """
+
+class Daemon(HostVerbs, Block[Daemon]):
+    """A daemon, in a swarm or not: ``async with Daemon.connect("unix:///…/control.sock")``.
+
+    ``cluster`` is the handle on its swarm, as :meth:`Cluster.connect` returns it. While the daemon
+    is not a manager, its methods raise an error that says why.
+    """
+    cluster: Cluster
+    @classmethod
+    def connect(cls, url: str | PathLike[str]) -> Self:
+        """Connect to the daemon at the control socket ``unix:///path``. Raises ``Unavailable``."""
+
+class NetworkHandle(Handle[Network_]):
+    """One network. Networks cannot be changed, only removed."""
+    @property
+    def subnets(self) -> tuple[str, ...]:
+        """The network's subnets as CIDR."""
+    def remove(self) -> None:
+        """Remove the network. Raises ``FailedPrecondition`` while a service or task uses it."""
+
+class Networks(Collection[NetworkHandle]):
+    """``cluster.networks``."""
+    def create(
+        self,
+        spec: NetworkSpec | str,
+        *,
+        subnet: str = '',
+        gateway: str = '',
+        ip_range: str = '',
+        **fields: Any,
+    ) -> NetworkHandle:
+        """Create a network from a spec, or from a name and fields of ``NetworkSpec``.
+
+        Without a ``subnet``, the network gets the next free one of the pools. Raises
+        ``InvalidArgument`` (bad name or CIDR, subnet in use), ``AlreadyExists``, ``PoolExhausted``.
+        """
+
+class NodeHandle(Handle[Node]):
+    """One node of the swarm. ``name`` is its hostname."""
+    @property
+    def name(self) -> str:
+        ...
+    @property
+    def labels(self) -> Mapping[str, str]:
+        """The node's labels, which constraints see as ``node.labels.*``."""
+    @property
+    def availability(self) -> Availability:
+        """Whether the node takes tasks: active, pause or drain."""
+    def drain(
+        self,
+        *,
+        wait: bool = False,
+        timeout: float | None = None,
+        order: UpdateOrder | str | None = None,
+    ) -> None:
+        """Move the node's tasks elsewhere, and give it no new ones.
+
+        With ``order="start-first"`` each task runs on until its successor runs on another node and
+        is healthy; with ``"stop-first"`` it stops at once. The order becomes a label of the node
+        (``pyswarm.drain.order``). Without the label it is that of the service's updates. Tasks of
+        global services and jobs stop at once.
+
+        ``wait`` waits until the node is empty. It raises ``FailedPrecondition`` if a task stays
+        because no node can take its successor, and ``DeadlineExceeded`` after ``timeout`` seconds;
+        both name the tasks, and the node stays drained.
+        """
+    def pause(self) -> None:
+        """Give the node no new tasks; it keeps those it has."""
+    def activate(self) -> None:
+        """Let the node take tasks again. Tasks do not move back by themselves."""
+    def promote(self) -> None:
+        """Make the node a manager. It votes once it has caught up with the log."""
+    def demote(self) -> None:
+        """Make the node a worker. Raises ``FailedPrecondition`` for the last manager."""
+    def label(self, **labels: str | None) -> None:
+        """Set labels; None removes one. For names like ``a.b``: ``label(**{"a.b": "1"})``."""
+    def update(self, **fields: Any) -> None:
+        """Change fields of ``NodeSpec``: ``labels`` (all of them), ``availability``,
+        ``desired_role``, ``name``. Raises ``InvalidArgument``, ``FailedPrecondition``.
+        """
+    def remove(self, *, force: bool = False) -> None:
+        """Remove a worker that is down (with ``force``: any worker) from the swarm. Managers refuse
+        it from then on. Raises ``FailedPrecondition``.
+        """
+    def tasks(self, **filters: Any) -> builtins.list[TaskHandle]:
+        """Return the node's tasks, ended ones included; filters as in ``tasks.list``."""
+
+class Nodes(Collection[NodeHandle]):
+    """``cluster.nodes``. Nodes are not created here: they join (``Cluster.join``)."""
+
+class SecretHandle(Handle[Secret]):
+    """One secret, without its payload."""
+    def update(self, *, labels: Mapping[str, str]) -> None:
+        """Replace the labels. Nothing else of a secret can change."""
+    def remove(self) -> None:
+        """Remove the secret. Raises ``InvalidArgument`` while a service refers to it."""
+
+class ConfigHandle(Handle[Config]):
+    """One config."""
+    def data(self) -> bytes:
+        """Return the payload: configs are not secret."""
+    def update(self, *, labels: Mapping[str, str]) -> None:
+        """Replace the labels. Nothing else of a config can change."""
+    def remove(self) -> None:
+        """Remove the config. Raises ``InvalidArgument`` while a service refers to it."""
+
+class _Payloads(Collection[H]):
+    """The common part of secrets and configs."""
+    def register_driver(self, name: str, function: DriverFunction) -> None:
+        """Register a function that supplies payloads: see :mod:`pyswarm.runtime.secret_drivers`.
+
+        The leader calls it, so register it on every manager, under the same name.
+        """
+    def create(
+        self,
+        name: str,
+        data: Source | None = None,
+        *,
+        labels: Mapping[str, str] | None = None,
+        templating: str = '',
+        driver: str = '',
+        driver_options: Mapping[str, str] | None = None,
+    ) -> H:
+        """Store a payload of 1 to 511,999 bytes.
+
+        ``data`` is bytes, text (UTF-8), a ``pathlib.Path`` or an object with ``read``. With a
+        ``driver`` instead (see :meth:`register_driver`), the payload is fetched when a task needs
+        it. Raises ``InvalidArgument`` (name, size), ``AlreadyExists``, ``NotFound`` (the driver).
+        """
+    def rotate(
+        self,
+        name: str,
+        data: Source,
+        *,
+        timeout: float | None = None,
+        remove_old: bool = True,
+    ) -> H:
+        """Replace the secret or config called ``name`` by a new version wherever it is used.
+
+        The next version (``name_v2``, ``name_v3`` …) is created with the same labels. Every service
+        that uses the old version gets the new one under the same target, by a rolling update. Once
+        no service uses the old version, it is removed. Returns the new version. ``name`` may also
+        be the name of the first version.
+
+        Raises ``NotFound``, ``InvalidArgument`` (size, or no room for a longer name),
+        ``FailedPrecondition`` if the update of a service was paused or rolled back (the old version
+        stays), ``DeadlineExceeded`` after ``timeout`` seconds.
+        """
+
+class ServiceHandle(Handle[Service]):
+    """One service."""
+    warnings: tuple[str, ...]
+    def scale(self, replicas: int, *, because: str = '') -> None:
+        """Run this many tasks. Raises ``InvalidArgument`` for a negative number, or if the
+        service is global (one task on each node).
+
+        ``because`` is for programs that scale by themselves: the events give it as the reason, an
+        update under way or paused stays as it is, and a rollback does not undo the change.
+        """
+    def update(self, spec: ServiceSpec | None = None, **changes: Unpack[ServiceChanges]) -> None:
+        """Give the service a new spec, or change keywords of the one it has.
+
+        ``update(image="v2", parallelism=2)`` changes the present spec, also if others set it, and
+        so do Docker's forms: ``env_add``, ``label_rm``, ``publish_add``, ``secret_rm``,
+        ``force=True`` … (:class:`pyswarm.model.change.ChangeForms`). A
+        whole ``spec`` replaces what this handle last saw, and is refused (``OutOfSequence``) if
+        somebody set another one meanwhile: ``await service.refresh()`` and decide anew.
+        """
+    def rollback(self) -> None:
+        """Return to the previous spec. Raises ``FailedPrecondition`` if there is none."""
+    def resume(self) -> None:
+        """Let a paused update or rollback continue, whether it paused by its settings
+        (``pause_after``) or because of failures. Raises ``FailedPrecondition`` if none is paused.
+        """
+    def force_update(self) -> None:
+        """Replace every task by a new one of the same spec, rolling."""
+    def remove(self) -> None:
+        """Remove the service; its tasks are shut down."""
+    def tasks(self, **filters: Any) -> builtins.list[TaskHandle]:
+        """Return the service's tasks, ended ones included; filters as in ``tasks.list``."""
+    def running(self) -> builtins.list[TaskHandle]:
+        """Return the service's tasks that run and should run."""
+    def usage(self) -> builtins.list[TaskUsage]:
+        """Measure the service's running tasks. Those whose node does not answer are left out."""
+    def wait_converged(self, *, timeout: float | None = None, monitored: bool = False) -> Outcome:
+        """Wait until every slot has its task running and clean, or until that cannot happen.
+
+        Returns ``Converged``, ``Failed`` or ``Blocked`` (nothing moves until a node can take the
+        tasks: with the explanations). ``monitored`` waits for the last monitor period of an update
+        as well. Raises ``DeadlineExceeded`` after ``timeout`` seconds, ``NotFound`` if it is gone.
+        """
+    def progress(self) -> Progress:
+        """Return the service's progress: slots wanted and done, and what the others wait for."""
+    def update_progress(self) -> Stream[UpdateStep]:
+        """Yield the steps of the update (or rollback, or scaling) that is under way, as they come:
+        ``async for step in service.update_progress(): print(step)``.
+
+        Ends when the last monitor period is over too, or when the update failed or is blocked: the
+        last step has the ``outcome``. Raises ``NotFound`` if the service is removed.
+        """
+    def explain(self) -> tuple[Explanation, ...]:
+        """Explain for each wanted task why it is where it is, or has no node. Waiting ones come
+        first.
+        """
+    def logs(self, **options: Unpack[LogOptions]) -> Stream[TaskLine]:
+        """Stream the output of its tasks, as it arrives from their nodes: ``follow``, ``tail``,
+        ``since``, ``timestamps``, ``details``, ``stdout``, ``stderr`` (see :class:`LogOptions`).
+
+        With ``follow`` it goes on, with the tasks the service gets meanwhile, until it is removed
+        or you stop. Raises ``InvalidArgument``.
+        """
+
+class Services(Collection[ServiceHandle]):
+    """``cluster.services``."""
+    def create(
+        self,
+        spec: ServiceSpec | str | None = None,
+        **options: Unpack[ServiceOptions],
+    ) -> ServiceHandle:
+        """Create a service from a spec, or from a name and keywords (see
+        :class:`pyswarm.model.build.ServiceOptions`); its tasks are made in the same commit.
+
+        Secrets, configs and networks may be given by name. Raises ``InvalidArgument``,
+        ``AlreadyExists``, ``NotFound`` (a network), ``FailedPrecondition``.
+        """
+    def resolve_images(self, resolver: ImageResolver | None) -> None:
+        """Have this manager pin images to the digests that ``resolver`` knows.
+
+        From now on a service's image is pinned when the service is created and when its image is
+        set; never for another change. If the resolver does not know a digest, the handle's
+        ``warnings`` say why and the tag stays. ``None`` ends the pinning.
+        """
+    def apply(
+        self,
+        spec: ServiceSpec | str | None = None,
+        **options: Unpack[ServiceOptions],
+    ) -> ServiceHandle:
+        """Create the service, or update the one of that name to exactly this spec."""
+
+class StackHandle(Handle[Any]):
+    """One stack: all objects that have its label."""
+    warnings: tuple[str, ...]
+    @property
+    def name(self) -> str:
+        """The stack's name."""
+    def services(self) -> builtins.list[ServiceHandle]:
+        """Return the stack's services, in order of creation."""
+    def tasks(self) -> builtins.list[TaskHandle]:
+        """Return the tasks of the stack's services, ended ones included."""
+    def wait_converged(
+        self,
+        *,
+        timeout: float | None = None,
+        monitored: bool = False,
+    ) -> StackOutcome:
+        """Wait until each of its services has converged, or cannot.
+
+        ``print(outcome)`` says what failed, and why. A task must have run for a second, since many
+        programs that are set up wrongly end at once; with ``monitored``, for the monitor period of
+        its service's updates. Raises ``DeadlineExceeded`` after ``timeout`` seconds with the
+        services that are still under way, ``NotFound`` if the stack is gone.
+        """
+    def rollback(self) -> None:
+        """Make the stack what it was before the last deployment, in one request: services that it
+        created go, those that it removed return, and the others get their previous specs. If a
+        service was changed since by other means, only that is undone. A second rollback goes
+        forward again.
+
+        Raises ``FailedPrecondition`` if there is nothing to go back to.
+        """
+    def remove(self, *, timeout: float | None = None) -> None:
+        """Remove all of it, and wait until it is gone: tasks, networks, secrets and configs.
+        Volumes stay, with their data.
+
+        Raises ``FailedPrecondition`` or ``InvalidArgument`` while something outside the stack uses
+        its networks, secrets or configs, and ``DeadlineExceeded`` after ``timeout`` seconds: then
+        another ``remove`` removes the rest.
+        """
+
+class Stacks(Collection[StackHandle]):
+    """``cluster.stacks``."""
+    def deploy(
+        self,
+        name: str,
+        files: Files,
+        *,
+        env: Mapping[str, str] | None = None,
+        prune: bool = False,
+        with_registry_auth: bool = False,
+        resolve_image: ResolveImage = 'changed',
+    ) -> StackHandle:
+        """Deploy what the stack's compose files ask for, in one request: all of it, or nothing.
+
+        Objects that are unchanged are left alone. A changed secret or config becomes a new version
+        (``shop_key_v2``), and the services that use it are updated. ``env`` are the variables that
+        the files use, by default those of this process. ``prune`` removes the stack's objects that
+        are no longer in the files. ``with_registry_auth`` gives the services the credentials that
+        the docker CLI keeps for this user; without it they keep theirs. ``resolve_image`` says when
+        to ask registries for the present digests: ``always``, for a ``changed`` image, or
+        ``never``.
+
+        Raises ``InvalidArgument`` with file and line, ``NotFound`` for something external that the
+        swarm does not have, and what creating and updating the parts would raise.
+        """
+    def diff(
+        self,
+        name: str,
+        files: Files,
+        *,
+        env: Mapping[str, str] | None = None,
+        prune: bool = False,
+        with_registry_auth: bool = False,
+        resolve_image: ResolveImage = 'changed',
+    ) -> StackDiff:
+        """Return what :meth:`deploy` would do with the same arguments, without doing it: each field
+        that changes, and which tasks would stop and start, and where. ``if changes:`` asks whether
+        there are any. Contents of secrets and configs never show.
+        """
+    def export(self, name: str, *, everything: bool = False) -> ExportedStack:
+        """Return the compose file of a stack, and a list of what must be added by
+        hand: contents of secrets cannot be read, and some settings have no key.
+
+        With ``everything`` it has all services of the swarm, as the stack ``name``. Raises
+        ``NotFound``.
+        """
+    def get(self, reference: str, *, stale: bool = False) -> StackHandle:
+        """Return the stack of that name. Raises ``NotFound``."""
+    def list(self, *, stale: bool = False, **filters: Any) -> builtins.list[StackHandle]:
+        """Return all stacks by name, also those of the docker CLI."""
+
+class TaskHandle(Handle[Task]):
+    """One task. ``name`` is ``service.slot.id``."""
+    @property
+    def name(self) -> str:
+        ...
+    @property
+    def is_running(self) -> bool:
+        """Whether the task was last seen running and should run."""
+    def explain(self) -> Explanation:
+        """Explain the task's placement, or why it has none: filter by filter, node by node."""
+    def logs(self, **options: Unpack[LogOptions]) -> Stream[TaskLine]:
+        """Yield the task's output line by line, from whichever node it runs on.
+
+        Options: ``follow``, ``tail``, ``since``, ``timestamps``, ``details``, ``stdout``,
+        ``stderr`` (see :class:`LogOptions`). With ``follow``, the stream ends when the task has
+        ended. Raises ``InvalidArgument``.
+        """
+    def remove(self) -> None:
+        """Remove the task at once, whatever its state."""
+
+class Tasks(Collection[TaskHandle]):
+    """``cluster.tasks``. Filters of ``list`` beside the common ones: ``service``, ``node``,
+    ``desired_state`` (running, shutdown, accepted), ``state``, ``slot``.
+    """
+    def running(self, **filters: Any) -> builtins.list[TaskHandle]:
+        """Return the tasks that run and should run."""
+
+class Secrets(_Payloads[SecretHandle]):
+    """``cluster.secrets``."""
+
+class Configs(_Payloads[ConfigHandle]):
+    """``cluster.configs``."""

@@ -1,0 +1,530 @@
+"""Calls between event loops and threads.
+
+A node runs in a trio loop. Its callers may be tasks of that loop, tasks of another trio or asyncio
+loop, or plain threads. A :class:`Loop` is a handle on an event loop that all of them can use: the
+coroutine runs in that loop while the caller waits, and cancelling the caller cancels it. The same
+mechanism runs an application's callbacks in the application's own loop (:func:`call_user`).
+
+Waking another thread costs more than most calls do. Each loop therefore has a queue, and only the
+first entry wakes it: calls in flight at the same time share their wake-ups in both directions.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import inspect
+import os
+import threading
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Awaitable, Callable
+from functools import partial
+from queue import Empty, SimpleQueue
+from typing import Any, TypeVar, cast
+
+import trio
+
+from pyswarm.errors import Cancelled, SwarmError, Unavailable
+from pyswarm.ioutil.fork import check_not_forked
+
+T = TypeVar("T")
+
+ASK_TIMEOUT_S = 10.0
+"""How long :meth:`Loop.ask` waits for a loop to answer."""
+
+ALIVE_CHECK_S = 0.2
+"""How often a cancelled caller checks that the loop which it waits for still runs."""
+
+STOPPED = "the node has stopped"
+
+
+def _nothing() -> None:
+    """Do nothing."""
+
+
+class _Call:
+    """One call of a coroutine function in another loop."""
+
+    __slots__ = ("abort", "args", "context", "error", "function", "notify", "value")
+
+    def __init__(self, function: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> None:
+        self.function = function
+        self.args = args
+        self.context = contextvars.copy_context()
+        self.value: Any = None
+        self.error: BaseException | None = None
+        self.notify: Callable[[], object] = _nothing  # wakes the caller, from any thread
+        self.abort: Callable[[], object] = _nothing  # cancels the coroutine, in its own loop
+
+    def cancel(self) -> None:
+        self.abort()
+
+    def refuse(self) -> None:
+        """End the call because its loop has stopped."""
+        self.error = Cancelled(STOPPED)
+        self.notify()
+
+    def result(self) -> Any:
+        """Return the value or raise the error, without leaving a reference cycle behind."""
+        try:
+            if self.error is not None:
+                raise self.error
+            return self.value
+        finally:
+            self.error = None
+
+
+class Loop(ABC):
+    """A running event loop, which any thread or other loop can call."""
+
+    def __init__(self) -> None:
+        self._queue: deque[tuple[Callable[[], object], Callable[[], object]]] = deque()
+        self._is_woken = False
+        self._thread_id = threading.get_ident()
+        self._pid = os.getpid()
+
+    @property
+    @abstractmethod
+    def is_running(self) -> bool:
+        """Whether the loop still runs its tasks."""
+
+    @abstractmethod
+    def _wake(self, function: Callable[[], object]) -> None:
+        """Have the loop call ``function``. Raises ``RuntimeError`` if it has ended."""
+
+    @abstractmethod
+    def _start(self, call: _Call) -> None:
+        """Start a task for ``call``. This is called in the loop."""
+
+    @abstractmethod
+    async def _wait(self, call: _Call, target: Loop, send: Callable[[], object]) -> None:
+        """Call ``send``, then wait in this loop until ``target`` has finished ``call``."""
+
+    @abstractmethod
+    def interrupter(self) -> Interrupter:
+        """Return an object that can cancel the current task of this loop."""
+
+    def soon(
+        self, function: Callable[[], object], refused: Callable[[], object] = _nothing
+    ) -> None:
+        """Call ``function`` in the loop without waiting, or ``refused`` if the loop has ended.
+
+        Functions are called in order. This takes no lock, so ``__del__`` may use it.
+        """
+        self._queue.append((function, refused))
+        if self._is_woken:
+            return
+        if os.getpid() != self._pid:
+            return  # in a forked child, the wake-up would reach the parent's loop
+        self._is_woken = True
+        try:
+            self._wake(self._drain)
+        except RuntimeError:
+            self._is_woken = False
+            self._refuse_all()
+
+    def _drain(self) -> None:
+        self._is_woken = False
+        for _ in range(len(self._queue)):
+            self._queue.popleft()[0]()
+
+    def _refuse_all(self) -> None:
+        while True:
+            try:
+                _, refused = self._queue.popleft()
+            except IndexError:
+                return
+            refused()
+
+    def _submit(self, call: _Call) -> None:
+        self.soon(partial(self._start, call), call.refuse)
+
+    def spawn(
+        self, function: Callable[..., Awaitable[object]], *args: Any, on_done: Callable[[], object]
+    ) -> Callable[[], None]:
+        """Start ``function(*args)`` in this loop, and return a function that cancels it.
+
+        ``on_done`` is called in any thread when it has ended, or cannot start. Its result is lost.
+        """
+        call = _Call(function, args)
+        call.notify = on_done
+        self._submit(call)
+        return partial(self.soon, call.cancel)
+
+    async def run(self, function: Callable[..., Awaitable[T]], *args: Any) -> T:
+        """Return ``await function(*args)``, run in this loop, to a task of any loop.
+
+        A cancelled caller waits until the coroutine has ended. Raises ``Cancelled`` if the loop
+        ends first.
+        """
+        check_not_forked(self._pid)
+        here = current_loop()
+        if here is self:
+            return await function(*args)
+        call = _Call(function, args)
+        await here._wait(call, self, partial(self._submit, call))
+        return cast("T", call.result())
+
+    def call(self, function: Callable[..., Awaitable[T]], *args: Any) -> T:
+        """Return ``await function(*args)``, run in this loop, to a thread that blocks meanwhile.
+
+        Ctrl-C cancels the coroutine. Raises ``Cancelled`` if the loop ends first.
+        """
+        check_not_forked(self._pid)
+        if self._is_own_thread():
+            raise RuntimeError(
+                "a blocking call from the node's own event loop would never return; "
+                "make the call from a plain function or from another thread"
+            )
+        call, done = _Call(function, args), threading.Lock()
+        done.acquire()
+        call.notify = done.release
+        try:
+            self._submit(call)
+            done.acquire()
+        except BaseException:
+            self.soon(call.cancel)
+            raise
+        return cast("T", call.result())
+
+    def ask(self, function: Callable[[], T]) -> T:
+        """Return ``function()``, called in this loop, to any thread, the loop's own included.
+
+        Raises ``Unavailable`` if the loop has ended or does not answer in time.
+        """
+        check_not_forked(self._pid)
+        if self._is_own_thread():
+            return function()
+        answer: SimpleQueue[tuple[T | None, Exception | None]] = SimpleQueue()
+
+        def evaluate() -> None:
+            try:
+                answer.put((function(), None))
+            except Exception as error:
+                answer.put((None, error))
+
+        self.soon(evaluate, lambda: answer.put((None, Unavailable(STOPPED))))
+        try:
+            value, error = answer.get(timeout=ASK_TIMEOUT_S)
+        except Empty:
+            raise Unavailable("the node has stopped, or its event loop is blocked") from None
+        if error is not None:
+            raise error
+        return cast("T", value)
+
+    def _is_own_thread(self) -> bool:
+        return threading.get_ident() == self._thread_id
+
+
+class Interrupter(ABC):
+    """Cancels the code that a task runs until :meth:`close`, like a cancel scope."""
+
+    @abstractmethod
+    def interrupt(self) -> None:
+        """Cancel the code. Call this in the task's own loop."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """End the scope. The caller replaces the cancellation with an error of its own."""
+
+
+# -- trio
+
+_trio_loop = trio.lowlevel.RunVar["TrioLoop"]("pyswarm loop")
+
+
+class TrioLoop(Loop):
+    """A trio loop. :func:`trio_loop` returns the running one."""
+
+    _token: trio.lowlevel.TrioToken | None = None
+
+    def _attach(self) -> None:
+        """Become the handle of the running trio loop."""
+        self._token = trio.lowlevel.current_trio_token()
+        self._thread_id = threading.get_ident()
+        _trio_loop.set(self)
+
+    @property
+    def is_running(self) -> bool:
+        return True  # trio runs everything that it has accepted, and refuses the rest
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the caller is a task of this loop."""
+        return trio.lowlevel.in_trio_task() and trio.lowlevel.current_trio_token() is self._token
+
+    async def run(self, function: Callable[..., Awaitable[T]], *args: Any) -> T:
+        if not self.is_current:
+            return await super().run(function, *args)
+        check_not_forked(self._pid)
+        try:
+            return await function(*args)
+        except SwarmError:
+            # When a program is cancelled, the node stops too and refuses the calls in progress.
+            # The cancellation takes precedence, so that the caller sees only the cause.
+            await trio.lowlevel.checkpoint_if_cancelled()
+            raise
+
+    def _wake(self, function: Callable[[], object]) -> None:
+        if self._token is None:
+            raise RuntimeError("the loop was not started")
+        self._token.run_sync_soon(function)
+
+    def _start(self, call: _Call) -> None:
+        scope = trio.CancelScope()
+        call.abort = scope.cancel
+        try:
+            trio.lowlevel.spawn_system_task(self._serve, call, scope, context=call.context)
+        except RuntimeError:  # the loop is ending
+            call.refuse()
+
+    async def _serve(self, call: _Call, scope: trio.CancelScope) -> None:
+        try:
+            with scope:
+                call.value = await call.function(*call.args)
+        except trio.Cancelled:
+            call.error = Cancelled(STOPPED)
+            raise
+        except BaseException as error:  # trio would treat it as an internal error
+            call.error = error
+        finally:
+            call.notify()
+
+    async def _wait(self, call: _Call, target: Loop, send: Callable[[], object]) -> None:
+        done = trio.Event()
+        call.notify = partial(self.soon, done.set)
+        send()
+        try:
+            await done.wait()
+        except BaseException:
+            target.soon(call.cancel)
+            while not done.is_set() and target.is_running:
+                with trio.move_on_after(ALIVE_CHECK_S, shield=True):
+                    await done.wait()
+            call.error = None
+            raise
+        if call.error is not None:
+            await trio.lowlevel.checkpoint_if_cancelled()
+
+    def interrupter(self) -> Interrupter:
+        return _TrioInterrupter()
+
+
+class _TrioInterrupter(Interrupter):
+    def __init__(self) -> None:
+        self._scope = trio.CancelScope().__enter__()
+
+    def interrupt(self) -> None:
+        self._scope.cancel()
+
+    def close(self) -> None:
+        self._scope.__exit__(None, None, None)
+
+
+def trio_loop() -> TrioLoop:
+    """Return the running trio loop."""
+    try:
+        return _trio_loop.get()
+    except LookupError:
+        loop = TrioLoop()
+        loop._attach()
+        return loop
+
+
+class LoopThread(TrioLoop):
+    """A trio loop in a thread of its own, from :meth:`start` to :meth:`stop` or :meth:`aclose`.
+
+    ``owner`` is the loop on whose behalf it runs, or None for blocking code.
+    """
+
+    nursery: trio.Nursery
+    """For background tasks, which are cancelled when the loop stops."""
+
+    def __init__(self, name: str = "pyswarm", owner: Loop | None = None) -> None:
+        super().__init__()
+        self.owner = owner
+        self._thread = threading.Thread(target=self._main, name=name, daemon=True)
+        self._started = threading.Event()
+        self._end = trio.Event()
+        self._has_ended = False
+        self._closers: list[_Call] = []
+        self._thread_id = 0
+
+    def start(self) -> None:
+        """Start the thread, and return as soon as it accepts calls."""
+        self._thread.start()
+        self._started.wait()
+        if self._token is None:
+            raise Unavailable("an event loop could not be started", hint="check `ulimit -n`")
+
+    def _main(self) -> None:
+        try:
+            trio.run(self._serve_until_stopped)
+        finally:
+            self._thread_id = 0  # a later thread may get the same id
+            self._has_ended = True
+            self._started.set()
+            for closer in self._closers:
+                closer.notify()
+
+    async def _serve_until_stopped(self) -> None:
+        self._attach()
+        async with trio.open_nursery() as self.nursery:
+            self._started.set()
+            await self._end.wait()
+            self.nursery.cancel_scope.cancel()
+
+    def stop(self, *, wait: bool = True) -> None:
+        """Cancel everything that runs in the loop; with ``wait``, block until the thread ends."""
+        self.soon(self._end.set)
+        if wait and self._thread.is_alive():
+            self._thread.join()
+
+    async def aclose(self) -> None:
+        """Do what :meth:`stop` does, from a task of another loop. This cannot be cancelled."""
+        closer = _Call(trio.sleep_forever, ())
+
+        def send() -> None:
+            self._closers.append(closer)
+            self.stop(wait=False)
+            if self._has_ended:
+                closer.notify()
+
+        try:
+            await current_loop()._wait(closer, self, send)
+        finally:
+            if self._has_ended:
+                self._thread.join()  # it has only its last statement left
+
+
+# -- asyncio
+
+
+class AsyncioLoop(Loop):
+    """An asyncio loop, or one that is compatible with it, such as uvloop's."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__()
+        self._loop = loop
+        self._tasks: set[asyncio.Task[None]] = set()  # asyncio itself holds weak references
+
+    @property
+    def is_running(self) -> bool:
+        return self._loop.is_running()
+
+    def _wake(self, function: Callable[[], object]) -> None:
+        self._loop.call_soon_threadsafe(function)
+
+    def _start(self, call: _Call) -> None:
+        def finish(task: asyncio.Task[None]) -> None:
+            self._tasks.discard(task)
+            if task.cancelled():
+                call.error = Cancelled("the application's event loop cancelled the call")
+            call.notify()
+
+        task = self._loop.create_task(self._serve(call), context=call.context)
+        self._tasks.add(task)
+        task.add_done_callback(finish)
+        call.abort = task.cancel
+
+    async def _serve(self, call: _Call) -> None:
+        try:
+            call.value = await call.function(*call.args)
+        except (Exception, SystemExit) as error:
+            call.error = error
+
+    async def _wait(self, call: _Call, target: Loop, send: Callable[[], object]) -> None:
+        future, is_done = self._loop.create_future(), False
+
+        def wake() -> None:
+            nonlocal is_done
+            is_done = True
+            if not future.done():
+                future.set_result(None)
+
+        call.notify = partial(self.soon, wake)
+        send()
+        try:
+            await future
+        except asyncio.CancelledError:
+            target.soon(call.cancel)
+            while not is_done:  # like a TaskGroup, this outlasts further cancellations
+                future = self._loop.create_future()
+                try:
+                    await future
+                except asyncio.CancelledError:
+                    continue
+            call.error = None
+            raise
+
+    def interrupter(self) -> Interrupter:
+        return _AsyncioInterrupter()
+
+
+class _AsyncioInterrupter(Interrupter):
+    def __init__(self) -> None:
+        self._task = asyncio.current_task()
+        self._has_cancelled = False
+
+    def interrupt(self) -> None:
+        if self._task is not None and not self._has_cancelled:
+            self._has_cancelled = self._task.cancel()
+
+    def close(self) -> None:
+        task, self._task = self._task, None
+        if task is not None and self._has_cancelled:
+            task.uncancel()
+
+
+_per_thread = threading.local()
+
+
+def current_loop() -> Loop:
+    """Return the loop of the calling task. Raises ``RuntimeError`` outside trio and asyncio."""
+    if trio.lowlevel.in_trio_task():
+        return trio_loop()
+    running = asyncio.get_running_loop()
+    known: AsyncioLoop | None = getattr(_per_thread, "loop", None)
+    if known is None or known._loop is not running:
+        known = _per_thread.loop = AsyncioLoop(running)
+    return known
+
+
+# -- the application's callbacks
+
+
+def user_loop() -> Loop | None:
+    """Return the loop of the application that started this one; None for blocking code."""
+    loop: Loop | None = current_loop()
+    while isinstance(loop, LoopThread):
+        loop = loop.owner
+    return loop
+
+
+def is_async(function: Callable[..., object]) -> bool:
+    """Return whether ``function`` is an ``async def``, or an object whose ``__call__`` is one."""
+    call = type(function).__call__
+    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(call)
+
+
+async def call_user(function: Callable[..., Any], *args: Any, may_block: bool = False) -> Any:
+    """Call a plain or async function of the application, from a trio task, and return its result.
+
+    It runs in the application's own loop. For blocking code, which has none, a coroutine runs in
+    this loop and a plain function in a worker thread. With ``may_block``, a plain function always
+    runs in a worker thread, which is abandoned if the caller is cancelled.
+    """
+    loop = user_loop()
+    if (may_block or loop is None) and not is_async(function):
+        result = await trio.to_thread.run_sync(function, *args, abandon_on_cancel=True)
+        if not inspect.isawaitable(result):
+            return result
+        return await (loop or trio_loop()).run(resolve, lambda: result)
+    return await (loop or trio_loop()).run(resolve, function, *args)
+
+
+async def resolve(function: Callable[..., Any], *args: Any) -> Any:
+    """Return ``function(*args)``, awaited if it is awaitable."""
+    result = function(*args)
+    return await result if inspect.isawaitable(result) else result
