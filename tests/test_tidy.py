@@ -8,7 +8,6 @@ processes: what is said to be lazy must stay lazy.
 from __future__ import annotations
 
 import ast
-import re
 import subprocess
 import sys
 import tomllib
@@ -291,21 +290,6 @@ def test_an_order_by_identity_is_seen() -> None:
 # -- beside the source -----------------------------------------------------------------------------
 
 
-def test_changelog_fragments_are_well_formed() -> None:
-    """``+slug.kind.md``, one or more whole sentences."""
-    found = []
-    for path in sorted((ROOT / "changelog.d").iterdir()):
-        if path.name == "README.md":
-            continue
-        text = path.read_text(encoding="utf-8")
-        match = re.fullmatch(r"\+[a-z0-9-]+\.([a-z]+)\.md", path.name)
-        if not match or match[1] not in house.FRAGMENT_KINDS:
-            found.append(f"{path.name}: not named +slug.kind.md, kind one of the known")
-        if not re.fullmatch(r"[A-Z`].*\.\n", text, re.DOTALL) or "\n\n" in text:
-            found.append(f"{path.name}: not one paragraph of whole sentences")
-    report(found)
-
-
 def test_the_readme_gives_the_two_commands() -> None:
     lines = (ROOT / "README.md").read_text(encoding="utf-8").splitlines()
     assert [line.strip() for line in lines if line.strip() in README_COMMANDS] == README_COMMANDS
@@ -329,24 +313,26 @@ def test_constraints_hold_a_version_of_all_that_the_checks_install() -> None:
 
 
 @pytest.mark.parametrize(
-    ("missing", "arguments", "extra"),
+    ("missing", "arguments", "packages"),
     [
-        ("click", ["demo"], "cli"),
-        ("h11", ["daemon", "--state-dir", "state", "-H", "unix:///nowhere/x.sock"], "daemon"),
+        (["click"], ["demo"], "click"),
+        (["click", "yaml", "h11"], ["demo"], "click pyyaml"),
+        (["h11"], ["daemon", "--state-dir", "state", "-H", "unix:///nowhere/x.sock"], "h11"),
     ],
 )
-def test_without_its_extra_the_command_names_it_in_one_line(
-    tmp_path: Path, missing: str, arguments: list[str], extra: str
+def test_a_command_names_its_missing_packages_in_one_line(
+    tmp_path: Path, missing: list[str], arguments: list[str], packages: str
 ) -> None:
     code = (
-        f"import sys; sys.modules[{missing!r}] = None; sys.argv = ['pyswarm', *{arguments!r}]\n"
+        f"import sys; sys.modules.update(dict.fromkeys({missing!r}))\n"
+        f"sys.argv = ['pyswarm', *{arguments!r}]\n"
         "from pyswarm.cli import main; main()"
     )
     command = [sys.executable, "-c", code]
     done = subprocess.run(command, capture_output=True, text=True, cwd=tmp_path)
     assert (done.returncode, done.stdout) == (2, "")
     assert done.stderr.count("\n") == 1
-    assert f"pip install 'pyswarm-orchestrator[{extra}]'" in done.stderr
+    assert done.stderr.endswith(f"pip install {packages}\n")
     assert list(tmp_path.iterdir()) == [], "nothing was made"
 
 

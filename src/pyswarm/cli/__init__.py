@@ -1,8 +1,8 @@
 """Internal: ``pyswarm`` in a terminal: thin commands over the packages that do the work.
 
 The commands need the ``cli`` extra; a daemon that serves the Docker Engine API needs ``daemon``.
-The base install has the entry point too, so that ``pyswarm`` without the extra prints the extra's
-name in one line.
+The base install has the entry point too, so that ``pyswarm`` without the extra prints one line that
+names the missing packages.
 """
 
 from __future__ import annotations
@@ -10,10 +10,11 @@ from __future__ import annotations
 import os
 import signal
 import sys
+from importlib.util import find_spec
 
-# The modules that an extra brings; a missing one means that it is not installed.
-EXTRAS = {"click": "cli", "rich": "cli", "yaml": "cli", "h11": "daemon"}
-WHAT_NEEDS = {"cli": "the command line", "daemon": "the Docker Engine API"}
+# The optional modules that commands import, and the packages that provide them.
+PACKAGES = {"click": "click", "rich": "rich", "yaml": "pyyaml"}
+DAEMON_PACKAGES = {**PACKAGES, "h11": "h11"}
 EXIT_USAGE = 2
 EXIT_TERMINATED = 128 + signal.SIGTERM  # a shell's status for a process that the signal ended
 
@@ -27,12 +28,9 @@ def main() -> None:
 
         pyswarm(prog_name="pyswarm")
     except ModuleNotFoundError as error:
-        extra = EXTRAS.get(error.name or "")
-        if extra is None:
+        if error.name not in DAEMON_PACKAGES:
             raise
-        print(
-            f"pyswarm: {WHAT_NEEDS[extra]} needs the `{extra}` extra ({error.name} is not "
-            f"installed): pip install 'pyswarm-orchestrator[{extra}]'",
-            file=sys.stderr,
-        )
+        needed = PACKAGES if error.name in PACKAGES else DAEMON_PACKAGES
+        missing = " ".join(package for module, package in needed.items() if not find_spec(module))
+        print(f"pyswarm: this command needs more packages: pip install {missing}", file=sys.stderr)
         raise SystemExit(EXIT_USAGE) from None

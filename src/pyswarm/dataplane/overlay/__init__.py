@@ -1,5 +1,4 @@
-"""Internal: overlay networks between tasks in the kernel (Linux, root, ``pyswarm-
-orchestrator[overlay]``).
+"""Internal: overlay networks between tasks in the kernel (Linux, root, extra ``overlay``).
 
 ``networks`` runs in the node's own event loop: it turns the leader's messages into rules, and gives
 tasks their namespaces. The rest runs in a thread of its own: ``kernel`` combines ``fabric``

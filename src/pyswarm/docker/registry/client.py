@@ -116,7 +116,7 @@ class RegistryClient:
             import h11  # noqa: F401
         except ImportError:
             raise FailedPrecondition(
-                "asking registries needs h11", hint="pip install 'pyswarm-orchestrator[registry]'"
+                "querying a registry needs the package h11", hint="pip install h11"
             ) from None
         self._insecure = tuple(insecure)
         self._tls = tls

@@ -47,8 +47,8 @@ async def engine_at(
         from pyswarm.docker.client.addresses import EngineAddress, find_engine
     except ModuleNotFoundError:
         raise FailedPrecondition(
-            "connecting to a Docker engine needs h11",
-            hint="pip install 'pyswarm-orchestrator[containers]'",
+            "connecting to a Docker engine needs the package h11",
+            hint="pip install h11",
         ) from None
     return find_engine(text) if certificates is None else EngineAddress(text, Path(certificates))
 
