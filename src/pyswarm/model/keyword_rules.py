@@ -16,6 +16,7 @@ import attrs
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.host_ports import AUTO, auto_order
 from pyswarm.model.label_settings import own_settings
+from pyswarm.model.limits import PORTS
 from pyswarm.model.objects import Config, Network, Secret
 from pyswarm.model.parse import parse_duration, parse_ports, parse_reference
 from pyswarm.model.resources import GenericResource
@@ -28,6 +29,7 @@ from pyswarm.model.specs import (
     GlobalJob,
     LogDriver,
     NetworkAttachmentConfig,
+    PortConfig,
     Replicated,
     ReplicatedJob,
     RestartPolicy,
@@ -207,11 +209,15 @@ def _mode(spec: ServiceSpec, options: Options, key: str) -> ServiceMode:
 def _endpoint(spec: ServiceSpec, options: Options, key: str) -> EndpointSpec | None:
     current = spec.endpoint
     listed = options.get("ports", current.ports if current else ())
-    ports = tuple(port for one in _elements("ports", listed) for port in parse_ports(one))
+    ports: list[PortConfig] = []
+    for one in _elements("ports", listed):
+        ports += parse_ports(one)
+        if isinstance(one, str):  # a few short ranges can stand for millions of ports
+            PORTS.check(len(ports))
     mode = options.get("endpoint_mode", current.mode if current else None)
     if mode is None and not ports:
         return None
-    return EndpointSpec(EndpointMode.VIP if mode is None else mode, ports)
+    return EndpointSpec(EndpointMode.VIP if mode is None else mode, tuple(ports))
 
 
 def _log_driver(spec: ServiceSpec, options: Options, key: str) -> object:

@@ -9,8 +9,8 @@ image for ``arm`` without a variant is accepted on any ``arm`` machine.
 from __future__ import annotations
 
 import re
-from functools import lru_cache
 
+from pyswarm.model.caching import string_cache
 from pyswarm.model.resources import Platform
 
 Variant = tuple[int, ...]
@@ -34,7 +34,7 @@ ALSO_RUNS: dict[str, tuple[str, Variant]] = {"amd64": ("386", ()), "arm64": ("ar
 CACHE_MAX = 1024  # cached names; a swarm has a handful
 
 
-@lru_cache(maxsize=CACHE_MAX)
+@string_cache(CACHE_MAX)
 def parse_architecture(name: str) -> tuple[str, Variant]:
     """Normalise the name of an architecture: ``armv7l`` is ``("arm", (7,))``."""
     name = name.lower()

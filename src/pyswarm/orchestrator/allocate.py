@@ -30,7 +30,7 @@ from pyswarm.model.objects import (
     VirtualIP,
 )
 from pyswarm.model.replace import replace
-from pyswarm.model.specs import EndpointSpec, NetworkAttachmentConfig
+from pyswarm.model.specs import EndpointSpec, NetworkAttachmentConfig, TaskSpec
 from pyswarm.model.states import EndpointMode, TaskState
 from pyswarm.orchestrator.address_usage import NetworkLeases, is_managed
 from pyswarm.orchestrator.backlog import Backlog
@@ -222,6 +222,7 @@ class Allocator:
             return
         self._dirty["service"].pop(change.id, None)
         self._stuck.pop(("service", change.id), None)
+        self._stop_waiting("service", change.id, change.old.spec.task, _PORTS, _INGRESS)
         if self._ports.release(change.id):
             self._wake(_PORTS)
         for vip in _vips(change.old):
@@ -245,6 +246,8 @@ class Allocator:
             self._count(new, 1)
             if new.state is TaskState.NEW:
                 self._dirty["task"][new.id] = None
+        if self._stuck and old is not None and new is None and old.state is TaskState.NEW:
+            self._stop_waiting("task", old.id, old.spec, ("service", old.service_id))
         if old is None or not old.networks:
             return
         for attachment in old.networks:
@@ -288,6 +291,15 @@ class Allocator:
 
     def _wait(self, missing: Missing, kind: str, id: str) -> None:
         self._stuck.setdefault(missing, {})[kind, id] = None
+
+    def _stop_waiting(self, kind: str, id: str, spec: TaskSpec, *others: Missing) -> None:
+        """Forget a deleted object that waited for one of its networks, or for ``others``."""
+        networks = [self._ingress, *(config.target for config in spec.networks)]
+        for missing in (*others, *(("network", target) for target in networks)):
+            if (waiting := self._stuck.get(missing)) is not None:
+                waiting.pop((kind, id), None)
+                if not waiting:
+                    del self._stuck[missing]
 
     # -- what the objects have
 

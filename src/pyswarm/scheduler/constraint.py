@@ -20,12 +20,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
-from functools import lru_cache
 from typing import Protocol
 
 import attrs
 
 from pyswarm.errors import InvalidArgument
+from pyswarm.model.caching import string_cache
 from pyswarm.model.objects import Node
 from pyswarm.scheduler.nearest import nearest
 from pyswarm.scheduler.values import (
@@ -225,7 +225,7 @@ class _MalformedError(Exception):
         self.is_swarms = is_swarms
 
 
-@lru_cache(maxsize=PARSED_MAX)
+@string_cache(PARSED_MAX)
 def _parse(text: str) -> Constraint:
     try:
         return _read(text)

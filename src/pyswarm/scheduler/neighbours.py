@@ -13,10 +13,10 @@ In a stack, ``cache`` also means the stack's own service of that name (``STACK_c
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from functools import lru_cache
 
 import attrs
 
+from pyswarm.model.caching import string_cache
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.states import TaskState
@@ -24,7 +24,7 @@ from pyswarm.scheduler.constraint import Constraint, parse_all
 from pyswarm.scheduler.values import PARSED_MAX
 
 
-@lru_cache(maxsize=PARSED_MAX)
+@string_cache(PARSED_MAX)
 def on_neighbours(constraints: tuple[str, ...]) -> tuple[Constraint, ...]:
     """Return the ``constraints`` that refer to neighbours."""
     return tuple(one for one in parse_all(constraints) or () if one.names_neighbours)

@@ -46,7 +46,7 @@ MESSAGE_CONFIRMED = "scheduler confirmed task can run on preassigned node"
 SKIPPED_MAX = 32  # nodes skipped in a shared pool before a service gets a pool of its own
 POOL_ENTRIES_MIN = 1 << 18  # entries that all pools may hold (10 MB), or eight a node if more
 POOL_ENTRIES_PER_NODE = 8
-SHAPES_MAX = 4096  # cached shapes; each takes a kilobyte and is cheap to recompute
+SHAPES_MAX = 4096  # kilobytes of cached shapes; most take one, and all are cheap to recompute
 NODES_PER_CLASS_MIN = 4  # below this average, looking at classes first saves nothing
 CLASSES_SLACK = 1024  # verdicts on deleted classes that a shape may keep
 NO_LIMIT = 1 << 62
@@ -572,19 +572,17 @@ class Scheduler(ClusterState):
         scored = sum(len(pool.scores) for pool in self.scored.values())
         while scored > budget and len(self.scored) > 1:
             scored -= len(self.scored.pop(next(iter(self.scored))).scores)
-        while views > budget and len(self.views) > 1:
-            key = next(iter(self.views))
-            view = self.views.pop(key)
-            views -= view.members
-            if isinstance(view, Tree):
-                self._drop_tree(key[0], view)
+        latest = {key[0]: key for key in self.views}
+        for key, view in list(self.views.items()):
+            # A service's ranking is of no use once it has no tasks, or a newer spec was placed.
+            is_current = latest[key[0]] == key and view.counts is self.services.get(key[0])
+            if (views > budget and len(self.views) > 1) or not (is_current or key in self.groups):
+                views -= self.views.pop(key).members
+                if isinstance(view, Tree):
+                    self._drop_tree(key[0], view)
         for shape in self.pools:
             if len(shape.classes) > 2 * len(self.members) + CLASSES_SLACK:
                 shape.classes.clear()  # most belong to deleted classes
-        if len(self.shapes) > SHAPES_MAX:
-            used = dict.fromkeys(group.shape for group in self.groups.values())
-            self.shapes = {
-                needs: shape
-                for needs, shape in self.shapes.items()
-                if shape in self.pools or shape in self.scored or shape in used
-            }
+        if self.trim_shapes(SHAPES_MAX):
+            self.pools = {one: pool for one, pool in self.pools.items() if self.is_cached(one)}
+            self.scored = {one: pool for one, pool in self.scored.items() if self.is_cached(one)}

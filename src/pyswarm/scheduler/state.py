@@ -24,6 +24,14 @@ from pyswarm.scheduler.tree import Tree
 
 ASSIGNED, RUNNING, COMPLETE = TaskState.ASSIGNED, TaskState.RUNNING, TaskState.COMPLETE
 
+NEIGHBOURS_SLACK = 32  # unused constraints on neighbours that are tolerated
+
+
+def _kilobytes(needs: Needs) -> int:
+    """Estimate the memory of a shape, which has its constraints as strings and parsed."""
+    items = (needs.constraints, needs.platforms, needs.plugins, needs.generic, needs.ports)
+    return 1 + (3 * sum(map(len, needs.constraints)) + 128 * sum(map(len, items))) // 1024
+
 
 class ClusterState:
     """The nodes, tasks and networks that placement decisions are based on."""
@@ -44,6 +52,8 @@ class ClusterState:
         self.trees: dict[str, list[Tree]] = {}
         self.plain = Shape(NO_NEEDS)  # the shape of tasks without any needs, which most tasks have
         self.shapes: dict[Needs, Shape] = {}
+        self._shapes_size = 0  # in kilobytes, of the shapes added since the last trim
+        self._neighbours_kept = 0  # entries of `on_neighbours` after the last trim
         self.on_neighbours: dict[tuple[str, ...], None] = {}
         """The constraints of tasks that refer to neighbours; few services have any."""
         self.drivers: dict[str, tuple[PluginNeed, ...]] = {}
@@ -408,7 +418,27 @@ class ClusterState:
         shape = self.shapes.get(needs)
         if shape is None:
             shape = self.shapes[needs] = Shape(needs)
+            self._shapes_size += _kilobytes(needs)
         return shape
+
+    def is_cached(self, shape: Shape) -> bool:
+        """Return whether :meth:`shape` still returns this object for its needs."""
+        return shape is self.plain or self.shapes.get(shape.needs) is shape
+
+    def trim_shapes(self, kilobytes_max: int) -> bool:
+        """Forget the constraints on neighbours that no task has any more, and the shapes that no
+        task waits with, once enough have accumulated. Return whether shapes were forgotten."""
+        if len(self.on_neighbours) > 2 * self._neighbours_kept + NEIGHBOURS_SLACK:
+            tasks = [*self.tasks.values(), *self.preassigned.values()]
+            tasks += [group.task for group in self.groups.values()]
+            used = dict.fromkeys(task.spec.placement.constraints for task in tasks)
+            self.on_neighbours = {one: None for one in self.on_neighbours if one in used}
+            self._neighbours_kept = len(self.on_neighbours)
+        if self._shapes_size <= kilobytes_max:
+            return False
+        self.shapes = {group.shape.needs: group.shape for group in self.groups.values()}
+        self._shapes_size = 0
+        return True
 
     def _with_party(self, task: Task, needs: Needs) -> Needs:
         """Add the service to the needs if it constrains neighbours or is named by them."""

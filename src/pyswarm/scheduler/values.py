@@ -5,11 +5,12 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Callable, Sequence
-from functools import lru_cache
 from operator import ge, gt, le, lt
 from typing import Protocol
 
 import attrs
+
+from pyswarm.model.caching import string_cache
 
 PARSED_MAX = 4096  # cached constraints and addresses: more than most swarms have
 
@@ -35,7 +36,7 @@ def fold(text: str) -> str:
     return text.lower().replace("ſ", "s")
 
 
-@lru_cache(maxsize=PARSED_MAX)
+@string_cache(PARSED_MAX)
 def parse_ip(text: str) -> IPAddress | None:
     """Parse an IP address; None if invalid. An IPv4-mapped IPv6 address becomes the IPv4 one."""
     try:
@@ -56,7 +57,7 @@ def parse_cidr(text: str) -> IPNetwork | None:
         return None
 
 
-@lru_cache(maxsize=PARSED_MAX)
+@string_cache(PARSED_MAX)
 def parse_version(text: str) -> Version | None:
     """Parse a number or a version; None if it is neither.
 
@@ -95,7 +96,7 @@ class OneOf:
         return pattern.fullmatch(fold(actual)) is not None
 
 
-@lru_cache(maxsize=PARSED_MAX)
+@string_cache(PARSED_MAX)
 def _pattern(values: Sequence[str]) -> re.Pattern[str]:
     return re.compile("|".join(map(_expression, values)), re.DOTALL)
 
