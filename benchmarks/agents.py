@@ -1,27 +1,24 @@
-"""What a thousand agents cost one manager: processor time and memory.
+"""CPU time and memory of one manager with a thousand agents.
 
-``python benchmarks/agents.py [--agents 1000] [--seconds 30] [--json]``: one manager as an OS
-process, over mutual TLS. Other processes play the agents: real agents (machines), each with a
-certificate, a connection and a session of its own, but no executor. They join, idle at the default
-heartbeat period (5 s), and then get one task each, which they call running at once. Processor time
-and memory are the manager's alone.
+The manager runs in this process, over mutual TLS. Other processes run real agents, each with its
+own certificate, connection and session, but without an executor. The agents join, idle at the
+default heartbeat period of 5 s, and then get one task each, which they report as running at once.
+CPU time and memory are those of the manager alone.
 """
 
 from __future__ import annotations
 
-import argparse
-import json
 import os
-import resource
 import subprocess
 import sys
 import time
 from collections.abc import Callable
-from functools import partial
-from pathlib import Path
 from typing import Any
 
+import harness
 import trio
+from harness import Row, row
+from harness.processes import command, memory_bytes, raise_open_files_limit
 
 from pyswarm import Cluster
 from pyswarm.agent import (
@@ -130,25 +127,23 @@ async def play(first: int, count: int) -> None:
 
 
 def used() -> tuple[float, float]:
-    """Processor seconds and MiB of this process (shared pages in proportion)."""
-    for line in Path("/proc/self/smaps_rollup").read_text(encoding="ascii").splitlines():
-        if line.startswith("Pss:"):
-            return time.process_time(), int(line.split()[1]) / 1024
-    raise AssertionError("no Pss")
+    """Return the CPU seconds and the proportional memory in MiB of this process."""
+    return time.process_time(), memory_bytes(kind="Pss") / 2**20
 
 
-async def measured(agents: int, seconds: float) -> list[dict[str, object]]:
-    rows: list[dict[str, object]] = []
+async def measure(agents: int = 1000, seconds: float = 30.0) -> list[Row]:
+    raise_open_files_limit()  # the agents' processes inherit it
+    rows: list[Row] = []
 
-    def row(what: str, value: float, unit: str, work: str) -> None:
-        rows.append({"what": what, "value": round(value, 4), "unit": unit, "workload": work})
+    def add(what: str, value: float, unit: str, work: str) -> None:
+        rows.append(row(what, value, unit, work))
 
     async with Cluster.init(listen_addr=ADDR, executor=CallableExecutor({})) as cluster:
         _, alone = used()
         token = await cluster.join_token("worker")
         players = [
             subprocess.Popen(  # noqa: ASYNC220 - it takes a moment, before anything is measured
-                [sys.executable, __file__, "--play", str(first), str(count)],
+                command(play, first, count),
                 stdin=subprocess.PIPE,
                 text=True,
             )
@@ -167,21 +162,17 @@ async def measured(agents: int, seconds: float) -> list[dict[str, object]]:
             )
             took = time.monotonic() - began
             work = f"{agents} agents, TLS, eight at once; sessions beat meanwhile"
-            row("join, all agents", took, "s", work)
-            row(
-                "processor of the manager, join", (used()[0] - cpu) / agents * 1e3, "ms/agent", work
-            )
+            add("join, all agents", took, "s", work)
+            add("CPU of the manager, join", (used()[0] - cpu) / agents * 1e3, "ms/agent", work)
 
             await trio.sleep(5.0)
             cpu, _ = used()
             await trio.sleep(seconds)
             after, memory = used()
             work = f"{agents} idle sessions, heartbeat period 5 s, {seconds:g} s"
-            row(
-                "processor of the manager, idle", (after - cpu) / seconds * 100, "% of a core", work
-            )
-            row("memory of the manager", memory, "MiB", work)
-            row("memory of a session", (memory - alone) / agents * 1024, "KiB", work)
+            add("CPU of the manager, idle", (after - cpu) / seconds * 100, "% of a core", work)
+            add("memory of the manager", memory, "MiB", work)
+            add("memory of a session", (memory - alone) / agents * 1024, "KiB", work)
 
             cpu, _ = used()
             began = time.monotonic()
@@ -192,10 +183,8 @@ async def measured(agents: int, seconds: float) -> list[dict[str, object]]:
                 lambda: sum(task.state is TaskState.RUNNING for task in store.tasks()) == agents
             )
             work = f"one task on each of {agents} agents"
-            row("create to all running", time.monotonic() - began, "s", work)
-            row(
-                "processor of the manager, tasks", (used()[0] - cpu) / agents * 1e3, "ms/task", work
-            )
+            add("create to all running", time.monotonic() - began, "s", work)
+            add("CPU of the manager, tasks", (used()[0] - cpu) / agents * 1e3, "ms/task", work)
         finally:
             for player in players:
                 player.kill()
@@ -209,24 +198,5 @@ async def until(condition: Callable[[], bool]) -> None:
             await trio.sleep(LOOK_S)
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("--agents", type=int, default=1000)
-    parser.add_argument("--seconds", type=float, default=30.0)
-    parser.add_argument("--json", action="store_true")
-    parser.add_argument("--play", nargs=2, type=int, help=argparse.SUPPRESS)
-    chosen = parser.parse_args()
-    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))  # a connection is an open file
-    if chosen.play:
-        trio.run(partial(play, *chosen.play))
-        return
-    rows = trio.run(measured, chosen.agents, chosen.seconds)
-    if not chosen.json:
-        for one in rows:
-            print(f"{one['what']:<34} {one['value']:>10} {one['unit']:<11} {one['workload']}")
-    print(json.dumps({"rows": rows}))
-
-
 if __name__ == "__main__":
-    main()
+    harness.main(measure)

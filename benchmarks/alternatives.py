@@ -1,28 +1,26 @@
-"""What networks in the kernel could be made of instead: virtual IPs by IPVS, encryption by IPsec.
+"""Virtual IPs by IPVS and encryption by IPsec, beside nftables and WireGuard.
 
-Two hosts are network namespaces with a cable. ``us`` is the time of a small request and its answer
-on an open connection, ``us new`` that of a new connection, ``us/MiB`` that of bulk data. All of it
-happens on one processor, so other programs disturb it: only the least of many times counts.
-
-    python benchmarks/alternatives.py [--services 1000]
+Two network namespaces joined by a veth pair are the hosts. The value is the time of a small request
+and its response on an open connection; ``connect_us`` is that of a new connection, and ``mib_us``
+that of 1 MiB. Each is the minimum of many measurements, since other programs disturb them.
 
 Needs root, the extra ``overlay``, the programs ``nft``, ``ip`` and ``ipvsadm``, and a kernel with
-IPVS, WireGuard and ESP. Stock kernels have them, also under an emulator, which takes no notice of
-other programs: ``qemu-system-x86_64 -accel tcg -cpu max -icount shift=0,sleep=off`` counts
-instructions in place of nanoseconds.
+IPVS, WireGuard and ESP. Under ``qemu-system-x86_64 -accel tcg -cpu max -icount shift=0,sleep=off``,
+the clock counts instructions instead of nanoseconds, so other programs have no effect.
 """
 
 from __future__ import annotations
 
-import argparse
 import os
 import socket
 import subprocess
 import time
 from base64 import b64encode
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
+import harness
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+from harness import Row, row
 from overlay import BALANCERS, HOSTS, PORT, TASKS, hosts, round_trips, rules, vip
 
 from pyswarm.dataplane.overlay import namespaces
@@ -87,19 +85,18 @@ def bulk(client: int, server: int, host: str, chunks: int = 32) -> float:
     return min(times) / (chunks * len(CHUNK)) * 2**20 * 1e6
 
 
-def say(way: str, ends: tuple[int, int, str]) -> None:
-    """Measure a way, and print it."""
-    found = round_trips(*ends, clock=time.perf_counter), connects(*ends), bulk(*ends)
-    print(f"{way:24}{found[0]:9.1f} us{found[1]:9.1f} us new{found[2]:9.0f} us/MiB", flush=True)
+def measure_path(way: str, ends: tuple[int, int, str]) -> Row:
+    request = round_trips(*ends, clock=time.perf_counter)
+    return row(way, request, "us", connect_us=connects(*ends), mib_us=bulk(*ends))
 
 
-def virtual_ips(services: int) -> None:
+def virtual_ips(services: int) -> Iterator[Row]:
     """A virtual IP among others, by a map of nftables and by IPVS."""
     with hosts(rules(0, services), rules(1, 0)) as (tasks, *_):
         client, server = (tasks[one] for one in TASKS)
         last = vip(services - 1)
-        say("without a virtual IP", (client, server, TASKS[1]))
-        say("nftables", (client, server, last))
+        yield measure_path("without a virtual IP", (client, server, TASKS[1]))
+        yield measure_path("nftables", (client, server, last))
     plain = [one for one in rules(0, services) if not isinstance(one, Balance)]
     with hosts(plain, rules(1, 0)) as (tasks, [(thread, _), _], _):
         client, server = (tasks[one] for one in TASKS)
@@ -113,7 +110,7 @@ def virtual_ips(services: int) -> None:
             at = f"{vip(number)}:{PORT + 1}"
             lines += [f"-A -t {at} -s rr", f"-a -t {at} -r {TASKS[1]}:{PORT + 1} -m"]
         thread.submit(run, "ipvsadm -R", script="\n".join(lines) + "\n").result()
-        say("IPVS", (client, server, last))
+        yield measure_path("IPVS", (client, server, last))
 
 
 def tunnelled(own: int, keys: Sequence[str]) -> list[Rule]:
@@ -129,17 +126,17 @@ def tunnelled(own: int, keys: Sequence[str]) -> list[Rule]:
     ]
 
 
-def encryption() -> None:
+def encryption() -> Iterator[Row]:
     """A network between two hosts, in clear and encrypted."""
     private = [X25519PrivateKey.generate() for _ in HOSTS]
     public = [b64encode(one.public_key().public_bytes_raw()).decode() for one in private]
     keys = tuple([b64encode(one.private_bytes_raw()).decode() for one in private])
     with hosts(*[tunnelled(own, public) for own in (0, 1)], keys=keys) as (tasks, *_):
-        say("WireGuard", (tasks[TASKS[0]], tasks[TASKS[1]], TASKS[1]))
+        yield measure_path("WireGuard", (tasks[TASKS[0]], tasks[TASKS[1]], TASKS[1]))
     clear = [[with_room(one) for one in rules(own, 0)] for own in (0, 1)]
     with hosts(*clear) as (tasks, _, places):
         ends = tasks[TASKS[0]], tasks[TASKS[1]], TASKS[1]
-        say("in clear", ends)
+        yield measure_path("in clear", ends)
         for way, (cipher, size) in IPSEC.items():
             key = "0x" + os.urandom(size).hex()
             for own, place in enumerate(places):
@@ -154,7 +151,7 @@ def encryption() -> None:
                             f" aead {cipher} {key} 128",
                             f"ip xfrm policy add {policy} tmpl {ways} proto esp mode transport",
                         )
-            say(way, ends)
+            yield measure_path(way, ends)
 
 
 def with_room(rule: Rule) -> Rule:
@@ -164,14 +161,10 @@ def with_room(rule: Rule) -> Rule:
     return Segment(rule.network_id, rule.vxlan_id, rule.host, rule.port, mtu=1400)
 
 
-def main() -> None:
-    """Print a row for each."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--services", type=int, default=1000)
-    given = parser.parse_args()
-    virtual_ips(given.services)
-    encryption()
+def measure(services: int = 1000) -> Iterator[Row]:
+    yield from virtual_ips(services)
+    yield from encryption()
 
 
 if __name__ == "__main__":
-    main()
+    harness.main(measure)

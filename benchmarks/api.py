@@ -1,58 +1,40 @@
-"""The Engine API over a unix socket: objects created, inspected and listed per second.
+"""Requests per second to the Docker Engine API, beside dockerd.
 
-One manager, state on disk. The client is bare: keep-alive connections, requests written by hand, a
-closed loop (each connection has one request under way), all in one process beside the daemon's,
-which costs a third of what the quickest request costs the daemon.
-With docker-py installed, what its users see as well; with dockerd installed (and allowed to run),
-the same workload against it, in the same run.
-
-    python benchmarks/api.py [--count 2000] [--services 5000] [--json]
+One manager with its state on disk serves a unix socket. A minimal client in this process keeps one
+request outstanding on each keep-alive connection; it needs a third of the CPU time that the daemon
+needs for the fastest request. If docker-py is installed, it is measured too. If dockerd is
+installed and the benchmark runs as root, the same workload runs against it.
 """
 
 from __future__ import annotations
 
-import argparse
 import base64
 import json
 import os
 import select
 import shutil
-import signal
-import socket
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from raft_processes import cpu_seconds
+import harness
+from harness import Row, row
+from harness.engine import Client, request, running
+from harness.processes import cpu_seconds, memory_bytes
 
-START_S = 60.0
 CLIENTS = (1, 8)
-READ_BYTES = 1 << 17
+DAEMON = (sys.executable, "-m", "pyswarm", "daemon")
 
 
 # -- daemons
 
 
-async def daemon(directory: Path) -> None:
-    """Ours, until it is killed."""
-    import trio
-
-    from pyswarm.daemon import HostConfig, open_host
-    from pyswarm.docker import server  # in every version that may be compared
-
-    config = HostConfig(state_dir=directory / "state", name="node-1", tune_gc=True)
-    async with open_host(config) as host, trio.open_nursery() as nursery:
-        nursery.start_soon(server.serve, host, [f"unix://{directory}/api.sock"])
-
-
 def ours(directory: Path) -> list[str]:
-    return [sys.executable, __file__, "--daemon", str(directory)]
+    return [*DAEMON, "--state-dir", f"{directory}/state", "-H", f"unix://{directory}/api.sock"]
 
 
 def theirs(directory: Path) -> list[str]:
@@ -62,95 +44,7 @@ def theirs(directory: Path) -> list[str]:
     return ["dockerd", *flags, "-H", f"unix://{directory}/api.sock"]
 
 
-@contextmanager
-def running(command: list[str], directory: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """A daemon that answers, until the block ends."""
-    with (directory / "log").open("wb") as log:
-        process = subprocess.Popen(command, stdout=log, stderr=log)
-    try:
-        deadline = time.monotonic() + START_S
-        while not _answers(directory / "api.sock"):
-            if process.poll() is not None or time.monotonic() > deadline:
-                raise RuntimeError((directory / "log").read_text()[-2000:])
-            time.sleep(0.05)
-        yield process
-    finally:
-        process.send_signal(signal.SIGTERM)
-        try:
-            process.wait(20)
-        except subprocess.TimeoutExpired:
-            process.kill()
-            process.wait()
-
-
-def _answers(path: Path) -> bool:
-    try:
-        return Client(path).ask("GET", "/_ping")[0] == 200
-    except OSError:
-        return False
-
-
-def rss_mib(pid: int) -> float:
-    text = Path(f"/proc/{pid}/status").read_text()
-    line = next(one for one in text.splitlines() if one.startswith("VmRSS"))
-    return int(line.split()[1]) / 1024
-
-
 # -- the bare client
-
-
-def request(method: str, path: str, body: Any = None) -> bytes:
-    raw = b"" if body is None else json.dumps(body).encode()
-    more = f"Content-Type: application/json\r\nContent-Length: {len(raw)}\r\n" if raw else ""
-    return f"{method} /v1.41{path} HTTP/1.1\r\nHost: docker\r\n{more}\r\n".encode() + raw
-
-
-class Client:
-    """One keep-alive connection."""
-
-    def __init__(self, path: Path) -> None:
-        self.socket = socket.socket(socket.AF_UNIX)
-        self.socket.connect(str(path))
-        self._data = bytearray()
-        self._head = self._end = 0
-        """Where the body begins, and where it ends (0: not known yet; -1: with the last chunk)."""
-
-    def ask(self, method: str, path: str, body: Any = None) -> tuple[int, bytes]:
-        """One request, and its answer."""
-        self.socket.sendall(request(method, path, body))
-        while (found := self.take()) is None:
-            pass
-        return found
-
-    def take(self) -> tuple[int, bytes] | None:
-        """Read what is there; the answer once it is whole."""
-        got = self.socket.recv(READ_BYTES)
-        if not got:
-            raise OSError("the daemon closed the connection")
-        data = self._data
-        data += got
-        if not self._end and not self._read_head():
-            return None
-        if len(data) < self._end or (self._end < 0 and not data.endswith(b"0\r\n\r\n")):
-            return None
-        found = int(data[9:12]), bytes(data[self._head :])
-        data.clear()
-        self._end = 0
-        return found
-
-    def _read_head(self) -> bool:
-        """Note where the body is; False while the head is not whole."""
-        blank = self._data.find(b"\r\n\r\n")
-        if blank < 0:
-            return False
-        head = self._data[:blank].lower()
-        self._head = blank + 4
-        if b"transfer-encoding: chunked" in head:
-            self._end = -1
-        else:
-            length = head.partition(b"content-length:")[2].partition(b"\r\n")[0]
-            self._end = self._head + int(length or b"0")
-        return True
 
 
 def per_second(path: Path, clients: int, requests: list[bytes], status: int) -> float:
@@ -213,17 +107,13 @@ class Run:
     """The rows of one daemon."""
 
     def __init__(self, who: str, path: Path, pid: int) -> None:
-        self.rows: list[dict[str, Any]] = []
+        self.rows: list[Row] = []
         self._who = who
         self._path = path
         self._pid = pid
 
     def row(self, what: str, value: float, unit: str, workload: str, **more: float) -> None:
-        """Keep a figure, and show it."""
-        row = {"who": self._who, "what": what, "value": round(value, 2), "unit": unit}
-        self.rows.append({**row, "workload": workload, **more})
-        beside = "".join(f"   {name} {amount:.0f}" for name, amount in more.items())
-        print(f"{self._who:10} {what:36} {value:10.1f} {unit}{beside}", file=sys.stderr)
+        self.rows.append(row(what, value, unit, self._who, details=workload, **more))
 
     def _timed(
         self, what: str, clients: int, requests: list[bytes], status: int, workload: str
@@ -252,7 +142,7 @@ class Run:
         self._listed(services)
         inspect = request("GET", "/services/service-1-7")
         self._speed("service inspect", [inspect] * count, 200, "GET /services/NAME")
-        self.row("RSS", rss_mib(self._pid), "MiB", "after all of it")
+        self.row("RSS", memory_bytes(self._pid) / 2**20, "MiB", "after all of it")
 
     def _speed(self, what: str, requests: list[bytes], status: int, workload: str) -> None:
         for clients in CLIENTS:
@@ -300,7 +190,7 @@ def _plain(body: bytes) -> bytes:
     return body[body.index(b"[") : body.rindex(b"]") + 1]
 
 
-def measure(who: str, command: Any, count: int, services: int) -> list[dict[str, Any]]:
+def measure_daemon(who: str, command: Any, count: int, services: int) -> list[Row]:
     directory = Path(tempfile.mkdtemp(prefix="pyswarm-api-"))
     try:
         with running(command(directory), directory) as process:
@@ -315,27 +205,14 @@ def measure(who: str, command: Any, count: int, services: int) -> list[dict[str,
         shutil.rmtree(directory, ignore_errors=True)
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--count", type=int, default=2000)
-    parser.add_argument("--services", type=int, default=5000)
-    parser.add_argument("--json", action="store_true", help="print the rows as JSON")
-    parser.add_argument("--daemon", type=Path, help=argparse.SUPPRESS)
-    wanted = parser.parse_args()
-    if wanted.daemon is not None:
-        import trio
-
-        trio.run(daemon, wanted.daemon)
-        return
-    rows = measure("pyswarm", ours, wanted.count, wanted.services)
+def measure(count: int = 2000, services: int = 5000) -> Iterator[Row]:
+    yield from measure_daemon("pyswarm", ours, count, services)
     if shutil.which("dockerd") and os.geteuid() == 0:
         try:
-            rows += measure("dockerd", theirs, wanted.count, wanted.services)
+            yield from measure_daemon("dockerd", theirs, count, services)
         except RuntimeError as problem:
-            print(f"dockerd: {problem}", file=sys.stderr)
-    if wanted.json:
-        print(json.dumps({"rows": rows}))
+            print(f"dockerd is skipped: {problem}", file=sys.stderr)
 
 
 if __name__ == "__main__":
-    main()
+    harness.main(measure)

@@ -1,23 +1,25 @@
-"""A service of many containers: pyswarm beside dockerd's own swarm mode, on the same engine.
+"""The start of many containers, beside dockerd's swarm mode on the same engine.
 
-    python benchmarks/containers.py unix:///run/docker.sock busybox --replicas 50 --rounds 3
+    python benchmarks/containers.py unix:///run/docker.sock busybox
 
-Both create a service of sleeping containers and wait until all run, in turns. CPU is that of
-dockerd and its containerd, and of this process. The engine must not be in a swarm; it is in one
-while this runs. Sleepers ignore SIGTERM, so they are killed at once.
+Both take turns at creating a service of sleeping containers and waiting until all run. CPU time is
+that of dockerd, its containerd and this process. The engine must not be in a swarm; the benchmark
+puts it into one temporarily.
 """
 
 from __future__ import annotations
 
-import argparse
 import os
 import socket
 import statistics
 import struct
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
+import harness
 import trio
+from harness import Row, row
 
 from pyswarm import Cluster, ContainerExecutor, service_spec
 from pyswarm.docker.client import EngineAddress, EngineClient
@@ -87,28 +89,16 @@ async def by_dockerd(address: EngineAddress, image: str, replicas: int) -> tuple
             await trio.sleep(0.5)
 
 
-async def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("engine")
-    parser.add_argument("image")
-    parser.add_argument("--replicas", type=int, default=50)
-    parser.add_argument("--rounds", type=int, default=3)
-    given = parser.parse_args()
-    address = EngineAddress(given.engine)
+def measure(engine: str, image: str, replicas: int = 50, rounds: int = 3) -> Iterator[Row]:
     ways = {"dockerd": by_dockerd, "pyswarm": by_pyswarm}
     found: dict[str, list[tuple[float, float]]] = {name: [] for name in ways}
-    for number in range(given.rounds):
+    for number in range(rounds):
         for name in sorted(ways, reverse=bool(number % 2)):
-            seconds, cpu = await ways[name](address, given.image, given.replicas)
-            found[name].append((seconds, cpu))
-            print(f"{name}: {seconds:.1f} s, {cpu:.1f} s of CPU", flush=True)
-    time_ratio, cpu_ratio = (
-        statistics.median(one[column] for one in found["pyswarm"])
-        / statistics.median(one[column] for one in found["dockerd"])
-        for column in (0, 1)
-    )
-    print(f"pyswarm / dockerd: time {time_ratio:.2f}, CPU {cpu_ratio:.2f}")
+            found[name].append(trio.run(ways[name], EngineAddress(engine), image, replicas))
+    for column, what in enumerate(("until all run", "CPU time")):
+        theirs, ours = (statistics.median(one[column] for one in found[name]) for name in ways)
+        yield row(what, ours, "s", f"{replicas} replicas", dockerd=theirs, ratio=ours / theirs)
 
 
 if __name__ == "__main__":
-    trio.run(main)
+    harness.main(measure)

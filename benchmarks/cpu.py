@@ -1,32 +1,22 @@
-"""CPU time beside another version: of Raft's leader, the daemon, the scheduler, the simulator.
+"""CPU time of Raft, the daemon, the scheduler and the simulator, beside a release.
 
-    python benchmarks/cpu.py [--against COMMIT_OR_CHECKOUT] [--parts raft api scheduler simulator]
-                             [--turns N] [--json]
+``--against`` is a commit, or the directory of another checkout. Processes of both versions run side
+by side and take turns at short pieces of the same work, using the workloads of ``raft.py``,
+``api.py``, ``scheduler.py`` and ``pyswarm simulate``:
 
-The other version is a commit (its package is taken from git into a temporary directory), or the
-directory of another checkout. Processes of both stand side by side and do the same work in turn, a
-short piece each, by the workloads of ``raft.py``, ``api.py``, ``scheduler.py`` and
-``pyswarm simulate`` as they are here:
+- ``raft``: the leader's CPU time per committed command, with three members, TLS and disks.
+- ``api``: the daemon's CPU time per object created over HTTP, by one client and by eight.
+- ``scheduler``: the CPU time to place a task, until the placement is committed and published.
+- ``simulator``: virtual seconds per CPU second, for 3 managers and 20 workers under faults.
 
-- the leader's CPU for a committed command, of three members with TLS and disks;
-- the daemon's CPU for a create over HTTP, by one client and by eight;
-- the CPU for placing a task, until that is committed and published;
-- virtual seconds for a CPU second, of 3 managers and 20 workers under faults.
-
-CPU time is what the kernel charged the process, so waiting does not count. What else the machine
-does still counts a little (caches, cores that share their units), for both alike: so believe
-``ratio``, the CPU time of the same work here against there, as the median of the turns (0.75: a
-quarter less), with the quartiles beside it. ``same_histories`` tells whether the simulator saw the
-same events: then all the difference is speed.
-
-The last line is one JSON object with ``rows``.
+Other programs still affect CPU time through shared caches, but they affect both versions alike.
+``ratio`` is the median of this version's cost divided by the other's, so 0.75 is a quarter less. If
+``same_histories`` is true, the simulator saw the same events in both versions.
 """
 
 from __future__ import annotations
 
-import argparse
 import io
-import json
 import os
 import subprocess
 import sys
@@ -34,19 +24,23 @@ import tarfile
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, redirect_stderr
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
 from statistics import median, quantiles
 from typing import Any, NamedTuple
 
 import api
+import harness
 import raft
-from raft_processes import Members
+from harness import Row, row
+from harness.engine import running
+from harness.processes import Child, answer
+from harness.raft.members import Members
 
-HERE = Path(__file__).parent
-ROOT = HERE.parent
-RELEASED = "e0c1718"
+ROOT = Path(__file__).parents[1]
+RELEASED = "b048750f"
 TURNS = 20
+TURN_TIMEOUT_S = 600.0
 INFLIGHT = (1, 64)
 SECONDS = 0.5
 CREATES = 200
@@ -109,10 +103,9 @@ Turn = Callable[[int], list[Figure]]
 
 @contextmanager
 def leader() -> Iterator[Turn]:
-    command = [sys.executable, str(HERE / "raft_pyswarm.py")]
     with (
         tempfile.TemporaryDirectory(prefix="pyswarm-raft-") as directory,
-        Members(command, Path(directory), {}) as members,
+        Members("harness.raft.pyswarm_member:main", Path(directory), {}) as members,
     ):
 
         def turn(_: int) -> list[Figure]:
@@ -134,49 +127,34 @@ def commits(members: Members, inflight: int) -> Figure:
 def daemon() -> Iterator[Turn]:
     with tempfile.TemporaryDirectory(prefix="pyswarm-api-") as name:
         directory = Path(name)
-        with api.running(api.ours(directory), directory) as process:
+        with running(api.ours(directory), directory) as process:
             run = api.Run("pyswarm", directory / "api.sock", process.pid)
             run.found()
 
             def turn(number: int) -> list[Figure]:
                 run.rows.clear()
-                with redirect_stderr(io.StringIO()):
-                    for kind, spec in (("secrets", api.secret), ("services", api.service)):
-                        run.created(kind, spec, CREATES, first=number * CREATES)
+                for kind, spec in (("secrets", api.secret), ("services", api.service)):
+                    run.created(kind, spec, CREATES, first=number * CREATES)
                 return [
-                    Figure(f"daemon's CPU, {row['what']}", row["daemon_cpu_us"], "us")
-                    for row in run.rows
+                    Figure(f"daemon's CPU, {one['what']}", one["daemon_cpu_us"], "us")
+                    for one in run.rows
                 ]
 
             yield turn
 
 
-@contextmanager
-def worker(work: str) -> Iterator[Callable[[int], dict[str, Any]]]:
-    """A process of its own, with whichever package that finds, which does one of ``WORK`` for each
-    number that it is asked."""
-    command = [sys.executable, __file__, "--work", work]
-    with subprocess.Popen(
-        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-    ) as process:
-        asked, answers = process.stdin, process.stdout
-        assert asked is not None and answers is not None
-
-        def ask(number: int) -> dict[str, Any]:
-            print(number, file=asked, flush=True)
-            found: dict[str, Any] = json.loads(answers.readline())
-            return found
-
-        yield ask
-        asked.close()
+def serve(work: str) -> None:
+    """In a child process, run one of ``WORK`` for each number that it is sent."""
+    for line in sys.stdin:
+        answer(WORK[work](int(line)))
 
 
 @contextmanager
 def simulator() -> Iterator[Turn]:
-    with worker("simulate") as ask:
+    with Child(serve, "simulate") as child:
 
         def turn(seed: int) -> list[Figure]:
-            found = ask(seed)
+            found = child.ask(seed, TURN_TIMEOUT_S)
             speed = found["virtual_s"] / found["cpu_s"]
             what = f"simulator, {MANAGERS} managers and {WORKERS} workers"
             return [Figure(what, speed, SPEED, found["digest"])]
@@ -194,10 +172,10 @@ def simulate(seed: int) -> dict[str, Any]:
 
 @contextmanager
 def scheduler() -> Iterator[Turn]:
-    with worker("place") as ask:
+    with Child(serve, "place") as child:
         yield lambda number: [
             Figure(f"CPU to place a task of {kind}", cpu_us, "us")
-            for kind, cpu_us in ask(number).items()
+            for kind, cpu_us in child.ask(number, TURN_TIMEOUT_S).items()
         ]
 
 
@@ -226,7 +204,7 @@ PARTS: dict[str, Callable[[], AbstractContextManager[Turn]]] = {
 # -- side by side
 
 
-def compare(part: str, other: Path, turns: int) -> list[dict[str, Any]]:
+def compare(part: str, other: Path, turns: int) -> list[Row]:
     """A row for each figure of the part."""
     with ExitStack() as stack:
         with imported_from(other):
@@ -237,60 +215,34 @@ def compare(part: str, other: Path, turns: int) -> list[dict[str, Any]]:
             pair for turn in range(turns) for pair in zip(there(turn), here(turn), strict=True)
         ]
     figures = len(pairs) // turns
-    return [row(pairs[place::figures]) for place in range(figures)]
+    return [summarize(pairs[place::figures]) for place in range(figures)]
 
 
-def row(pairs: list[tuple[Figure, Figure]]) -> dict[str, Any]:
-    """What the turns say of one figure."""
+def summarize(pairs: list[tuple[Figure, Figure]]) -> Row:
+    """Return the medians of one figure over all turns."""
     first = pairs[0][1]
     low, ratio, high = quantiles((here.cost / there.cost for there, here in pairs), n=4)
-    found = {
-        "what": first.what,
-        "value": round(median(here.value for _, here in pairs), 1),
-        "there": round(median(there.value for there, _ in pairs), 1),
-        "unit": first.unit,
-        "ratio": round(ratio, 3),
-        "quartiles": [round(low, 3), round(high, 3)],
-        "turns": len(pairs),
-    }
+    found = row(
+        first.what,
+        median(here.value for _, here in pairs),
+        first.unit,
+        f"medians of {len(pairs)} turns",
+        other=median(there.value for there, _ in pairs),
+        ratio=ratio,
+        quartiles=[round(low, 2), round(high, 2)],
+    )
     if first.unit == SPEED:
         found["same_histories"] = all(there.outcome == here.outcome for there, here in pairs)
     return found
 
 
-def show(one: dict[str, Any]) -> None:
-    low, high = one["quartiles"]
-    same = {True: "  same histories", False: "  other histories", None: ""}
-    print(
-        f"{one['what']:52}{one['there']:9} {one['value']:9} {one['unit']:16}"
-        f"{one['ratio']:.2f} ({low:.2f} to {high:.2f}){same[one.get('same_histories')]}",
-        flush=True,
-    )
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--against", default=RELEASED, help="a commit, or another checkout")
-    parser.add_argument("--parts", nargs="+", choices=PARTS, default=list(PARTS))
-    parser.add_argument("--turns", type=int, default=TURNS, help="of each package, at least 2")
-    parser.add_argument("--json", action="store_true", help="nothing but the JSON object")
-    parser.add_argument("--work", choices=WORK, help=argparse.SUPPRESS)
-    options = parser.parse_args()
-    if options.work:
-        for line in sys.stdin:
-            print(json.dumps(WORK[options.work](int(line))), flush=True)
-        return
-    rows = []
-    with source_of(options.against) as other:
-        if not options.json:
-            print(f"{'':52}{'there':>9} {'here':>9} {'':16}ratio (quartiles)")
-        for part in options.parts:
-            for one in compare(part, other, options.turns):
-                rows.append(one)
-                if not options.json:
-                    show(one)
-    print(json.dumps({"benchmark": "cpu", "against": options.against, "rows": rows}))
+def measure(
+    against: str = RELEASED, parts: tuple[str, ...] = tuple(PARTS), turns: int = TURNS
+) -> Iterator[Row]:
+    with source_of(against) as other:
+        for part in parts:
+            yield from compare(part, other, turns)
 
 
 if __name__ == "__main__":
-    main()
+    harness.main(measure, parts=PARTS)

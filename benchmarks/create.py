@@ -1,21 +1,18 @@
-"""``services.create`` with many replicas: until all are assigned, and until all run.
+"""The time from services.create until many replicas are assigned, and running.
 
-One manager, memory storage, tasks that are async functions (``CallableExecutor``) on the manager
-and on four workers of the same process. All tasks are created, addressed and placed in ONE commit,
-so "assigned" is what one call takes. Full garbage collections that fell inside are said.
-
-    python benchmarks/create.py [--replicas 1000] [--rounds 5] [--json]
+One manager with memory storage and four workers run in this process, with async functions as tasks.
+All tasks are created, given addresses and placed in one commit, so the time until they are assigned
+is the time of the call.
 """
 
 from __future__ import annotations
 
-import argparse
 import gc
-import json
 import time
-from typing import Any
 
+import harness
 import trio
+from harness import Row, row
 
 from pyswarm import LocalSwarm
 from pyswarm.agent import TaskContext
@@ -51,7 +48,7 @@ async def one_round(swarm: LocalSwarm, name: str, replicas: int) -> dict[str, fl
     return {"assigned_s": assigned_s, "running_s": running_s, "full_collections": collections}
 
 
-async def measure(replicas: int, rounds: int) -> list[dict[str, Any]]:
+async def measure(replicas: int = 1000, rounds: int = 5) -> list[Row]:
     """The rows: the median of the rounds, the first one (cold) apart."""
     async with LocalSwarm(managers=1, workers=WORKERS, images={"idle": idle}) as swarm:
         results = [
@@ -72,24 +69,5 @@ async def measure(replicas: int, rounds: int) -> list[dict[str, Any]]:
     return rows
 
 
-def row(what: str, value: float, unit: str, workload: str) -> dict[str, Any]:
-    """One figure."""
-    return {"what": what, "value": round(value, 4), "unit": unit, "workload": workload}
-
-
-def main() -> None:
-    """Run it and print the rows."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--replicas", type=int, default=1000)
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--json", action="store_true", help="only the JSON object")
-    options = parser.parse_args()
-    rows = trio.run(measure, options.replicas, options.rounds)
-    if not options.json:
-        for one in rows:
-            print(f"{one['what']:<36} {one['value']:>10} {one['unit']}   ({one['workload']})")
-    print(json.dumps({"rows": rows}))
-
-
 if __name__ == "__main__":
-    main()
+    harness.main(measure)

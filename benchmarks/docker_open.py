@@ -1,24 +1,24 @@
-"""How long it takes to open a large Docker swarm, without Docker.
+"""The time to open a large Docker swarm with Cluster.connect, without Docker.
 
-    .venv/bin/python benchmarks/docker_open.py [--services 1000] [--tasks 10] [--rounds 5]
-
-A process of its own serves the answers of an engine from memory. ``open`` is ``Cluster.connect``:
-all is read and converted. ``json`` is the parsing of the same answers alone, for comparison.
+A separate process serves an engine's responses from memory. ``Cluster.connect`` reads and converts
+all of them. For comparison, the benchmark also parses the same JSON alone.
 """
 
 from __future__ import annotations
 
-import argparse
 import json
 import multiprocessing
 import socketserver
 import statistics
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+import harness
 import trio
+from harness import Row, row
 
 from pyswarm import Cluster
 from pyswarm.docker.api.convert import show_node, show_service, show_task
@@ -74,13 +74,8 @@ async def opened(address: str, tasks: int) -> float:
     return took
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser()
-    parser.add_argument("--services", type=int, default=1000)
-    parser.add_argument("--tasks", type=int, default=10)
-    parser.add_argument("--rounds", type=int, default=5)
-    given = parser.parse_args()
-    said = answers(given.services, given.tasks)
+def measure(services: int = 1000, tasks: int = 10, rounds: int = 5) -> Iterator[Row]:
+    said = answers(services, tasks)
     with TemporaryDirectory() as folder:
         path = f"{folder}/engine.sock"
         server = multiprocessing.Process(target=serve, args=(path, said), daemon=True)
@@ -88,8 +83,8 @@ def main() -> None:
         while not Path(path).exists():
             time.sleep(0.01)
         times: dict[str, list[float]] = {"open": [], "json": []}
-        for _ in range(given.rounds):
-            total = given.services * given.tasks
+        for _ in range(rounds):
+            total = services * tasks
             times["open"].append(trio.run(opened, f"unix://{path}", total))
             began = time.perf_counter()
             for text in said.values():
@@ -97,9 +92,9 @@ def main() -> None:
             times["json"].append(time.perf_counter() - began)
         server.terminate()
     size = sum(map(len, said.values())) / 1e6
-    medians = {f"{name}_s": round(statistics.median(one), 2) for name, one in times.items()}
-    print(json.dumps({"megabytes": round(size, 1), **medians}))
+    for what, taken in times.items():
+        yield row(what, statistics.median(taken), "s", f"{size:.1f} MB of JSON")
 
 
 if __name__ == "__main__":
-    main()
+    harness.main(measure)

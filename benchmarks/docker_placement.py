@@ -1,21 +1,18 @@
-"""How well pyswarm's scheduler foresees dockerd's: random swarms on real engines.
+"""How well cluster.plan predicts dockerd's placements, on real engines.
 
-    sudo .venv/bin/python benchmarks/docker_placement.py [--swarms 300] [--nodes 4] [--seed 1]
+Several dockerds form one swarm on loopback addresses. For each random swarm, the nodes get labels
+and availabilities, and services with constraints, preferences, reservations and limits are created
+one by one. ``cluster.plan`` predicts where each service's tasks will go, and then dockerd places
+them. The image's registry never answers, so no task starts.
 
-Some dockerds form one swarm on loopback addresses. For each random swarm its nodes get labels and
-availabilities, and services with constraints, preferences, reservations and limits are created one
-after the other. Before each, ``cluster.plan`` says where its tasks will go; then dockerd places
-them. The image comes from a registry that never answers, so that tasks are placed and none starts.
+Where several nodes or branches are equally good, dockerd chooses at random. A difference counts as
+``random`` if SwarmKit's rules allow both placements; all other differences are printed.
 
-Where several nodes or branches are equally good, dockerd chooses at random: a difference is
-``random`` if both placements are among those that SwarmKit's rules allow
-(``swarmkit_placement.py``). All others are printed.
+Needs root and dockerd.
 """
 
 from __future__ import annotations
 
-import argparse
-import json
 import os
 import shutil
 import socket
@@ -29,8 +26,10 @@ from random import Random
 from tempfile import TemporaryDirectory
 from typing import Any
 
+import harness
 import trio
-from swarmkit_placement import as_placement, outcomes
+from harness import Row, row
+from harness.swarmkit_placement import as_placement, outcomes
 
 from pyswarm import AddService, Cluster, Unavailable
 from pyswarm.docker.client import EngineAddress, EngineClient
@@ -208,7 +207,7 @@ async def compare(address: str, swarms: int, seed: int) -> Counter[str]:
                     await service.remove()
                 await emptied(swarm)
                 if (number + 1) % 20 == 0:
-                    print(json.dumps({"swarms": number + 1, **results}), flush=True)
+                    print(f"after {number + 1} swarms: {dict(results)}", flush=True)
     return results
 
 
@@ -245,20 +244,15 @@ async def emptied(swarm: Cluster) -> None:
     await member.wait_until(look, timeout=PATIENCE_S)
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])  # type: ignore[union-attr]
-    parser.add_argument("--swarms", type=int, default=300)
-    parser.add_argument("--nodes", type=int, default=4)
-    parser.add_argument("--seed", type=int, default=1)
-    given = parser.parse_args()
+def measure(swarms: int = 300, nodes: int = 4, seed: int = 1) -> Iterator[Row]:
     if os.geteuid() or not shutil.which("dockerd"):
-        raise SystemExit("this needs root and dockerd")
-    with engines(given.nodes) as addresses:
-        results = trio.run(compare, addresses[0], given.swarms, given.seed)
+        raise harness.Unavailable("it needs root and dockerd")
+    with engines(nodes) as addresses:
+        results = trio.run(compare, addresses[0], swarms, seed)
     decided = results["same"] + results["different"]
-    share = results["same"] / decided if decided else 0.0
-    print(json.dumps({**results, "foreseen_where_not_random": round(share, 4)}))
+    share = 100 * results["same"] / decided if decided else 0.0
+    yield row("predicted, where not random", share, "%", f"{swarms} swarms", **results)
 
 
 if __name__ == "__main__":
-    main()
+    harness.main(measure)

@@ -1,18 +1,17 @@
-"""What reading a file costs: a stack file of 2,800 lines, and PyYAML's own loaders in the same run.
+"""CPU time to read a stack file, beside PyYAML's own loaders.
 
-    python benchmarks/document.py [--lines N] [--runs N]
-
-PyYAML makes plain data; pyswarm's reader keeps for each value its text, file and line.
+PyYAML returns plain data. pyswarm's reader also keeps the text, file and line of every value.
 """
 
 from __future__ import annotations
 
-import argparse
 import statistics
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from time import process_time
 
+import harness
 import yaml
+from harness import Row, row
 
 from pyswarm.document import read_document
 
@@ -32,7 +31,7 @@ SERVICE = """
     networks: [front, back]"""
 
 
-def measure(read: Callable[[], object], runs: int) -> float:
+def cpu_ms(read: Callable[[], object], runs: int) -> float:
     """Milliseconds of CPU time, the median of several runs."""
     times = []
     for _ in range(runs):
@@ -42,24 +41,20 @@ def measure(read: Callable[[], object], runs: int) -> float:
     return statistics.median(times) * 1000
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--lines", type=int, default=2800)
-    parser.add_argument("--runs", type=int, default=7)
-    given = parser.parse_args()
-    count = given.lines // SERVICE.count("\n")
+def measure(lines: int = 2800, runs: int = 7) -> Iterator[Row]:
+    count = lines // SERVICE.count("\n")
     text = "services:" + "".join(SERVICE.format(n=n) for n in range(1, count + 1))
-    print(f"{text.count(chr(10)) + 1} lines, median of {given.runs} runs, CPU time")
+    workload = f"{text.count(chr(10)) + 1} lines, median of {runs} runs, CPU time"
     for name, with_c in (("libyaml", True), ("Python", False)):
         if with_c and not yaml.__with_libyaml__:
             continue
         loader = yaml.CSafeLoader if with_c else yaml.SafeLoader
         yaml.__with_libyaml__, was = with_c, yaml.__with_libyaml__
-        ours = measure(lambda: read_document(text, "stack.yaml"), given.runs)
+        ours = cpu_ms(lambda: read_document(text, "stack.yaml"), runs)
         yaml.__with_libyaml__ = was
-        theirs = measure(lambda loader=loader: yaml.load(text, loader), given.runs)
-        print(f"{name:8} {ours:6.0f} ms, {ours / theirs:.2f} of PyYAML's own loader")
+        theirs = cpu_ms(lambda loader=loader: yaml.load(text, loader), runs)
+        yield row(f"with {name}", ours, "ms", workload, pyyaml=theirs, ratio=ours / theirs)
 
 
 if __name__ == "__main__":
-    main()
+    harness.main(measure)

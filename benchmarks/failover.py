@@ -1,28 +1,27 @@
-"""How long a swarm is without a leader, and how soon what a worker ran is placed elsewhere.
+"""The time without a leader, and until a lost worker's tasks are placed elsewhere.
 
-``python benchmarks/failover.py [--rounds 30] [--json]``: three managers as OS processes on
-loopback over mutual TLS, all with their disks. Each round the leader gets SIGKILL, and a manager
-that is left asks for a write until one is accepted; the killed one then comes back from its
-directory. Joining is timed on the way, and one worker is killed at the end (the heartbeat period is
-Swarm's 5 s: a node is down after three that were missed).
+Three managers with state directories run as processes on loopback, over mutual TLS. In each round
+the leader gets SIGKILL, and another manager retries a write until it is accepted. The killed
+manager then restarts from its directory. At the end a worker is killed; with Swarm's heartbeat
+period of 5 s, it is considered down after three missed heartbeats.
 """
 
 from __future__ import annotations
 
-import argparse
 import json
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 from typing import Any
 
+import harness
 import trio
+from harness import Row, row
+from harness.processes import Child, answer
 
 from pyswarm import Cluster
 from pyswarm.agent import TaskContext
@@ -61,10 +60,10 @@ async def node(state_dir: str, listen: str, *join: str) -> None:
         entered = Cluster.init(**options)
     async with entered as cluster:
         await cluster.wait_ready()
-        print(json.dumps({"id": cluster.node_id}), flush=True)
+        answer(cluster.node_id)
         while line := await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):
-            command, _, argument = line.strip().partition(" ")
-            print(json.dumps(await obey(cluster, command, argument)), flush=True)
+            command, _, argument = json.loads(line).partition(" ")
+            answer(await obey(cluster, command, argument))
 
 
 async def obey(cluster: Cluster, command: str, argument: str) -> Any:
@@ -106,7 +105,7 @@ async def moved(cluster: Cluster, node_id: str) -> float:
             await trio.sleep(TRY_S)
 
 
-# -- the one who measures
+# -- the measuring process
 
 
 class Process:
@@ -114,36 +113,23 @@ class Process:
 
     def __init__(self, folder: Path, number: int, *join: str) -> None:
         self.addr = f"127.0.0.{number + 1}:{PORT}"
-        self._command = [sys.executable, __file__, "--node", str(folder / f"n{number}"), self.addr]
+        self._state_dir = str(folder / f"n{number}")
         self.start(*join)
 
     def start(self, *join: str) -> None:
-        """Also after it was killed."""
-        self._process = subprocess.Popen(
-            [*self._command, *join], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-        )
-        self.id: str = self.answer()["id"]
-
-    def send(self, line: str) -> None:
-        assert self._process.stdin is not None
-        self._process.stdin.write(line + "\n")
-        self._process.stdin.flush()
-
-    def answer(self) -> Any:
-        assert self._process.stdout is not None
-        return json.loads(self._process.stdout.readline())
+        """Start the node, also after it was killed."""
+        self._child = Child(node, self._state_dir, self.addr, *join)
+        self.id: str = self._child.read()
 
     def ask(self, line: str) -> Any:
-        self.send(line)
-        return self.answer()
+        return self._child.ask(line, 2 * GIVE_UP_S)
 
     def kill(self) -> None:
-        self._process.kill()
-        self._process.wait()
+        self._child.kill()
 
 
 @contextmanager
-def swarm(rows: list[dict[str, object]]) -> Iterator[tuple[list[Process], Process]]:
+def swarm(rows: list[Row]) -> Iterator[tuple[list[Process], Process]]:
     """Three managers and a worker; how long joining took goes into ``rows``."""
     joins: dict[str, list[float]] = {"manager": [], "worker": []}
     with tempfile.TemporaryDirectory() as name:
@@ -157,7 +143,7 @@ def swarm(rows: list[dict[str, object]]) -> Iterator[tuple[list[Process], Proces
                 joins[role].append(time.perf_counter() - began)
             for role, took in joins.items():
                 work = "from starting the process to a member with a session"
-                rows.append(row(f"join as {role}", statistics.mean(took), work))
+                rows.append(row(f"join as {role}", statistics.mean(took), "s", work))
             yield nodes[:MANAGERS], nodes[MANAGERS]
         finally:
             for one in nodes:
@@ -176,43 +162,27 @@ def one_round(managers: list[Process], number: int) -> float:
     return took
 
 
-def row(what: str, value: float, work: str) -> dict[str, object]:
-    return {"what": what, "value": round(value, 4), "unit": "s", "workload": work}
-
-
-def measure(rounds: int) -> list[dict[str, object]]:
-    rows: list[dict[str, object]] = []
+def measure(rounds: int = 30) -> list[Row]:
+    rows: list[Row] = []
     with swarm(rows) as (managers, worker):
         took = sorted(one_round(managers, number) for number in range(rounds))
         work = f"{MANAGERS} managers, leader SIGKILL, {rounds} rounds"
-        rows.append(row("leader lost to next write, p50", statistics.median(took), work))
-        rows.append(row("leader lost to next write, p99", took[(rounds * 99 - 1) // 100], work))
+        rows.append(row("leader lost to next write, p50", statistics.median(took), "s", work))
+        rows.append(
+            row("leader lost to next write, p99", took[(rounds * 99 - 1) // 100], "s", work)
+        )
         leader = next(one for one in managers if one.ask("leads"))
         assert worker.id in leader.ask("spread")
         began = time.clock_gettime(time.CLOCK_MONOTONIC)
         worker.kill()
         work = "12 replicas on 4 nodes, worker SIGKILL, heartbeat period 5 s"
         rows.append(
-            row("worker lost to tasks assigned", leader.ask(f"moved {worker.id}") - began, work)
+            row(
+                "worker lost to tasks assigned", leader.ask(f"moved {worker.id}") - began, "s", work
+            )
         )
     return rows
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("--rounds", type=int, default=30)
-    parser.add_argument("--json", action="store_true")
-    parser.add_argument("--node", nargs="+", help=argparse.SUPPRESS)
-    chosen = parser.parse_args()
-    if chosen.node:
-        trio.run(partial(node, *chosen.node))
-        return
-    rows = measure(chosen.rounds)
-    if not chosen.json:
-        for one in rows:
-            print(f"{one['what']:<34} {one['value']:>9} {one['unit']}  {one['workload']}")
-    print(json.dumps({"rows": rows}))
-
-
 if __name__ == "__main__":
-    main()
+    harness.main(measure)

@@ -1,22 +1,17 @@
-"""The mesh's way to forward bytes beside others: no ``splice``, more of it, more processes.
+"""The routing mesh's relay with and without splice, and in several processes.
 
-    python benchmarks/forwarding.py [--seconds 2] [--rounds 5] [--json]
-
-Each way is a proxy made of the mesh's loop and relays, before one nginx. ``wrk`` asks for a page of
-a few bytes over 32 connections, and for a large file over two. The ways take turns in one run, and
-the figures are medians. CPU time is that of the proxy's processes.
+Each variant is a proxy made of the mesh's loop and relays, in front of one nginx. ``wrk`` requests
+a small page over 32 connections, and a large file over two. The variants take turns, and the
+figures are medians. CPU time is that of the proxy's processes.
 
 Needs Linux, ``wrk`` and ``nginx-light``.
 """
 
 from __future__ import annotations
 
-import argparse
-import json
 import os
 import socket
 import subprocess
-import sys
 import tempfile
 import threading
 from collections.abc import Iterator
@@ -24,9 +19,11 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from statistics import median
 
+import harness
 import trio
-from mesh import BULK_BYTES, COMMON, LOCAL, WEB, answering, ask, configure, free_port
-from raft_processes import cpu_seconds
+from harness import Row, row
+from harness.processes import command, cpu_seconds
+from harness.traffic import BULK_BYTES, COMMON, LOCAL, WEB, answering, ask, configure, free_port
 
 from pyswarm.dataplane.mesh.loop import IN, PollLoop
 from pyswarm.dataplane.mesh.relay import Relay, Side
@@ -39,7 +36,7 @@ WAYS = {
     "splice for all sizes": ("splice", 1),
     f"{CORES} processes": ("own", CORES),
 }
-COLUMNS = ("requests/s", "us/request", "MiB/s", "us/MiB")
+COLUMNS = ("value", "cpu_us_per_request", "mib_per_s", "cpu_us_per_mib")
 
 
 def proxy(kind: str, port: int, target: int) -> None:
@@ -74,9 +71,9 @@ def proxy(kind: str, port: int, target: int) -> None:
 
 
 @contextmanager
-def running(*command: object) -> Iterator[subprocess.Popen[bytes]]:
+def running(*line: object) -> Iterator[subprocess.Popen[bytes]]:
     """A process, until the block ends."""
-    with subprocess.Popen([str(one) for one in command], stdout=subprocess.PIPE) as process:
+    with subprocess.Popen([str(one) for one in line], stdout=subprocess.PIPE) as process:
         try:
             yield process
         finally:
@@ -94,7 +91,7 @@ def turn(port: int, pids: list[int], seconds: int) -> tuple[float, ...]:
     return rate, (between - start) * us / rate, mebibytes, (end - between) * us / mebibytes
 
 
-def measure(folder: Path, seconds: int, rounds: int) -> dict[str, dict[str, float]]:
+def take_turns(folder: Path, seconds: int, rounds: int) -> dict[str, dict[str, float]]:
     """The figures of each way."""
     (folder / "bulk").write_bytes(bytes(BULK_BYTES))
     target, proxies = free_port(), {}
@@ -104,8 +101,8 @@ def measure(folder: Path, seconds: int, rounds: int) -> dict[str, dict[str, floa
         trio.run(answering, LOCAL, target)
         for way, (kind, count) in WAYS.items():
             port = free_port()
-            command = (sys.executable, __file__, "--proxy", kind, port, target)
-            processes = [stack.enter_context(running(*command)) for _ in range(count)]
+            line = command(proxy, kind, port, target)
+            processes = [stack.enter_context(running(*line)) for _ in range(count)]
             assert all(one.stdout and one.stdout.readline() for one in processes)
             proxies[way] = port, [one.pid for one in processes]
         turns = [{way: turn(*proxies[way], seconds) for way in WAYS} for _ in range(rounds)]
@@ -115,26 +112,12 @@ def measure(folder: Path, seconds: int, rounds: int) -> dict[str, dict[str, floa
     }
 
 
-def main() -> None:
-    """Measure, and print the rows."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seconds", type=int, default=2)
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--json", action="store_true")
-    parser.add_argument("--proxy", nargs=3, help=argparse.SUPPRESS)
-    given = parser.parse_args()
-    if given.proxy:
-        proxy(given.proxy[0], *map(int, given.proxy[1:]))
+def measure(seconds: int = 2, rounds: int = 5) -> Iterator[Row]:
     with tempfile.TemporaryDirectory() as name:
         Path(name).chmod(0o755)
-        rows = measure(Path(name), given.seconds, given.rounds)
-    if given.json:
-        json.dump(rows, sys.stdout, indent=1)
-        return
-    print(f"{'':24}" + "".join(f"{name:>12}" for name in COLUMNS))
-    for way, row in rows.items():
-        print(f"{way:24}" + "".join(f"{value:12.1f}" for value in row.values()))
+        for way, figures in take_turns(Path(name), seconds, rounds).items():
+            yield row(way, unit="requests/s", **figures)
 
 
 if __name__ == "__main__":
-    main()
+    harness.main(measure)

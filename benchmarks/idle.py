@@ -1,34 +1,32 @@
-"""Many clients of a published port that send nothing, or read nothing, and what they cost the node.
+"""Memory of a node with many idle clients on a published port.
 
-The node and its task are processes of their own, and the clients are in this one, all on loopback.
-Each client says one byte, so that its connection has reached the task for certain. Those that read
-nothing are then sent as much as anybody takes. Meanwhile one more client asks and is answered.
+The node and its task are separate processes, and the clients run in this one, all on loopback. Each
+client sends one byte, to make sure that its connection has reached the task. Clients of one kind
+then send nothing. Those of the other kind read nothing, while the task sends as much as it can.
+Meanwhile one more client measures its response time. With ``--other-node``, the clients connect to
+a node that does not run the task.
 
-    ulimit -n 32768; python benchmarks/idle.py [--clients 10000] [--other-node] [--json]
-
-Needs Linux. A node needs two open files for each client.
+Needs Linux, and two open files for each client.
 """
 
 from __future__ import annotations
 
-import argparse
-import json
 import resource
 import socket
 import statistics
-import subprocess
 import sys
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
-from typing import Any
 
+import harness
 import trio
-from mesh import HERE, THERE, OnHost
+from harness import Row, row
+from harness.processes import Child, answer, memory_bytes, raise_open_files_limit
+from harness.traffic import HERE, THERE, OnHost, join
 
 from pyswarm import Cluster, TlsNetwork
-from pyswarm.executors import CallableExecutor, Image
+from pyswarm.executors import Image
 
 QUIET, DEAF, ASKS = b"q", b"d", b"a"
 
@@ -71,28 +69,8 @@ async def serve(port: int) -> None:
         network=TlsNetwork(), listen_addr=f"{HERE}:0", executor=OnHost(images={"task": image})
     ) as cluster:
         await cluster.services.create("task", image="task", ports=[f"{port}:80"])
-        print(cluster.addr, await cluster.join_token("worker"), flush=True)
+        answer([cluster.addr, await cluster.join_token("worker")])
         await trio.sleep_forever()
-
-
-async def join(addr: str, token: str) -> None:
-    """The other node."""
-    options = {"network": TlsNetwork(), "listen_addr": f"{THERE}:0"}
-    async with Cluster.join([addr], token, executor=CallableExecutor({}), **options):
-        print("joined", flush=True)
-        await trio.sleep_forever()
-
-
-@contextmanager
-def running(*arguments: str) -> Iterator[tuple[int, list[str]]]:
-    """A node as a process: its id, and the first words that it says."""
-    command = [sys.executable, __file__, *arguments]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
-        try:
-            assert process.stdout is not None
-            yield process.pid, process.stdout.readline().split()
-        finally:
-            process.terminate()
 
 
 def ask(place: tuple[str, int]) -> float:
@@ -113,23 +91,15 @@ def said(client: socket.socket, word: bytes) -> bool:
         return False
 
 
-def memory(pid: int) -> int:
-    """The bytes of memory that a process has to itself."""
-    for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
-        if line.startswith("Private_Dirty:"):
-            return int(line.split()[1]) * 1024
-    raise LookupError(pid)
-
-
 def kernel_memory() -> int:
     """The bytes that wait in all TCP sockets of this host."""
     words = Path("/proc/net/sockstat").read_text().split("TCP:")[1].splitlines()[0].split()
     return int(words[words.index("mem") + 1]) * resource.getpagesize()
 
 
-def crowd(place: tuple[str, int], pid: int, word: bytes, count: int) -> dict[str, Any]:
+def crowd(place: tuple[str, int], pid: int, word: bytes, count: int) -> Row:
     """Connect so many clients that say ``word`` and nothing more."""
-    before, queued = memory(pid), kernel_memory()
+    before, queued = memory_bytes(pid, "Private_Dirty"), kernel_memory()
     with ExitStack() as stack:
         began = time.monotonic()
         clients = []
@@ -144,27 +114,31 @@ def crowd(place: tuple[str, int], pid: int, word: bytes, count: int) -> dict[str
         took = time.monotonic() - began
         time.sleep(2)
         waits = [ask(place) for _ in range(20)]
-        return {
-            "clients": {QUIET: "send nothing", DEAF: "read nothing"}[word],
-            "count": count,
-            "given up meanwhile": gone,
-            "connected in s": took,
-            "KiB each": (memory(pid) - before) / count / 1024,
-            "kernel KiB each": (kernel_memory() - queued) / count / 1024,
-            "another one's answer in ms": statistics.median(waits) * 1000,
-        }
+        return row(
+            "memory of the node for each",
+            (memory_bytes(pid, "Private_Dirty") - before) / count / 1024,
+            "KiB",
+            f"{count} clients that {'send' if word == QUIET else 'read'} nothing",
+            kernel_kib=(kernel_memory() - queued) / count / 1024,
+            other_client_ms=statistics.median(waits) * 1000,
+            connected_in_s=took,
+            dropped=gone,
+        )
 
 
-def measure(given: argparse.Namespace) -> list[dict[str, Any]]:
+def measure(clients: int = 10_000, other_node: bool = False) -> list[Row]:
     """Both kinds of clients, one after the other."""
+    raise_open_files_limit()
     with socket.socket() as probe:
         probe.bind((HERE, 0))
         port = probe.getsockname()[1]
     with ExitStack() as stack:
-        pid, words = stack.enter_context(running("--serve", str(port)))
+        node = stack.enter_context(Child(serve, port))
+        addr, token = node.read()
         place = HERE, port
-        if given.other_node:
-            pid, _ = stack.enter_context(running("--join", *words))
+        if other_node:
+            node = stack.enter_context(Child(join, addr, token))
+            node.read()
             place = THERE, port
         for attempt in range(100):
             try:
@@ -174,33 +148,8 @@ def measure(given: argparse.Namespace) -> list[dict[str, Any]]:
                 if attempt == 99:
                     raise
                 time.sleep(0.1)
-        return [crowd(place, pid, word, given.clients) for word in (QUIET, DEAF)]
-
-
-def main() -> None:
-    """Print a row for each kind of clients."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--clients", type=int, default=10_000)
-    parser.add_argument("--other-node", action="store_true", help="ask a node without the task")
-    parser.add_argument("--json", action="store_true")
-    parser.add_argument("--serve", type=int, help=argparse.SUPPRESS)
-    parser.add_argument("--join", nargs=2, help=argparse.SUPPRESS)
-    given = parser.parse_args()
-    if given.serve:
-        trio.run(serve, given.serve)
-    elif given.join:
-        trio.run(join, *given.join)
-    else:
-        rows = measure(given)
-        if given.json:
-            json.dump(rows, sys.stdout, indent=1)
-            return
-        for row in rows:
-            told = (
-                f"{name} {one:.1f}" if type(one) is float else str(one) for name, one in row.items()
-            )
-            print(", ".join(told))
+        return [crowd(place, node.pid, word, clients) for word in (QUIET, DEAF)]
 
 
 if __name__ == "__main__":
-    main()
+    harness.main(measure)

@@ -1,23 +1,21 @@
-"""What tasks weigh: bytes a task at 100,000 placed tasks, as a leader and as a restored member.
+"""Memory per task with 100,000 placed tasks, on a leader and on a restored member.
 
-    python benchmarks/memory.py [--tasks N] [--json]
-
-Two workloads: tasks of 100 services, and each task of a service of its own (the service and its
-spec count too). Every task has a node, a state, a message, an address on one network. Each
-measurement is a process of its own. Of a leader that made the tasks in turns it is the growth of
-resident memory, the history for watches included; of a member restored from a snapshot, what
-Python's allocator holds. The last line is one JSON object with ``rows``.
+The tasks belong to 100 services, or each to its own service, whose spec is then counted too. Every
+task has a node, a state, a message and an address on one network. Each measurement runs in a new
+process. For a leader it is the growth of resident memory, including the history for watches. For a
+member that was restored from a snapshot, it is the memory that Python's allocator holds.
 """
 
 from __future__ import annotations
 
-import argparse
 import gc
-import json
-import subprocess
-import sys
 import tracemalloc
+from collections.abc import Iterator
 from pathlib import Path
+
+import harness
+from harness import Row, row
+from harness.processes import in_new_process
 
 from pyswarm.env import Rng
 from pyswarm.ids import new_id
@@ -112,33 +110,13 @@ def restored(tasks: int, services: int) -> float:
     return allocated / 2**20
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--tasks", type=int, default=100_000)
-    parser.add_argument("--json", action="store_true", help="only the JSON line")
-    parser.add_argument("--child", nargs=2, help=argparse.SUPPRESS)
-    arguments = parser.parse_args()
-    if arguments.child:
-        measure = leader if arguments.child[1] == "leader" else restored
-        print(measure(arguments.tasks, int(arguments.child[0])))
-        return
-    rows = []
-    for services in (100, arguments.tasks):
-        workload = f"{arguments.tasks} tasks of {services} services on {NODES} nodes"
-        for kind in ("leader", "restored"):
-            command = [sys.executable, __file__, "--tasks", str(arguments.tasks)]
-            answer = subprocess.check_output([*command, "--child", str(services), kind])
-            size = float(answer)
-            each = size * 2**20 / arguments.tasks
-            for what, value, unit in ((kind, size, "MiB"), (f"{kind}: a task", each, "bytes")):
-                rows.append(
-                    {"what": what, "value": round(value, 1), "unit": unit, "workload": workload}
-                )
-    if not arguments.json:
-        for row in rows:
-            print(f"{row['what']:20} {row['value']:>10} {row['unit']:6} {row['workload']}")
-    print(json.dumps({"rows": rows}))
+def measure(tasks: int = 100_000) -> Iterator[Row]:
+    for services in (100, tasks):
+        workload = f"{tasks} tasks of {services} services on {NODES} nodes"
+        for member in (leader, restored):
+            size = in_new_process(member, tasks, services)
+            yield row(member.__name__, size, "MiB", workload, bytes_per_task=size * 2**20 / tasks)
 
 
 if __name__ == "__main__":
-    main()
+    harness.main(measure)

@@ -1,23 +1,20 @@
-"""What creating a network costs a leader, from the first to the last of many.
+"""The leader's CPU time to create a network, with few and with many others.
 
-One manager's machine with a log in memory: requests of 100 callers at a time become turns that are
-decided, encoded, committed and settled. A create must cost the same however many networks and
-published ports there are, so the rows compare the CPU time at the beginning and at the end. Garbage
-collection runs as usual; its full passes are counted.
-
-    python benchmarks/networks.py [--networks 20000] [--services 5000] [--json]
+One manager's state machine, with its log in memory, decides, encodes, commits and settles the
+requests of 100 callers at a time. The cost must not depend on the number of networks and published
+ports, so the rows compare the first and the last tenth of the requests.
 """
 
 from __future__ import annotations
 
-import argparse
 import gc
-import json
 from collections.abc import Callable
 from time import process_time
 from typing import Any
 
-from lone_leader import LoneLeader
+import harness
+from harness import Row, row
+from harness.lone_leader import LoneLeader
 
 from pyswarm.model import EndpointSpec, NetworkSpec, PortConfig, ServiceSpec, replace, service_spec
 from pyswarm.model.requests import CreateNetwork, CreateService, RemoveNetwork
@@ -25,8 +22,6 @@ from pyswarm.model.requests import CreateNetwork, CreateService, RemoveNetwork
 BATCH = 100
 SHARE = 10
 """The first and the last tenth are compared."""
-
-Rows = list[dict[str, object]]
 
 
 def timed(
@@ -48,15 +43,14 @@ def _median(values: list[float]) -> float:
     return sorted(values)[len(values) // 2]
 
 
-def compare(rows: Rows, what: str, first: float, last: float, workload: str) -> None:
+def compare(rows: list[Row], what: str, first: float, last: float, workload: str) -> None:
     """Three rows: the beginning, the end, their ratio."""
     for label, value, unit in (
         ("at the beginning", first, "us"),
         ("at the end", last, "us"),
         ("end / beginning", last / first, "x"),
     ):
-        row = {"what": f"{what}, {label}", "value": round(value, 2), "unit": unit}
-        rows.append({**row, "workload": workload})
+        rows.append(row(f"{what}, {label}", value, unit, workload))
 
 
 def publishing(number: int) -> ServiceSpec:
@@ -66,8 +60,8 @@ def publishing(number: int) -> ServiceSpec:
     return replace(spec, endpoint=endpoint)
 
 
-def measure(networks: int, services: int) -> Rows:
-    rows: Rows = []
+def measure(networks: int = 20_000, services: int = 5_000) -> list[Row]:
+    rows: list[Row] = []
     leader = LoneLeader()
     full = gc.get_stats()[2]["collections"]
     made, first, last = timed(
@@ -88,25 +82,9 @@ def measure(networks: int, services: int) -> Rows:
     assert not leaked, "a subnet did not come back"
     compare(rows, "network create again", first, last, "the same subnets, given a second time")
     full = gc.get_stats()[2]["collections"] - full
-    rows.append(
-        {"what": "full collections", "value": full, "unit": "", "workload": "the whole run"}
-    )
+    rows.append(row("full collections", full, "", "the whole run"))
     return rows
 
 
-def main() -> None:
-    """Run it and print the rows."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--networks", type=int, default=20_000)
-    parser.add_argument("--services", type=int, default=5_000)
-    parser.add_argument("--json", action="store_true", help="only the JSON object")
-    options = parser.parse_args()
-    rows = measure(options.networks, options.services)
-    if not options.json:
-        for row in rows:
-            print(f"{row['value']:>10} {row['unit']:<3} {row['what']} ({row['workload']})")
-    print(json.dumps({"benchmark": "networks", "rows": rows}))
-
-
 if __name__ == "__main__":
-    main()
+    harness.main(measure)

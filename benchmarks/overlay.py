@@ -1,26 +1,20 @@
-"""Networks in the kernel beside a direct connection: two hosts, made of network namespaces.
+"""Overlay networks and virtual IPs, beside a direct connection.
 
-nginx answers ``wrk``: on the other host directly, from task to task through VXLAN, and through a
-virtual IP, of one service and of a thousand; and to a task of the same host. A bridge and VXLAN by
-hand are the least that the way between hosts can cost. All take turns in one run, and the ratios
-count. ``us`` is the CPU time of a request and its answer, by a thread that is
-both sides, so other programs do not disturb it. The last figure is the time that one change of a
-service's tasks takes.
-
-    python benchmarks/overlay.py [--seconds 2] [--rounds 3] [--services 1000] [--json]
+Two network namespaces are the hosts. ``wrk`` sends requests to nginx from host to host, from task
+to task on one host and through VXLAN, and through the virtual IP of the first and the last of
+``--services``. A bridge and VXLAN without pyswarm show the minimum cost between hosts. ``cpu_us``
+is the CPU time of a request and its response, measured in one thread that acts as both sides. The
+last row is the time to apply one change of a service's tasks.
 
 Needs root, the extra ``overlay``, and the programs ``nft``, ``wrk`` and ``nginx``.
 """
 
 from __future__ import annotations
 
-import argparse
-import json
 import os
 import socket
 import statistics
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -30,7 +24,9 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any
 
-from mesh import BULK_BYTES, COMMON, WEB, ask, configure
+import harness
+from harness import Row, row
+from harness.traffic import BULK_BYTES, COMMON, WEB, ask, configure
 from pyroute2 import IPRoute
 
 from pyswarm.dataplane.overlay import namespaces
@@ -166,11 +162,11 @@ def round_trips(
     return min(times) / count * 1e6
 
 
-def measure(folder: Path, given: argparse.Namespace) -> list[dict[str, Any]]:
+def take_turns(folder: Path, seconds: float, rounds: int, services: int) -> list[Row]:
     """All rows."""
     (folder / "bulk").write_bytes(bytes(BULK_BYTES))
     with ExitStack() as stack:
-        started = stack.enter_context(hosts(rules(0, given.services), rules(1, 0)))
+        started = stack.enter_context(hosts(rules(0, services), rules(1, 0)))
         tasks, [(thread, kernel), _], _ = started
         client, server = (tasks[one] for one in TASKS)
         bare, plain = cabled(), by_hand()
@@ -179,18 +175,18 @@ def measure(folder: Path, given: argparse.Namespace) -> list[dict[str, Any]]:
         ways = {
             "host to host": (*bare, HOSTS[1]),
             "task to task, same host": (client, tasks[NEAR], NEAR),
-            "VXLAN by hand": (*plain, TASKS[1]),
+            "plain VXLAN": (*plain, TASKS[1]),
             "task to task": (client, server, TASKS[1]),
             "virtual IP, first service": (client, server, vip(0)),
-            f"virtual IP, of {given.services}": (client, server, vip(given.services - 1)),
+            f"virtual IP, of {services}": (client, server, vip(services - 1)),
         }
         costs = {way: round_trips(*ends) for way, ends in ways.items()}
         found: dict[str, list[tuple[float, float]]] = {way: [] for way in ways}
-        for _ in range(given.rounds):
+        for _ in range(rounds):
             for way, (place, _, host) in ways.items():
                 with namespaces.inside(place):
-                    rate = ask(f"http://{host}:{PORT}/", given.seconds, 16)[0]
-                    bulk = ask(f"http://{host}:{PORT}/bulk", given.seconds, 2)[2]
+                    rate = ask(f"http://{host}:{PORT}/", seconds, 16)[0]
+                    bulk = ask(f"http://{host}:{PORT}/bulk", seconds, 2)[2]
                 found[way].append((rate, bulk))
         changes = []
         for number in range(20):
@@ -199,43 +195,26 @@ def measure(folder: Path, given: argparse.Namespace) -> list[dict[str, Any]]:
             began = time.perf_counter()
             thread.submit(kernel.apply, [old], [new]).result()
             changes.append(time.perf_counter() - began)
-    rows: list[dict[str, Any]] = [
-        {
-            "way": way,
-            "requests/s": statistics.median(one[0] for one in some),
-            "MiB/s": statistics.median(one[1] for one in some) / 2**20,
-            "us": costs[way],
-        }
-        for way, some in found.items()
+    rates = {way: statistics.median(one[0] for one in some) for way, some in found.items()}
+    rows = [
+        row(
+            way,
+            rate,
+            "requests/s",
+            ratio=rate / rates["host to host"],
+            mib_per_s=statistics.median(one[1] for one in found[way]) / 2**20,
+            cpu_us=costs[way],
+        )
+        for way, rate in rates.items()
     ]
-    return [*rows, {"way": "a change of one service", "ms": statistics.median(changes) * 1000}]
+    return [*rows, row("a change of one service", statistics.median(changes) * 1000, "ms")]
 
 
-def main() -> None:
-    """Print the rows, each beside the direct connection."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seconds", type=float, default=2.0)
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--services", type=int, default=1000)
-    parser.add_argument("--json", action="store_true")
-    given = parser.parse_args()
+def measure(seconds: float = 2.0, rounds: int = 3, services: int = 1000) -> list[Row]:
     with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
-        folder.chmod(0o755)
-        rows = measure(folder, given)
-    if given.json:
-        json.dump(rows, sys.stdout, indent=1)
-        return
-    direct = rows[0]
-    for row in rows:
-        if "ms" in row:
-            print(f"{row['way']:28}{row['ms']:9.1f} ms")
-            continue
-        rate, bulk = row["requests/s"], row["MiB/s"]
-        ratios = f"{rate / direct['requests/s']:7.2f} x", f"{bulk / direct['MiB/s']:7.2f} x"
-        cost = f"{row['us']:7.1f} us{direct['us'] / row['us']:7.2f} x"
-        print(f"{row['way']:28}{rate:9.0f}/s{ratios[0]}{bulk:9.0f} MiB/s{ratios[1]}{cost}")
+        Path(name).chmod(0o755)
+        return take_turns(Path(name), seconds, rounds, services)
 
 
 if __name__ == "__main__":
-    main()
+    harness.main(measure)

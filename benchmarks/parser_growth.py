@@ -1,15 +1,20 @@
-"""How parsers grow: what ten times the usual input costs, for every parser that takes large ones.
+"""The cost of ten times the usual input, for every parser that accepts large inputs.
 
-    PYTHONPATH=tests python benchmarks/parser_growth.py [--parts 100]
-
-The ratio is 10 where a parser takes time by the length of its input, and 100 where by its square.
-The best of five runs of each size counts.
+The ratio is 10 for a parser that takes linear time, and 100 for one that takes quadratic time. The
+best of five runs counts.
 """
 
 from __future__ import annotations
 
-import argparse
+import sys
 import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import harness
+from harness import Row, row
+
+sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 
 from parsers import PARSERS, Parser
 
@@ -27,17 +32,12 @@ def seconds(parser: Parser, parts: int) -> float:
     return best
 
 
-def main() -> None:
-    options = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    options.add_argument("--parts", type=int, default=100, help="the usual size")
-    parts = options.parse_args().parts
-    print(f"{'parser':18}{'usual':>10}{'ten times':>12}{'ratio':>8}")
+def measure(parts: int = 100) -> Iterator[Row]:
     for name, parser in PARSERS.items():
         if parser.many is not None:
-            usual = seconds(parser, parts)
-            large = seconds(parser, TIMES * parts)
-            print(f"{name:18}{1e3 * usual:7.2f} ms{1e3 * large:9.2f} ms{large / usual:8.1f}")
+            usual, large = seconds(parser, parts), seconds(parser, TIMES * parts)
+            yield row(name, large / usual, "x", usual_ms=usual * 1e3, large_ms=large * 1e3)
 
 
 if __name__ == "__main__":
-    main()
+    harness.main(measure)

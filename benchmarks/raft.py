@@ -1,49 +1,39 @@
-"""What a commit costs: three members as processes on loopback, beside other people's Raft.
+"""Commits per second and latency of RaftNode, beside etcd and PySyncObj.
 
-    python benchmarks/raft.py [--json] [--systems pyswarm etcd ...] [--inflight 1 64 ...]
-                              [--seconds S] [--dir DIR]
+Three members run as processes on loopback. The leader proposes 256 bytes, with ``--inflight``
+proposals outstanding at all times; a proposal counts when the leader has applied it. pyswarm runs
+as in production: mutual TLS 1.3, an encrypted log, and every commit synced to disk by a majority.
+``--systems`` selects what else is measured in the same run:
 
-The workload: proposals of 256 bytes made on the leader, N of them always in flight; each counts
-when the leader has applied it. pyswarm runs as in production: mutual TLS 1.3 (certificates made
-for the run), a sealed log, every commit synced to the disk by a majority. Beside it, in the same
-run:
+- ``pyswarm-idle``: the CPU time of three members without proposals.
+- ``pyswarm-long-log``: repeated rounds on one group, to show whether p99 grows with the log.
+- ``disk``: appends of 256 bytes to a preallocated file, each with ``fdatasync``. ``disk-x3``: the
+  same while two other processes do so, as three members on one disk do.
+- ``round-trip``: 256 bytes to a process on another core and back, over the same TLS.
+- ``floor``: a replicated log without Raft, with the same TLS, encryption and syncs.
+- ``etcd``: Debian's ``etcd-server`` with TLS. The CPU time of its gRPC client is not counted.
+- ``pysyncobj`` (the extra ``bench``): sends every proposal at once. ``pysyncobj-tuned`` sends
+  batches every 5 ms. Both have no TLS, and an unsynced journal or (``-memory``) none.
 
-- ``pyswarm-idle``: what three members use when nobody proposes anything;
-- ``pyswarm-long-log``: 64 in flight again and again on one group: does p99 grow with what was
-  committed before?
-- ``disk``: append 256 bytes to a preallocated file and ``fdatasync``, again and again;
-  ``disk-x3``: the same while two other processes do so, as three members on one disk do;
-- ``round-trip``: 256 bytes to another process on another core and back, over the same TLS;
-- ``floor``: a replicated log without Raft, which is what a Python process can do with this TLS,
-  these seals and these syncs (``benchmarks/raft_floor.py``);
-- ``etcd`` of the Debian package ``etcd-server``, with TLS, driven over gRPC (a process of its
-  own, whose CPU is not counted);
-- ``pysyncobj`` (the extra ``bench``): every proposal sent at once, as its fastest answer to a
-  single caller; ``pysyncobj-tuned``: batches, both periods 5 ms. Each with its journal, which it
-  does not sync, and in memory (``-memory``). It has no TLS here.
-
-What is not installed is left out, and said. CPU is microseconds a commit: the leader's process,
-and all three. Collector pauses (``gc_ms``: the longest) are within the figures;
-what was imported is frozen, as a daemon does. The machine's
-other work disturbs every line alike, so believe the ratios. All files are in a directory that is
-removed, all addresses 127.0.0.1, each measurement is bounded in seconds and in requests, and what
-is started here is ended here. The last line is one JSON object with ``rows``.
+A system that is not installed is skipped with a message. CPU time is in microseconds per commit,
+for the leader and for all three members. The figures include garbage collections; ``gc_ms`` is the
+longest. ``--dir`` selects the disk.
 """
 
 from __future__ import annotations
 
-import argparse
-import json
-import shutil
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from statistics import mean
 from typing import Any
 
-import raft_etcd
-import raft_measure
-from raft_processes import Members, Unavailable
+import harness
+from harness import Row, Unavailable, row
+from harness.raft import baselines
+from harness.raft.etcd import Etcd
+from harness.raft.members import Members
 
 INFLIGHT = (1, 16, 64, 256, 1024)
 BYTES = 256
@@ -51,170 +41,132 @@ REQUESTS_MAX = 400_000
 """Of one measurement, whatever its time: keeps logs and memory small."""
 IDLE_SECONDS = 10.0
 LONG_LOG_ROUNDS = 6
-HERE = Path(__file__).parent
 
 
-def python_system(script: str, name: str, **options: Any) -> Callable[..., list[dict[str, Any]]]:
-    """A system whose members are processes of ``script``."""
+def python_system(module: str, name: str, **options: Any) -> Callable[..., list[Row]]:
+    """A system whose members are processes of ``module``."""
 
-    def run(directory: Path, inflight: list[int], seconds: float) -> list[dict[str, Any]]:
-        with Members([sys.executable, str(HERE / script)], directory, options) as members:
-            return [row(name, members.measure(n, seconds, REQUESTS_MAX, BYTES)) for n in inflight]
+    def run(directory: Path, inflight: list[int], seconds: float) -> list[Row]:
+        with Members(f"harness.raft.{module}:main", directory, options) as members:
+            return [
+                commits(name, members.measure(n, seconds, REQUESTS_MAX, BYTES)) for n in inflight
+            ]
 
     return run
 
 
-def row(system: str, measured: dict[str, Any]) -> dict[str, Any]:
-    return {"what": f"{BYTES}-byte proposals", "system": system, "unit": "commits/s", **measured}
+def commits(system: str, measured: dict[str, Any]) -> dict[str, Any]:
+    return {"system": system, "unit": "commits/s", **measured}
 
 
-def etcd(directory: Path, inflight: list[int], seconds: float) -> list[dict[str, Any]]:
-    with raft_etcd.Etcd(directory) as members:
-        return [row("etcd", members.measure(n, seconds, REQUESTS_MAX, BYTES)) for n in inflight]
+def etcd(directory: Path, inflight: list[int], seconds: float) -> list[Row]:
+    with Etcd(directory) as members:
+        return [commits("etcd", members.measure(n, seconds, REQUESTS_MAX, BYTES)) for n in inflight]
 
 
-def idle(directory: Path, inflight: list[int], seconds: float) -> list[dict[str, Any]]:
+def idle(directory: Path, inflight: list[int], seconds: float) -> list[Row]:
     """CPU of three members that have nothing to do."""
-    with Members([sys.executable, str(HERE / "raft_pyswarm.py")], directory, {}) as members:
+    with Members("harness.raft.pyswarm_member:main", directory, {}) as members:
         members.measure(16, 0.5, REQUESTS_MAX, BYTES)
         spent = members.rest(max(seconds, IDLE_SECONDS))
     hour = 3600 * sum(spent) / max(seconds, IDLE_SECONDS)
     return [
         {
-            "what": "three members with nothing to do, CPU of all",
             "system": "pyswarm-idle",
             "inflight": 0,
             "value": round(hour, 1),
             "unit": "CPU s/hour",
-            "p50_ms": 0.0,
-            "p99_ms": 0.0,
         }
     ]
 
 
-def long_log(directory: Path, inflight: list[int], seconds: float) -> list[dict[str, Any]]:
+def long_log(directory: Path, inflight: list[int], seconds: float) -> list[Row]:
     """The same work on one group whose log gets longer: snapshots and new segments included."""
-    rows: list[dict[str, Any]] = []
+    rows: list[Row] = []
     done = 0
-    with Members([sys.executable, str(HERE / "raft_pyswarm.py")], directory, {}) as members:
+    with Members("harness.raft.pyswarm_member:main", directory, {}) as members:
         for _ in range(LONG_LOG_ROUNDS):
             measured = members.measure(64, seconds, REQUESTS_MAX, BYTES)
-            what = f"{BYTES}-byte proposals after {done:,} others"
-            rows.append(row("pyswarm-long-log", {**measured, "what": what, "log_entries": done}))
+            rows.append(commits("pyswarm-long-log", {**measured, "log_entries": done}))
             done += round(measured["value"] * seconds)
     return rows
 
 
-def disk(directory: Path, inflight: list[int], seconds: float) -> list[dict[str, Any]]:
-    return [raft_measure.disk(directory, min(seconds, 2.0), BYTES)]
+def disk(directory: Path, inflight: list[int], seconds: float) -> list[Row]:
+    return [baselines.disk(directory, min(seconds, 2.0), BYTES)]
 
 
-def shared_disk(directory: Path, inflight: list[int], seconds: float) -> list[dict[str, Any]]:
-    return [raft_measure.disk(directory, min(seconds, 2.0), BYTES, writers=3)]
+def shared_disk(directory: Path, inflight: list[int], seconds: float) -> list[Row]:
+    return [baselines.disk(directory, min(seconds, 2.0), BYTES, writers=3)]
 
 
-def round_trip(directory: Path, inflight: list[int], seconds: float) -> list[dict[str, Any]]:
-    return [raft_measure.round_trip(directory, min(seconds, 1.0), BYTES)]
+def round_trip(directory: Path, inflight: list[int], seconds: float) -> list[Row]:
+    return [baselines.round_trip(directory, min(seconds, 1.0), BYTES)]
 
 
 NOT_COMPARED = ("pyswarm-idle", "pyswarm-long-log", "disk", "disk-x3", "round-trip")
-SYSTEMS: dict[str, Callable[..., list[dict[str, Any]]]] = {
+SYSTEMS: dict[str, Callable[..., list[Row]]] = {
     "disk": disk,
     "disk-x3": shared_disk,
     "round-trip": round_trip,
-    "pyswarm": python_system("raft_pyswarm.py", "pyswarm"),
+    "pyswarm": python_system("pyswarm_member", "pyswarm"),
     "pyswarm-idle": idle,
     "pyswarm-long-log": long_log,
-    "floor": python_system("raft_floor.py", "floor"),
+    "floor": python_system("floor", "floor"),
     "etcd": etcd,
-    "pysyncobj": python_system("raft_pysyncobj.py", "pysyncobj", journal=True, tuned=False),
+    "pysyncobj": python_system("pysyncobj_member", "pysyncobj", journal=True, tuned=False),
     "pysyncobj-memory": python_system(
-        "raft_pysyncobj.py", "pysyncobj-memory", journal=False, tuned=False
+        "pysyncobj_member", "pysyncobj-memory", journal=False, tuned=False
     ),
     "pysyncobj-tuned": python_system(
-        "raft_pysyncobj.py", "pysyncobj-tuned", journal=True, tuned=True
+        "pysyncobj_member", "pysyncobj-tuned", journal=True, tuned=True
     ),
     "pysyncobj-tuned-memory": python_system(
-        "raft_pysyncobj.py", "pysyncobj-tuned-memory", journal=False, tuned=True
+        "pysyncobj_member", "pysyncobj-tuned-memory", journal=False, tuned=True
     ),
 }
 
 
-def measure(options: argparse.Namespace) -> tuple[list[dict[str, Any]], list[str]]:
-    rows: list[dict[str, Any]] = []
-    missing: list[str] = []
-    for system in options.systems:
-        directory = Path(tempfile.mkdtemp(prefix=f"raft-{system}-", dir=options.dir))
-        try:
-            for one in SYSTEMS[system](directory, options.inflight, options.seconds):
-                rows.append(one)
-                show(one)
-        except Unavailable as error:
-            missing.append(f"{system}: {error}")
-            print(f"{system:24} left out: {error}", flush=True)
-        finally:
-            shutil.rmtree(directory, ignore_errors=True)
-    return rows, missing
-
-
-def show(one: dict[str, Any]) -> None:
-    cpu = (
-        f"{one['cpu_leader_us']:7.1f}{one['cpu_all_us']:8.1f}" if "cpu_all_us" in one else " " * 15
-    )
-    gc = f"{one['gc_ms']:7.1f}" if "gc_ms" in one else ""
-    print(
-        f"{one['system']:24}{one['inflight']:6}{one['value']:10,.0f} {one['unit']:12}"
-        f"{one['p50_ms']:8.2f}{one['p99_ms']:8.2f} {cpu}{gc}",
-        flush=True,
-    )
-
-
-def ratios(rows: list[dict[str, Any]]) -> dict[str, Any]:
-    """pyswarm against the others, by number in flight; and a single proposal against its parts."""
-    value = {(one["system"], one["inflight"]): one["value"] for one in rows}
-    p50 = {(one["system"], one["inflight"]): one["p50_ms"] for one in rows}
-    found: dict[str, Any] = {}
-    for system, inflight in value:
-        ours = value.get(("pyswarm", inflight))
-        if ours and system not in ("pyswarm", *NOT_COMPARED):
-            found.setdefault(f"pyswarm/{system}", {})[inflight] = round(
-                ours / value[system, inflight], 2
-            )
-    for one in rows:
-        if one["system"] == "pyswarm":
+def ratios(rows: list[Row]) -> Iterator[Row]:
+    """Compare pyswarm with the other systems, and a single proposal with its parts."""
+    by_key = {(one["system"], one["inflight"]): one for one in rows}
+    for (system, inflight), one in by_key.items():
+        if system == "pyswarm":
             grown = one["late_p99_ms"] / (one["early_p99_ms"] or 1.0)
-            found.setdefault("p99 late in the log/early", {})[one["inflight"]] = round(grown, 2)
-    long = [one["p99_ms"] for one in rows if one["system"] == "pyswarm-long-log"]
-    if long:
+            yield row(f"p99, last third / first third, {inflight} in flight", grown, "x", "ratios")
+        elif system not in NOT_COMPARED and (ours := by_key.get(("pyswarm", inflight))):
+            what = f"pyswarm / {system}, {inflight} in flight"
+            yield row(what, ours["value"] / one["value"], "x", "ratios")
+    if long := [one["p99_ms"] for one in rows if one["system"] == "pyswarm-long-log"]:
         half = len(long) // 2
-        grown = sum(long[half:]) / (len(long) - half) / (sum(long[:half]) / half)
-        found["p99 of a long log/of a short one"] = round(grown, 2)
-    trip, ours = (p50.get((name, 1)) for name in ("round-trip", "pyswarm"))
-    for disk, name in (("disk", "fdatasync"), ("disk-x3", "fdatasync of three at once")):
-        if trip and ours and (sync := p50.get((disk, 1))):
-            found[f"single/({name}+round-trip)"] = round(ours / (sync + trip), 2)
-    return found
+        yield row("p99, long log / short log", mean(long[half:]) / mean(long[:half]), "x", "ratios")
+    p50 = {system: one["p50_ms"] for (system, inflight), one in by_key.items() if inflight == 1}
+    for disk in ("disk", "disk-x3"):
+        if {"pyswarm", "round-trip", disk} <= p50.keys():
+            times = p50["pyswarm"] / (p50[disk] + p50["round-trip"])
+            yield row(f"one proposal / ({disk} + round-trip)", times, "x", "ratios")
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description="What a commit costs.")
-    parser.add_argument("--json", action="store_true", help="nothing but the JSON object")
-    parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS))
-    parser.add_argument("--inflight", nargs="+", type=int, default=list(INFLIGHT))
-    parser.add_argument("--seconds", type=float, default=3.0, help="of each measurement")
-    parser.add_argument("--dir", help="on the disk to be measured (default: the temporary one)")
-    options = parser.parse_args()
-    out = sys.stdout
-    if options.json:
-        sys.stdout = sys.stderr
-    print(f"{'system':24}{'inflight':>6}{'':>10}  {'':12}{'p50 ms':>7}{'p99 ms':>8} "
-          f"{'leader':>7}{'all µs':>8}{'gc ms':>7}")  # fmt: skip
-    rows, missing = measure(options)
-    compared = ratios(rows)
-    for name, ratio in compared.items():
-        print(f"{name:34} {ratio}")
-    print(json.dumps({"rows": rows, "ratios": compared, "missing": missing}), file=out)
+def measure(
+    systems: tuple[str, ...] = tuple(SYSTEMS),
+    inflight: tuple[int, ...] = INFLIGHT,
+    seconds: float = 3.0,
+    dir: str = "",
+) -> Iterator[Row]:
+    rows = []
+    for system in systems:
+        with tempfile.TemporaryDirectory(prefix=f"raft-{system}-", dir=dir or None) as directory:
+            try:
+                found = SYSTEMS[system](Path(directory), inflight, seconds)
+            except Unavailable as error:
+                print(f"{system} is skipped: {error}", file=sys.stderr)
+                continue
+        for one in found:
+            what = f"{system}, {one['inflight']} in flight"
+            rows.append(row(what, workload=f"{BYTES}-byte proposals", **one))
+            yield rows[-1]
+    yield from ratios(rows)
 
 
 if __name__ == "__main__":
-    main()
+    harness.main(measure, systems=SYSTEMS)

@@ -1,29 +1,29 @@
-"""What placing costs: tasks that wait in the store, until each is ASSIGNED, committed, published.
+"""The time to place tasks, beside SwarmKit's figures.
 
-    python benchmarks/scheduler.py [--nodes N --tasks M [--services S] [--constraints]] [--json]
+The workload is that of SwarmKit's own benchmark: ``--nodes`` ready nodes without reservations, and
+``--tasks`` tasks, each of its own service or divided among ``--services``. With ``--constraints``,
+the tasks need a network plugin that a third of the nodes has. Without ``--nodes``, a fixed set of
+workloads runs.
 
-The workload is that of SwarmKit's own benchmark: N ready nodes without reservations, M tasks, each
-of a service of its own (or shared out over S services). A third of the nodes has a network plugin
-that the tasks need with ``--constraints``. The clock starts when the tasks are in the store and
-runs through turns of the usual budget until all are committed and a watcher has the changes; the
-nodes were known before; ``cpu_s`` is the time of the CPU, which is less where the machine was busy
-with something else. Without ``--nodes`` a set of rows is measured, further ones among them.
-The last line is one JSON object with ``rows``; ``full_collections`` counts full passes of the
-garbage collector that fell inside (its pauses are part of the time).
+The clock starts when the tasks are in the store, and stops when all placements are committed and a
+watcher has received them. The time includes garbage collections.
 """
 
 from __future__ import annotations
 
-import argparse
 import gc
-import json
 import sys
 import tracemalloc
+from collections.abc import Iterator
 from time import perf_counter, process_time
 from typing import Any
 
+import harness
+from harness import Row
+from harness.pauses import Collections
+
 from pyswarm.env import Rng
-from pyswarm.machine import Reason
+from pyswarm.machine import Because  # the name in the releases that `cpu.py` compares with
 from pyswarm.model.objects import Network, NetworkAttachment, Node, NodeDescription, Plugin, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.resources import NANO, ResourceRequirements, Resources
@@ -34,7 +34,7 @@ from pyswarm.scheduler import BinPack, Explainer, Scheduler
 from pyswarm.store import Store
 
 NOW = 1_000_000.0
-WHY = Reason("benchmark")
+WHY = Because("benchmark")
 PLAIN = TaskSpec()
 # SwarmKit (Go) on a machine of this size, seconds by (nodes, tasks, services, constraints).
 SWARMKIT = {
@@ -47,23 +47,6 @@ SWARMKIT = {
     (1_000, 10_000, 100, False): 0.74,
     (1_000, 100_000, 100, False): 9.0,
 }
-
-Row = dict[str, Any]
-
-
-class Collections:
-    """Full garbage collections while it is open."""
-
-    def __enter__(self) -> Collections:
-        self.count = 0
-        gc.callbacks.append(self._saw)
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        gc.callbacks.remove(self._saw)
-
-    def _saw(self, phase: str, info: dict[str, int]) -> None:
-        self.count += phase == "start" and info["generation"] == 2
 
 
 class World:
@@ -117,11 +100,11 @@ class World:
     def timed(self, changed: list[Any]) -> tuple[float, float, int, int]:
         """Seconds on the clock and of the CPU, turns and full collections of settling."""
         gc.collect()
-        with Collections() as full:
+        with Collections() as pauses:
             start, cpu = perf_counter(), process_time()
             turns = self.settle(changed)
             took, used = perf_counter() - start, process_time() - cpu
-        return took, used, turns, full.count
+        return took, used, turns, pauses.full
 
     def assigned(self) -> int:
         return sum(task.state is TaskState.ASSIGNED for task in self.store.tasks())
@@ -167,7 +150,7 @@ def swarmkit_row(nodes: int, tasks: int, services: int, plugin: bool) -> Row:
     assert world.assigned() == tasks
     kind = f"{services} services" if services else "distinct services"
     need = ", needing a plugin of a third of the nodes" if plugin else ""
-    row: Row = {
+    found: Row = {
         "what": f"place {tasks} tasks on {nodes} nodes",
         "value": round(took, 4),
         "unit": "s",
@@ -178,8 +161,8 @@ def swarmkit_row(nodes: int, tasks: int, services: int, plugin: bool) -> Row:
     }
     peer = SWARMKIT.get((nodes, tasks, services, plugin))
     if peer:
-        row |= {"swarmkit_s": peer, "times_faster": round(peer / took, 1)}
-    return row
+        found |= {"swarmkit_s": peer, "times_faster": round(peer / took, 1)}
+    return found
 
 
 def group_row(what: str, world: World, tasks: list[Task], workload: str) -> Row:
@@ -219,9 +202,11 @@ def reservations_row() -> Row:
     ]
     world = World(1_000, cpus=11)
     what = "9000 reservations that nearly fill the cluster"
-    row = group_row(what, world, tasks, "1000 nodes of 11 CPUs, 10500 CPUs reserved in three sizes")
-    row["workload"] += f"; {world.assigned()} fit"
-    return row
+    found = group_row(
+        what, world, tasks, "1000 nodes of 11 CPUs, 10500 CPUs reserved in three sizes"
+    )
+    found["workload"] += f"; {world.assigned()} fit"
+    return found
 
 
 def failure_row() -> Row:
@@ -309,7 +294,7 @@ def decide_row(nodes: int, tasks: int) -> Row:
         scheduler.upsert_node(_node(number, False, 0, 0))
     waiting = make_tasks(tasks, 0)
     gc.collect()
-    with Collections() as full:
+    with Collections() as pauses:
         start = perf_counter()
         for task in waiting:
             scheduler.upsert_task(task)
@@ -321,7 +306,7 @@ def decide_row(nodes: int, tasks: int) -> Row:
         "unit": "s",
         "workload": "distinct services",
         "us_per_task": round(took / tasks * 1e6, 2),
-        "full_collections": full.count,
+        "full_collections": pauses.full,
     }
 
 
@@ -334,7 +319,7 @@ def binpack_row() -> Row:
     for task in make_tasks(100_000, 0, spec):
         scheduler.upsert_task(task)
     gc.collect()
-    with Collections() as full:
+    with Collections() as pauses:
         start = perf_counter()
         decided = scheduler.schedule(NOW)
         took = perf_counter() - start
@@ -345,7 +330,7 @@ def binpack_row() -> Row:
         "unit": "s",
         "workload": "distinct services, a CPU each; 16 CPUs a node",
         "us_per_task": round(took / 100_000 * 1e6, 2),
-        "full_collections": full.count,
+        "full_collections": pauses.full,
     }
 
 
@@ -354,7 +339,7 @@ def retry_row() -> Row:
     world = World(1_000, cpus=4)
     large = TaskSpec(resources=ResourceRequirements(reservations=Resources(8 * NANO)))
     world.settle(world.add(make_tasks(10_000, 100, large)))
-    with Collections() as full:
+    with Collections() as pauses:
         start = perf_counter()
         for at in range(100):
             world.settle(world.add(make_tasks(1, 0, base=1_000_000 + at)))
@@ -364,7 +349,7 @@ def retry_row() -> Row:
         "value": round(took / 100 * 1e3, 4),
         "unit": "ms",
         "workload": "1000 nodes; a task of another service created and placed, mean of 100 turns",
-        "full_collections": full.count,
+        "full_collections": pauses.full,
     }
 
 
@@ -373,7 +358,7 @@ def explain_row() -> Row:
     world = World(1_000)
     world.settle(world.add(make_tasks(10_000, 100)))
     tasks = world.store.tasks_of_service("service0")[:100]
-    with Collections() as full:
+    with Collections() as pauses:
         start = perf_counter()
         explainer = Explainer(Placer.rebuild(world.store, NOW).scheduler)
         for task in tasks:
@@ -384,7 +369,7 @@ def explain_row() -> Row:
         "value": round(took * 1e3, 4),
         "unit": "ms",
         "workload": "1000 nodes, 10000 tasks of 100 services; from the store alone",
-        "full_collections": full.count,
+        "full_collections": pauses.full,
     }
 
 
@@ -393,7 +378,7 @@ def write_row(tasks: int) -> Row:
     world = World(0)
     changes = world.add(make_tasks(tasks, 0))
     gc.collect()
-    with Collections() as full:
+    with Collections() as pauses:
         start = perf_counter()
         for at in range(0, tasks, 4096):
             tx = world.begin()
@@ -409,46 +394,27 @@ def write_row(tasks: int) -> Row:
         "unit": "s",
         "workload": "distinct services; committed and published in turns of 4096",
         "us_per_task": round(took / tasks * 1e6, 2),
-        "full_collections": full.count,
+        "full_collections": pauses.full,
     }
 
 
-def all_rows() -> list[Row]:
-    rows = [swarmkit_row(*key) for key in SWARMKIT]
-    rows.append(swarmkit_row(100_000, 100_000, 0, False))
-    rows += one_service_rows()
-    rows += [preferences_row(), reservations_row(), failure_row(), single_row()]
-    rows += [decide_row(1_000, 100_000), write_row(100_000)]
-    rows += [binpack_row(), retry_row(), explain_row()]
-    return rows + memory_rows()
-
-
-def show(rows: list[Row]) -> None:
-    for row in rows:
-        peer = f"  {row['times_faster']:>6}× SwarmKit" if "times_faster" in row else ""
-        each = f"{row['us_per_task']:>8} µs/task" if "us_per_task" in row else " " * 16
-        gcs = f"  full gc: {row['full_collections']}" if row["full_collections"] else ""
-        print(f"{row['what']:<60} {row['value']:>9} {row['unit']:<3}{each}{peer}{gcs}")
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0] if __doc__ else "")
-    parser.add_argument("--nodes", type=int)
-    parser.add_argument("--tasks", type=int)
-    parser.add_argument("--services", type=int, default=0)
-    parser.add_argument("--constraints", action="store_true")
-    parser.add_argument("--json", action="store_true")
-    options = parser.parse_args()
-    if (options.nodes is None) != (options.tasks is None):
-        parser.error("--nodes and --tasks go together")
-    if options.nodes is None:
-        rows = all_rows()
-    else:
-        rows = [swarmkit_row(options.nodes, options.tasks, options.services, options.constraints)]
-    if not options.json:
-        show(rows)
-    print(json.dumps({"rows": rows}))
+def measure(
+    nodes: int = 0, tasks: int = 10_000, services: int = 0, constraints: bool = False
+) -> Iterator[Row]:
+    if nodes:
+        yield swarmkit_row(nodes, tasks, services, constraints)
+        return
+    for key in (*SWARMKIT, (100_000, 100_000, 0, False)):
+        yield swarmkit_row(*key)
+    yield from one_service_rows()
+    for workload in (preferences_row, reservations_row, failure_row, single_row):
+        yield workload()
+    yield decide_row(1_000, 100_000)
+    yield write_row(100_000)
+    for workload in (binpack_row, retry_row, explain_row):
+        yield workload()
+    yield from memory_rows()
 
 
 if __name__ == "__main__":
-    main()
+    harness.main(measure)

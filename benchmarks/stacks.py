@@ -1,31 +1,30 @@
-"""What stacks cost: reading their files, and deploying them.
+"""Reading stack files, beside PyYAML, and deploying them, beside the docker CLI.
 
-    python benchmarks/stacks.py [--lines N] [--services N] [--runs N] [--json]
+PyYAML's C loader returns plain data, while ``load_stack`` returns the specs of services, networks,
+secrets and configs. Both figures are CPU time, the best of several runs.
 
-PyYAML's loader in C makes plain data of the file; ``load_stack`` makes the specs of its services,
-networks, secrets and configs. Both are CPU time of a warm process, the best of several runs.
-
-A stack is deployed to a daemon (one manager, state on disk, no room for tasks) by
-``cluster.stacks`` and, under another name, by the requests that the docker CLI would send: time on
-the clock, the median of several runs, in turns.
+A stack is then deployed to a daemon (one drained manager with its state on disk) through
+``cluster.stacks``, and through the requests that the docker CLI would send. These figures are
+elapsed time, the median of several alternating runs.
 """
 
 from __future__ import annotations
 
-import argparse
 import json
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from shutil import rmtree
 from statistics import median
 from tempfile import mkdtemp
 from time import perf_counter, process_time
-from typing import Any
 from urllib.parse import quote
 
+import harness
 import yaml
-from api import Client, running
+from harness import Row, row
+from harness.engine import Client, running
 
 from pyswarm.blocking import Cluster
 from pyswarm.cli.stack import requests_of
@@ -75,7 +74,7 @@ def stack_text(lines: int) -> str:
     return HEAD + "".join(SERVICE.format(n=n) for n in range(1, count + 1))
 
 
-def measure(read: Callable[[], object], runs: int) -> float:
+def cpu_ms(read: Callable[[], object], runs: int) -> float:
     """Milliseconds of CPU time."""
     times = []
     for _ in range(runs):
@@ -105,7 +104,7 @@ def by_requests(client: Client, stack: Stack) -> None:
         assert status == 201, said
 
 
-def deployments(services: int, runs: int) -> list[dict[str, Any]]:
+def deployments(services: int, runs: int) -> list[Row]:
     """Milliseconds of a first deployment, each way, and of one that changes nothing."""
     directory = Path(mkdtemp(prefix="pyswarm-stacks-"))
     daemon = [sys.executable, "-m", "pyswarm", "daemon", "--state-dir", str(directory / "d")]
@@ -137,46 +136,22 @@ def deployments(services: int, runs: int) -> list[dict[str, Any]]:
     finally:
         rmtree(directory, ignore_errors=True)
     workload = f"{services} services"
-    return [
-        {"what": what, "value": round(median(taken), 1), "unit": "ms", "workload": workload}
-        for what, taken in times.items()
-    ]
+    return [row(what, median(taken), "ms", workload) for what, taken in times.items()]
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--lines", type=int, default=LINES)
-    parser.add_argument("--services", type=int, default=50, help="of the stack that is deployed")
-    parser.add_argument("--runs", type=int, default=7)
-    parser.add_argument("--json", action="store_true", help="print one JSON object")
-    given = parser.parse_args()
-    rows = []
-    for lines in (given.lines, given.lines * 3, given.lines * 10):
-        text = stack_text(lines)
-        data, env = text.encode(), {"DOMAIN": "example.com", "HOME": "/home/user"}
+def measure(lines: int = LINES, services: int = 50, runs: int = 7) -> Iterator[Row]:
+    env = {"DOMAIN": "example.com", "HOME": "/home/user"}
+    for count in (lines, lines * 3, lines * 10):
+        text = stack_text(count)
 
-        def ours(data: bytes = data, env: dict[str, str] = env) -> object:
-            return load_stack("shop", ["/srv/stack.yml"], env=env, read=lambda _: data)
+        def read(_: object, data: bytes = text.encode()) -> bytes:
+            return data
 
-        theirs = measure(lambda text=text: yaml.load(text, yaml.CSafeLoader), given.runs)
-        took = measure(ours, given.runs)
-        workload = f"{text.count(chr(10)) + 1} lines"
-        rows += [
-            {"what": "load_stack", "value": round(took, 1), "unit": "ms", "workload": workload},
-            {"what": "PyYAML in C", "value": round(theirs, 1), "unit": "ms", "workload": workload},
-        ]
-        if not given.json:
-            print(f"{workload:12} {took:6.0f} ms, {took / theirs:.1f} times PyYAML's {theirs:.0f}")
-    deployed = deployments(given.services, given.runs)
-    if given.json:
-        print(json.dumps({"rows": rows + deployed}))
-        return
-    ours, theirs, again = (row["value"] for row in deployed)
-    print(
-        f"{given.services} services deployed in {ours:.0f} ms, without a change in {again:.0f} ms;"
-        f" by the docker CLI's requests in {theirs:.0f} ms, {theirs / ours:.1f} times"
-    )
+        ours = cpu_ms(partial(load_stack, "shop", ["/srv/stack.yml"], env=env, read=read), runs)
+        theirs = cpu_ms(partial(yaml.load, text, yaml.CSafeLoader), runs)
+        yield row(f"load_stack, {count} lines", ours, "ms", pyyaml=theirs, ratio=ours / theirs)
+    yield from deployments(services, runs)
 
 
 if __name__ == "__main__":
-    main()
+    harness.main(measure)

@@ -1,24 +1,22 @@
-"""What a leader costs while nothing much happens: 100,000 running tasks, idle and reporting.
+"""The leader's CPU time with 100,000 running tasks, idle and with status reports.
 
-One manager's machine with a log in memory and sessions to its nodes. Measured in CPU time: a tick
-with nothing to do, a heartbeat, and a turn that records status reports. None may depend on how
-many tasks there are, so everything is measured with few tasks first. The longest garbage collection
-is said.
-
-    python benchmarks/steady.py [--tasks 100000] [--nodes 1000] [--json]
+One manager's state machine, with its log in memory, has sessions with its nodes. The benchmark
+measures an idle tick, a heartbeat, a turn that records status reports, and the longest garbage
+collection. The first three must not depend on the number of tasks, so they are first measured with
+few.
 """
 
 from __future__ import annotations
 
-import argparse
 import gc
-import json
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from time import perf_counter, process_time
 from typing import Any
 
-from lone_leader import LoneLeader, description
+import harness
+from harness import Row, row
+from harness.lone_leader import LoneLeader, description
 
 from pyswarm.machine import Reason
 from pyswarm.model import (
@@ -41,8 +39,6 @@ SERVICES = 100
 FEW = 1_000
 WHY = Reason("benchmark")
 REPORTS = 1_000
-
-Rows = list[dict[str, object]]
 
 
 class Steady:
@@ -173,7 +169,7 @@ def pauses(found: list[float]) -> Iterator[None]:
     gc.callbacks.remove(note)
 
 
-def measure(tasks: int, nodes: int) -> dict[str, float]:
+def measure_size(tasks: int, nodes: int) -> dict[str, float]:
     """The figures of one size."""
     steady = Steady(tasks, nodes)
     names = steady.nodes
@@ -201,25 +197,12 @@ def is_up(node: Node) -> bool:
     return node.state is NodeState.READY or node.role is Role.MANAGER
 
 
-def main() -> None:
-    """Run it and print the rows."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--tasks", type=int, default=100_000)
-    parser.add_argument("--nodes", type=int, default=1_000)
-    parser.add_argument("--json", action="store_true", help="only the JSON object")
-    options = parser.parse_args()
-    rows: Rows = []
-    for tasks in (FEW, options.tasks):
-        workload = f"{tasks} running tasks of {SERVICES} services on {options.nodes} nodes"
-        for what, value in measure(tasks, options.nodes).items():
-            rows.append(
-                {"what": what, "value": round(value, 2), "unit": "us", "workload": workload}
-            )
-    if not options.json:
-        for row in rows:
-            print(f"{row['value']:>10} {row['unit']:<3} {row['what']} ({row['workload']})")
-    print(json.dumps({"benchmark": "steady", "rows": rows}))
+def measure(tasks: int = 100_000, nodes: int = 1_000) -> Iterator[Row]:
+    for size in (FEW, tasks):
+        workload = f"{size} running tasks of {SERVICES} services on {nodes} nodes"
+        for what, value in measure_size(size, nodes).items():
+            yield row(what, value, "us", workload)
 
 
 if __name__ == "__main__":
-    main()
+    harness.main(measure)

@@ -1,23 +1,20 @@
-"""What the store costs: writing, settling, applying, reading, snapshots and their stalls.
+"""The cost of the store's writes, reads and snapshots.
 
-    python benchmarks/store.py [--tasks N] [--json]
-
-The workload: N tasks of 100 services on 1,000 nodes, written in turns of 4,096 changes as a leader
-does (create; then node, state and message of each), with a watcher on all of it; every entry is
-also encoded and applied on a follower in the same process. ``stall`` is the longest time that one
-slice of a snapshot holds the loop up, encoding or restoring. The garbage collector stays on; its
-pauses are left out of the figures and said by themselves. The last line is one JSON object with
-``rows``.
+Tasks of 100 services on 1,000 nodes are written in turns of 4,096 changes, as a leader does: first
+created, then given a node, a state and a message. A watcher receives all changes, and every entry
+is encoded and applied on a follower in the same process. A stall is the longest time for which one
+slice of a snapshot blocks the event loop. Garbage collections are reported separately.
 """
 
 from __future__ import annotations
 
-import argparse
 import gc
-import json
 from collections.abc import Callable, Iterator
 from time import perf_counter
 from typing import Any
+
+import harness
+from harness import Row, row
 
 from pyswarm.env import Rng
 from pyswarm.ids import new_id
@@ -206,21 +203,17 @@ def read_rows(store: Store) -> Iterator[tuple[str, float, str]]:
         yield f"read: {label}", (pauses.clock() - begin) / 2000 * 1e6, "µs"
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--tasks", type=int, default=100_000)
-    parser.add_argument("--json", action="store_true", help="only the JSON line")
-    arguments = parser.parse_args()
-    world = World(arguments.tasks)
+def measure(tasks: int = 100_000) -> list[Row]:
+    world = World(tasks)
     world.run()
-    workload = f"{arguments.tasks} tasks, {SERVICES} services, {NODES} nodes"
+    workload = f"{tasks} tasks, {SERVICES} services, {NODES} nodes"
     found = [
-        (f"{name} a task", seconds / arguments.tasks * 1e6, "µs")
+        (f"{name} a task", seconds / tasks * 1e6, "µs")
         for name, seconds in world.seconds.items()
         if not name.startswith("setup")
     ]
     found += [
-        (f"{name}: log form a task", size / arguments.tasks, "bytes")
+        (f"{name}: log form a task", size / tasks, "bytes")
         for name, size in world.bytes.items()
         if name != "setup"
     ]
@@ -230,15 +223,8 @@ def main() -> None:
         ("collector: all pauses", pauses.total, "s"),
         ("collector: longest pause (leader and follower in one)", pauses.longest * 1e3, "ms"),
     ]
-    rows = [
-        {"what": what, "value": round(value, 3), "unit": unit, "workload": workload}
-        for what, value, unit in found
-    ]
-    if not arguments.json:
-        for row in rows:
-            print(f"{row['what']:55} {row['value']:>10} {row['unit']}")
-    print(json.dumps({"rows": rows}))
+    return [row(what, value, unit, workload) for what, value, unit in found]
 
 
 if __name__ == "__main__":
-    main()
+    harness.main(measure)

@@ -1,19 +1,19 @@
-"""What a task costs on a node of processes: time and memory of a start, many at once, many idle.
+"""Time and memory to start and keep tasks that run as processes.
 
-``python benchmarks/tasks.py [--json] [--idle N]``. As root a start is measured with a sandbox too
-(mount namespace, control groups, two secrets).
+The benchmark starts tasks one by one and many at once, and then keeps ``--idle`` of them running.
+As root, it also measures a start with a sandbox: a mount namespace, control groups and two secrets.
 """
 
 from __future__ import annotations
 
-import argparse
-import json
 import os
-import resource
 import time
 from pathlib import Path
 
+import harness
 import trio
+from harness import Row, row
+from harness.processes import raise_open_files_limit
 
 from pyswarm import Cluster
 from pyswarm.agent import TaskContext, task_context
@@ -55,7 +55,7 @@ def memory_of(pid: int) -> int:
     return 0
 
 
-async def starts(*, full: bool) -> list[dict[str, object]]:
+async def starts(*, full: bool) -> list[Row]:
     """One after the other."""
     took = []
     async with ProcessExecutor() as executor:
@@ -73,7 +73,7 @@ async def starts(*, full: bool) -> list[dict[str, object]]:
     ]
 
 
-async def at_once() -> list[dict[str, object]]:
+async def at_once() -> list[Row]:
     async with ProcessExecutor() as executor:
         begun = time.perf_counter()
         async with trio.open_nursery() as nursery:
@@ -83,7 +83,7 @@ async def at_once() -> list[dict[str, object]]:
     return [row(f"{REPLICAS} tasks from nothing to running", took, "s", "at once, bare")]
 
 
-async def replicas() -> list[dict[str, object]]:
+async def replicas() -> list[Row]:
     """The whole way: a service of a swarm of one node, whose replicas are seen to run."""
 
     address = "127.0.0.1"
@@ -101,7 +101,7 @@ async def replicas() -> list[dict[str, object]]:
     return [row("a service created until it runs", took, "s", work)]
 
 
-async def idle(count: int) -> list[dict[str, object]]:
+async def idle_tasks(count: int) -> list[Row]:
     async with ProcessExecutor() as executor:
         before = memory_of(os.getpid())
         for number in range(count):
@@ -124,35 +124,13 @@ async def idle(count: int) -> list[dict[str, object]]:
     ]
 
 
-def allow_descriptors() -> None:
-    """One for each task: the line to its supervisor."""
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-
-
-def row(what: str, value: float, unit: str, workload: str) -> dict[str, object]:
-    return {"what": what, "value": round(value, 3), "unit": unit, "workload": workload}
-
-
-async def measure(count: int) -> list[dict[str, object]]:
+async def measure(idle: int = IDLE) -> list[Row]:
+    raise_open_files_limit()
     rows = await starts(full=False)
     if can_make_namespaces():
         rows += await starts(full=True)
-    return rows + await at_once() + await replicas() + await idle(count)
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--json", action="store_true")
-    parser.add_argument("--idle", type=int, default=IDLE, help="how many idle tasks")
-    options = parser.parse_args()
-    allow_descriptors()
-    rows = trio.run(measure, options.idle)
-    if not options.json:
-        for one in rows:
-            print(f"{one['what']:<55}{one['value']:>10} {one['unit']:<5}{one['workload']}")
-    print(json.dumps({"rows": rows}))
+    return rows + await at_once() + await replicas() + await idle_tasks(idle)
 
 
 if __name__ == "__main__":
-    main()
+    harness.main(measure)

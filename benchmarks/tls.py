@@ -1,21 +1,18 @@
-"""What certificates cost: handshakes of mutual TLS 1.3, and what a manager signs.
+"""Mutual TLS 1.3 handshakes and certificate signatures per second.
 
-A handshake here is whole: both sides in one process, certificates of a swarm's root on both sides
-and checked on both, no resumption. The rows *during a rotation* have the cross-signed certificate
-in each chain.
-
-    python benchmarks/tls.py [--seconds 2] [--json]
+Both sides of a handshake run in this process. Each verifies the other's certificate, and sessions
+are not resumed. During a rotation, each chain also has the cross-signed certificate.
 """
 
 from __future__ import annotations
 
-import argparse
-import json
 import ssl
 from collections.abc import Callable
 from functools import partial
 from time import perf_counter, time
-from typing import Any
+
+import harness
+from harness import Row, row
 
 from pyswarm.ca import Identity, NodeCertificate, RootCA, create_csr, create_key
 from pyswarm.ca.authority import decided, first_state, signer
@@ -60,26 +57,26 @@ def rate(job: Callable[[], object], seconds: float) -> float:
     return count / spent
 
 
-def measure(seconds: float) -> list[dict[str, Any]]:
+def measure(seconds: float = 2.0) -> list[Row]:
     """All rows."""
     root = RootCA.create(time())
     rotating = signer(decided(first_state(root), force=True, now=time()))
-    rows: list[dict[str, Any]] = []
+    rows: list[Row] = []
 
-    def row(what: str, value: float, workload: str) -> None:
-        rows.append({"what": what, "value": round(value, 1), "unit": "1/s", "workload": workload})
+    def add(what: str, value: float, workload: str) -> None:
+        rows.append(row(what, value, "1/s", workload))
 
     for name, authority in (("", root), (", during a rotation", rotating)):
         server = credentials(authority, MANAGER, root.cert_pem).server_context()
         client = credentials(authority, WORKER, root.cert_pem).client_context()
         both = "mutual TLS 1.3, P-256, both sides in one process"
-        row(f"handshakes{name}", rate(partial(handshake, server, client), seconds), both)
+        add(f"handshakes{name}", rate(partial(handshake, server, client), seconds), both)
     csr = create_csr(create_key())
     chain = root.sign(csr, WORKER, time())
-    row("signatures", rate(lambda: root.sign(csr, WORKER, time()), seconds), "of one request")
-    row("checks", rate(lambda: root.verify(chain, time()), seconds), "of one certificate")
-    row("readings", rate(lambda: NodeCertificate.parse(chain), seconds), "of one certificate")
-    row(
+    add("signatures", rate(lambda: root.sign(csr, WORKER, time()), seconds), "of one request")
+    add("checks", rate(lambda: root.verify(chain, time()), seconds), "of one certificate")
+    add("readings", rate(lambda: NodeCertificate.parse(chain), seconds), "of one certificate")
+    add(
         "joiners",
         rate(lambda: create_csr(create_key()), seconds),
         "a new key and the request for its certificate",
@@ -87,18 +84,5 @@ def measure(seconds: float) -> list[dict[str, Any]]:
     return rows
 
 
-def main() -> None:
-    """Measure and say."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seconds", type=float, default=2.0, help="for each row")
-    parser.add_argument("--json", action="store_true")
-    options = parser.parse_args()
-    rows = measure(options.seconds)
-    if not options.json:
-        for row in rows:
-            print(f"{row['what']:32} {row['value']:>10} {row['unit']}  {row['workload']}")
-    print(json.dumps({"rows": rows}))
-
-
 if __name__ == "__main__":
-    main()
+    harness.main(measure)

@@ -1,22 +1,21 @@
-"""What rolling updates and crash loops cost: turns, log bytes, virtual and real time.
+"""Turns, log bytes and time of rolling updates and crash loops.
 
-    python benchmarks/update.py [--tasks N] [--json]
-
-The workload: a simulated swarm of 3 managers and 20 workers (one process, one core, virtual time:
-the real decisions, sessions, agents and log entries; simulated network, disks and programs that
-take 0.2 s to prepare, 0.05 s to start and 0.3 s to stop at most). N = 1,000 tasks of one service
-are updated at parallelism 10 and 0 (all at once); then 1,000 tasks that crash a second after their
-start are restarted for a minute (delay 5 s). Turns are entries of the leader's log; real time is
-all of it: three managers, twenty agents and the simulator itself. Collector pauses are said.
+A simulated swarm of 3 managers and 20 workers runs in virtual time, with the real decisions,
+sessions, agents and log entries. Its programs take at most 0.2 s to prepare, 0.05 s to start and
+0.3 s to stop. One service is updated with parallelism 10, and then all at once. After that, tasks
+that crash one second after their start are restarted for a minute, with a delay of 5 s. Real time
+includes all nodes and the simulator itself.
 """
 
 from __future__ import annotations
 
-import argparse
 import gc
-import json
+from collections.abc import Iterator
 from time import perf_counter
 from typing import Any
+
+import harness
+from harness import Row, row
 
 from pyswarm.machine import Effect
 from pyswarm.model import Role, Service, TaskState, UpdateState, service_spec
@@ -111,7 +110,7 @@ class Measured:
         else:
             self.paused += perf_counter() - self._began
 
-    def rows(self, workload: str) -> list[dict[str, Any]]:
+    def rows(self, workload: str) -> list[Row]:
         figures = [
             ("virtual time", self.virtual_s, "s"),
             ("real time", self.real_s, "s"),
@@ -121,13 +120,10 @@ class Measured:
             ("turns a virtual second", self.turns / max(self.virtual_s, 1e-9), "1/s"),
             ("log a virtual second", self.bytes / max(self.virtual_s, 1e-9), "bytes/s"),
         ]
-        return [
-            {"what": what, "value": round(value, 4), "unit": unit, "workload": workload}
-            for what, value, unit in figures
-        ]
+        return [row(what, value, unit, workload) for what, value, unit in figures]
 
 
-def update_rows(tasks: int) -> list[dict[str, Any]]:
+def update_rows(tasks: int) -> list[Row]:
     swarm = Swarm()
     spec = service_spec(
         "web", image="simulated", command=["run"], replicas=tasks, update_monitor=5.0
@@ -142,14 +138,7 @@ def update_rows(tasks: int) -> list[dict[str, Any]]:
             swarm.wait(lambda: _is_completed(swarm))
         words = f"parallelism {parallelism}" if parallelism else "all at once"
         rows += measured.rows(f"update of {tasks} tasks, {words}, stop-first, monitor 5 s")
-        rows.append(
-            {
-                "what": "log per task",
-                "value": round(measured.bytes / tasks, 1),
-                "unit": "bytes",
-                "workload": rows[-1]["workload"],
-            }
-        )
+        rows.append(row("log per task", measured.bytes / tasks, "bytes", rows[-1]["workload"]))
     return rows
 
 
@@ -163,7 +152,7 @@ def _is_completed(swarm: Swarm) -> bool:
     return status is not None and status.state is UpdateState.COMPLETED
 
 
-def crash_rows(tasks: int) -> list[dict[str, Any]]:
+def crash_rows(tasks: int) -> list[Row]:
     swarm = Swarm()
     command = ["exit", "1", "1.0"]
     swarm.ask(
@@ -175,25 +164,14 @@ def crash_rows(tasks: int) -> list[dict[str, Any]]:
     kept = swarm.store.count("task")
     workload = f"{tasks} tasks that crash 1 s after their start, restart delay 5 s, {CRASHES_S:g} s"
     rows = measured.rows(workload)
-    rows.append({"what": "tasks kept", "value": kept, "unit": "tasks", "workload": workload})
+    rows.append(row("tasks kept", kept, "tasks", workload))
     return rows
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
-    parser.add_argument("--tasks", type=int, default=1000)
-    parser.add_argument("--json", action="store_true", help="only the last line")
-    options = parser.parse_args()
-    rows = [*update_rows(options.tasks), *crash_rows(options.tasks)]
-    if not options.json:
-        workload = ""
-        for row in rows:
-            if row["workload"] != workload:
-                workload = row["workload"]
-                print(f"\n{workload}")
-            print(f"  {row['what']:24} {row['value']:>14,} {row['unit']}")
-    print(json.dumps({"benchmark": "update", "rows": rows}))
+def measure(tasks: int = 1000) -> Iterator[Row]:
+    yield from update_rows(tasks)
+    yield from crash_rows(tasks)
 
 
 if __name__ == "__main__":
-    main()
+    harness.main(measure)

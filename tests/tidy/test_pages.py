@@ -72,7 +72,7 @@ def test_commands_have_the_options_that_are_shown() -> None:
 
 def test_benchmarks_are_there() -> None:
     page = (ROOT / "docs" / "performance.md").read_text()
-    listed = set(re.findall(r"^\| `(\w+\.py)` \|", page, re.M))
+    listed = set(re.findall(r"benchmarks/(\w+\.py)", page))
     assert listed
     assert listed <= {path.name for path in (ROOT / "benchmarks").glob("*.py")}
 

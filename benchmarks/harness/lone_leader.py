@@ -1,8 +1,7 @@
-"""A leader on the workbench: one manager's whole machine, its disk answered at once.
+"""A single manager's state machine, with a disk that answers at once.
 
-For benchmarks of what a leader does, without a network, a loop or a disk in the figures. Requests
-go in by :meth:`LoneLeader.ask`; they are decided, encoded, proposed, committed and settled as in
-any swarm.
+It measures the leader's work without a network, an event loop or a disk. Requests enter through
+:meth:`LoneLeader.ask`, and are decided, encoded, proposed, committed and settled as in any swarm.
 """
 
 from __future__ import annotations

@@ -11,7 +11,9 @@ from pathlib import Path
 from time import perf_counter
 from typing import Any
 
-from raft_processes import Pauses, answer, setup, summary
+from harness.pauses import Collections
+from harness.processes import answer
+from harness.raft.members import summary
 
 try:
     from pysyncobj import SyncObj, SyncObjConf, replicated
@@ -63,16 +65,16 @@ class Load:
         self.counter.add(self.data, callback=done)
 
     def run(self) -> dict[str, Any]:
-        pauses.take()
-        for _ in range(self.left):
-            self.propose()
-        self.over.wait(self.end - self.began + 20)
+        with Collections() as pauses:
+            for _ in range(self.left):
+                self.propose()
+            self.over.wait(self.end - self.began + 20)
         found = summary(self.latencies, perf_counter() - self.began)
-        return {**found, "gc_ms": pauses.take()}
+        return {**found, "gc_ms": pauses.longest_s * 1e3}
 
 
-def main() -> None:
-    told = setup()
+def main(told: dict[str, Any]) -> None:
+    gc.freeze()
     id = str(told["id"])
     options: dict[str, Any] = {"appendEntriesUseBatch": told["tuned"]}
     if told["tuned"]:
@@ -87,10 +89,3 @@ def main() -> None:
             answer({"leads": leader is not None and leader == counter.selfNode})
         elif job["do"] == "load":
             answer(Load(counter, job).run())
-
-
-pauses = Pauses()
-
-if __name__ == "__main__":
-    gc.freeze()
-    main()

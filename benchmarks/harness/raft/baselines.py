@@ -1,4 +1,4 @@
-"""What a commit is made of: one sync of the disk, one round trip; and TLS contexts for all."""
+"""The parts of a commit measured alone: one sync of the disk, and one round trip."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 from time import perf_counter
 from typing import Any
 
-from raft_processes import make_certificate, summary
+from harness.raft.members import make_certificate, summary
 
 FILE_BYTES = 16 * 1024 * 1024
 BESIDE_SECONDS = 0.4
@@ -120,7 +120,6 @@ def echo(listener: socket.socket, context: ssl.SSLContext, size: int) -> None:
 
 def plain_row(system: str, unit: str, measured: dict[str, Any]) -> dict[str, Any]:
     return {
-        "what": "one after the other",
         "system": system,
         "inflight": 1,
         "value": round(measured["commits"] / measured["seconds"], 1),

@@ -9,17 +9,18 @@ from pathlib import Path
 from typing import Any
 
 import trio
-from raft_callers import load
-from raft_measure import tls_contexts
-from raft_processes import answer, setup
 
-from pyswarm.raftnode import RaftNode, run_raft
-from pyswarm.storage import FileDirectory, Identity
+from harness.processes import answer
+from harness.raft.baselines import tls_contexts
+from harness.raft.callers import load
 
 try:
-    from pyswarm.raftnode.transport import TcpTransport
-except ModuleNotFoundError:  # where it was in earlier versions, beside which ``cpu.py`` measures
-    from pyswarm.runtime.rafttransport import TcpTransport  # type: ignore[no-redef]
+    from pyswarm.raftnode import RaftNode, TcpTransport, run_raft
+    from pyswarm.storage import FileDirectory, Identity
+except ModuleNotFoundError:  # an earlier release, which `cpu.py` compares with
+    from pyswarm.runtime.raftnode import RaftNode, run_raft
+    from pyswarm.runtime.rafttransport import TcpTransport
+    from pyswarm.runtime.storage import FileDirectory, Identity
 
 
 class Counter:
@@ -45,28 +46,10 @@ async def serve(node: RaftNode) -> None:
             answer({"leads": node.is_leader})
         elif job["do"] == "load":
             answer(await load(node, job))
-        elif job["do"] == "profile":
-            profile(job)
-            answer({})
 
 
-def profile(job: dict[str, Any]) -> None:
-    """Where the loop's thread spends its time, until the next call."""
-    import cProfile
-    import pstats
-
-    global profiler
-    if profiler is None:
-        profiler = cProfile.Profile()
-        profiler.enable()
-    else:
-        profiler.disable()
-        pstats.Stats(profiler, stream=sys.stderr).sort_stats("tottime").print_stats(job["lines"])
-        profiler = None
-
-
-async def main() -> None:
-    told = setup()
+async def main(told: dict[str, Any]) -> None:
+    gc.freeze()
     id, folder = told["id"], Path(told["directory"])
     addresses = {int(key): value for key, value in told["addresses"].items()}
     server, client = tls_contexts(folder)
@@ -76,10 +59,3 @@ async def main() -> None:
     async with run_raft(RaftNode(Counter(), log, transport, id=id, founders=addresses)) as node:
         await serve(node)
     await directory.aclose()
-
-
-profiler: Any = None
-
-if __name__ == "__main__":
-    gc.freeze()
-    trio.run(main)

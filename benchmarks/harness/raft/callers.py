@@ -1,4 +1,4 @@
-"""The callers of the Raft benchmark's trio members. See ``raft.py``."""
+"""The load that the trio members of the Raft benchmark generate."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ from time import perf_counter
 from typing import Any, Protocol
 
 import trio
-from raft_processes import Pauses, summary
+
+from harness.pauses import Collections
+from harness.raft.members import summary
 
 
 class Member(Protocol):
@@ -19,7 +21,6 @@ async def load(member: Member, job: dict[str, Any]) -> dict[str, Any]:
     """So many callers, each proposing again when its proposal is answered."""
     latencies: list[float] = []
     data = os.urandom(job["size"])
-    pauses.take()
     began = perf_counter()
     end, most = began + job["seconds"], job["requests"] - job["inflight"]
 
@@ -32,10 +33,8 @@ async def load(member: Member, job: dict[str, Any]) -> dict[str, Any]:
             then, now = now, perf_counter()
             done(now - then)
 
-    async with trio.open_nursery() as nursery:
-        for _ in range(job["inflight"]):
-            nursery.start_soon(caller)
-    return {**summary(latencies, perf_counter() - began), "gc_ms": pauses.take()}
-
-
-pauses = Pauses()
+    with Collections() as pauses:
+        async with trio.open_nursery() as nursery:
+            for _ in range(job["inflight"]):
+                nursery.start_soon(caller)
+    return {**summary(latencies, perf_counter() - began), "gc_ms": pauses.longest_s * 1e3}

@@ -1,8 +1,8 @@
-"""What dockerd's scheduler may decide: SwarmKit's rules, with its arbitrary orders drawn at random.
+"""The placements that SwarmKit's rules allow, sampled at random.
 
-SwarmKit walks through nodes and branches in the order of Go's maps, which is another one each time.
-So one swarm has several right answers. :func:`outcomes` draws some; ``docker_placement.py`` takes a
-difference for chance only if both placements are among them.
+SwarmKit visits nodes and branches in the random order of Go's maps, so one swarm has several
+correct placements. :func:`outcomes` samples them. ``docker_placement.py`` attributes a difference
+to chance only if both placements are among the samples.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""``benchmarks/search.py`` finds what the fixed seeds do not, and says how to see it again."""
+"""``tests/search.py`` finds what the fixed seeds do not, and says how to see it again."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[2]
 
 TESTS = """
 import pytest
@@ -42,8 +42,7 @@ def test_each_failure_has_its_smallest_example_and_can_be_repeated(
     (tmp_path / "pytest.ini").write_text("[pytest]\n")
     (tmp_path / "tests" / "test_planted.py").write_text(TESTS)
     shutil.copy(ROOT / "tests" / "conftest.py", tmp_path / "tests")
-    (tmp_path / "benchmarks").mkdir()
-    script = shutil.copy(ROOT / "benchmarks" / "search.py", tmp_path / "benchmarks")
+    script = shutil.copy(ROOT / "tests" / "search.py", tmp_path / "tests")
     monkeypatch.setattr(sys, "argv", [script, "tests", "--seed", "1", "--times", "1", "--json"])
     with pytest.raises(SystemExit) as ended:
         runpy.run_path(script, run_name="__main__")

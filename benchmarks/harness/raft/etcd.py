@@ -1,12 +1,11 @@
-"""etcd as the Raft benchmark's peer: three members with TLS, driven over gRPC.
+"""etcd as a peer in the benchmarks: three members with TLS, and a minimal gRPC client.
 
-The client here speaks just enough HTTP/2 to make many calls at once for little CPU: each call is a
-HEADERS frame that is always the same and a DATA frame; of the answers only the ends are counted.
+The client implements only enough HTTP/2 to make many concurrent calls with little CPU. Each call is
+a constant HEADERS frame and a DATA frame, and only the ends of the responses are counted.
 """
 
 from __future__ import annotations
 
-import multiprocessing
 import selectors
 import shutil
 import signal
@@ -14,21 +13,14 @@ import socket
 import struct
 import subprocess
 import time
-from multiprocessing.connection import Connection
 from pathlib import Path
 from time import perf_counter
 from typing import Any
 
-from raft_measure import tls_contexts
-from raft_processes import (
-    START_SECONDS,
-    Unavailable,
-    cpu_seconds,
-    free_ports,
-    make_certificate,
-    report,
-    summary,
-)
+from harness import Unavailable
+from harness.processes import cpu_seconds, free_ports, in_new_process
+from harness.raft.baselines import tls_contexts
+from harness.raft.members import START_SECONDS, make_certificate, report, summary
 
 CALLS_OF_CONNECTION = 64
 """In flight on one: their requests stay within the 64 KiB that HTTP/2 allows at first."""
@@ -37,7 +29,7 @@ END_STREAM, END_HEADERS, ACK = 1, 4, 1
 
 
 class Etcd:
-    """Three members."""
+    """Three members. Each also serves clients without TLS, at one of ``plain_clients``."""
 
     def __init__(self, directory: Path) -> None:
         program = shutil.which("etcd")
@@ -45,8 +37,8 @@ class Etcd:
             raise Unavailable("etcd is not installed (Debian: etcd-server)")
         make_certificate(directory)
         self.directory = directory
-        ports = free_ports(6)
-        self.clients, peers = ports[:3], ports[3:]
+        ports = free_ports(9)
+        self.clients, self.plain_clients, peers = ports[:3], ports[3:6], ports[6:]
         cluster = ",".join(f"m{n}=https://127.0.0.1:{port}" for n, port in enumerate(peers))
         self.processes = [
             self.start(program, n, self.clients[n], peers[n], cluster) for n in range(3)
@@ -61,10 +53,11 @@ class Etcd:
         self, program: str, number: int, client: int, peer: int, cluster: str
     ) -> subprocess.Popen[bytes]:
         cert, key = self.directory / "cert.pem", self.directory / "key.pem"
+        plain = f"http://127.0.0.1:{self.plain_clients[number]}"
         options = {
             "name": f"m{number}",
             "data-dir": self.directory / f"m{number}",
-            "listen-client-urls": f"https://127.0.0.1:{client}",
+            "listen-client-urls": f"https://127.0.0.1:{client},{plain}",
             "advertise-client-urls": f"https://127.0.0.1:{client}",
             "listen-peer-urls": f"https://127.0.0.1:{peer}",
             "initial-advertise-peer-urls": f"https://127.0.0.1:{peer}",
@@ -122,30 +115,11 @@ class Etcd:
         """Puts to the leader by a client process, after a little warming up."""
         pids = [process.pid for process in self.processes]
         job = (str(self.directory), self.clients[self.leader], inflight, requests, size)
-        self.client(*job, min(0.5, seconds))
+        in_new_process(run_client, *job, min(0.5, seconds))
         before = [cpu_seconds(pid) for pid in pids]
-        answer = self.client(*job, seconds)
+        answer = in_new_process(run_client, *job, seconds)
         spent = [cpu_seconds(pid) - start for pid, start in zip(pids, before, strict=True)]
         return report(inflight, answer, spent, self.leader)
-
-    def client(self, *job: Any) -> dict[str, Any]:
-        here, there = multiprocessing.Pipe()
-        process = multiprocessing.get_context("spawn").Process(
-            target=run_client, args=(there, *job)
-        )
-        process.start()
-        there.close()
-        try:
-            if not here.poll(job[-1] + START_SECONDS):
-                raise Unavailable("etcd does not answer")
-            answer = here.recv()
-        except EOFError:
-            raise Unavailable("the client of etcd failed") from None
-        finally:
-            process.kill()
-            process.join()
-        assert isinstance(answer, dict)
-        return answer
 
 
 def die_with_parent() -> None:
@@ -155,8 +129,8 @@ def die_with_parent() -> None:
     ctypes.CDLL(None).prctl(1, signal.SIGKILL)
 
 
-def run_client(pipe: Connection, *job: Any) -> None:
-    pipe.send(Client(*job).run())
+def run_client(*job: Any) -> dict[str, Any]:
+    return Client(*job).run()
 
 
 def frame(kind: int, flags: int, stream: int, content: bytes) -> bytes:

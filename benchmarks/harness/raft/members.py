@@ -1,55 +1,32 @@
-"""Members of a benchmark as processes: started, asked, ended.
+"""The three members of a Raft group as processes, and summaries of their measurements.
 
-A member reads one JSON object a line from its standard input and answers each by one. It ends when
-its input ends, so none outlives the benchmark.
+A member answers one JSON question per line. It exits when its standard input ends, so none outlives
+the benchmark.
 """
 
 from __future__ import annotations
 
-import gc
-import json
-import random
-import selectors
-import socket
 import statistics
-import subprocess
-import sys
 import time
 from collections.abc import Sequence
-from contextlib import ExitStack, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+from harness import Unavailable
+from harness.processes import Child, cpu_seconds, free_ports
+
 START_SECONDS = 30.0
-CPU_CLOCK = 2
-"""With a process's number, Linux's name of the clock that counts its CPU time, in nanoseconds."""
-PORTS = range(12_000, 32_000)  # below those that systems give to whoever calls somebody
-
-
-class Unavailable(Exception):
-    """The system is not installed, or did not start."""
 
 
 class Members:
-    """Three members, each told its number, all addresses and a directory."""
+    """Three processes of ``function``, each given its id, all addresses and a directory."""
 
-    def __init__(self, command: list[str], directory: Path, options: dict[str, Any]) -> None:
-        self.processes: list[subprocess.Popen[str]] = []
+    def __init__(self, function: str, directory: Path, options: dict[str, Any]) -> None:
         make_certificate(directory)
-        ports = free_ports(3)
-        addresses = {str(id): f"127.0.0.1:{port}" for id, port in enumerate(ports, 1)}
-        for id in (1, 2, 3):
-            setup = {"id": id, "addresses": addresses, "directory": str(directory), **options}
-            self.processes.append(
-                subprocess.Popen(
-                    [*command, json.dumps(setup)],
-                    stdin=subprocess.PIPE,
-                    stdout=subprocess.PIPE,
-                    text=True,
-                    stderr=subprocess.DEVNULL if options else None,
-                )
-            )
+        addresses = {str(id): f"127.0.0.1:{port}" for id, port in enumerate(free_ports(3), 1)}
+        setup = {"addresses": addresses, "directory": str(directory), **options}
+        self.processes = [Child(function, {"id": id, **setup}) for id in (1, 2, 3)]
         try:
             self.leader = self.find_leader()
         except BaseException:
@@ -62,8 +39,6 @@ class Members:
     def __exit__(self, *_: object) -> None:
         for process in self.processes:
             process.kill()
-        for process in self.processes:
-            process.communicate()
 
     def find_leader(self) -> int:
         """The number of the process that leads."""
@@ -77,19 +52,7 @@ class Members:
 
     def ask(self, number: int, question: dict[str, Any], timeout: float = START_SECONDS) -> Any:
         """One question to one member, and its answer."""
-        process = self.processes[number]
-        assert process.stdin is not None and process.stdout is not None
-        try:
-            process.stdin.write(json.dumps(question) + "\n")
-            process.stdin.flush()
-        except BrokenPipeError:
-            pass
-        with selectors.DefaultSelector() as selector:
-            selector.register(process.stdout, selectors.EVENT_READ)
-            if not selector.select(timeout):
-                raise Unavailable("a member does not answer")
-        line = process.stdout.readline()
-        answer = json.loads(line) if line else {"error": "a member ended"}
+        answer = self.processes[number].ask(question, timeout)
         if "error" in answer:
             raise Unavailable(answer["error"])
         return answer
@@ -145,51 +108,6 @@ def summary(latencies: list[float], seconds: float) -> dict[str, Any]:
 def percentile(latencies: list[float]) -> float:
     ordered = sorted(latencies)
     return ordered[len(ordered) * 99 // 100]
-
-
-def cpu_seconds(pid: int) -> float:
-    """What a process has computed so far, its threads included; unlike a speed it bears other work
-    beside it."""
-    return time.clock_gettime(~pid << 3 | CPU_CLOCK)
-
-
-class Pauses:
-    """The collector's longest pause since it was asked last, in milliseconds."""
-
-    def __init__(self) -> None:
-        self.longest = self.began = 0.0
-        gc.callbacks.append(self.saw)
-
-    def saw(self, phase: str, _: object) -> None:
-        if phase == "start":
-            self.began = time.perf_counter()
-        else:
-            self.longest = max(self.longest, time.perf_counter() - self.began)
-
-    def take(self) -> float:
-        longest, self.longest = self.longest, 0.0
-        return round(longest * 1e3, 2)
-
-
-def setup() -> Any:
-    """What this member was told when it was started."""
-    return json.loads(sys.argv[1])
-
-
-def answer(value: Any) -> None:
-    print(json.dumps(value), flush=True)
-
-
-def free_ports(count: int) -> list[int]:
-    """Ports of 127.0.0.1 that nobody uses just now."""
-    with ExitStack() as held:
-        ports: list[int] = []
-        while len(ports) < count:
-            port = random.choice(PORTS)
-            with suppress(OSError):
-                held.enter_context(socket.create_server(("127.0.0.1", port)))
-                ports.append(port)
-        return ports
 
 
 def make_certificate(directory: Path) -> None:

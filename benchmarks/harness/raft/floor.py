@@ -1,9 +1,8 @@
-"""What Python can do at all: a replicated log without Raft. See ``raft.py``.
+"""A replicated log without Raft: the upper bound for a Python process.
 
-The same bytes, TLS, seals and syncs as pyswarm's, and nothing else: a leader that is never asked
-whether it is one, followers that never disagree, no terms, no files that end. All proposals made
-in one round of the loop go in one batch; batches follow each other without waiting; a batch counts
-when two of three have it on disk. The callers are tasks, as everywhere.
+It has the same bytes, TLS, encryption and syncs as pyswarm, and nothing else: no elections, no
+terms, no conflicts and no log segments. All proposals of one event loop iteration form one batch,
+batches are pipelined, and a batch is committed when two of the three members have it on disk.
 """
 
 from __future__ import annotations
@@ -20,10 +19,10 @@ from typing import Any
 import msgpack
 import trio
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-from raft_callers import load
-from raft_measure import tls_contexts
-from raft_processes import answer, setup
 
+from harness.processes import answer
+from harness.raft.baselines import tls_contexts
+from harness.raft.callers import load
 from pyswarm.ioutil.channel import Channel
 from pyswarm.storage.writer import DiskThread
 
@@ -143,8 +142,8 @@ async def lead(log: Log, disk: DiskThread, told: dict[str, Any], context: Any) -
             answer({"leads": True} if job["do"] == "leads" else await load(leader, job))
 
 
-async def main() -> None:
-    told = setup()
+async def main(told: dict[str, Any]) -> None:
+    gc.freeze()
     id, folder = str(told["id"]), Path(told["directory"])
     server, client = tls_contexts(folder)
     log, disk = Log(folder / f"{id}.log"), DiskThread()
@@ -163,8 +162,3 @@ async def main() -> None:
         async for _ in trio.wrap_file(sys.stdin):
             answer({"leads": False})
         nursery.cancel_scope.cancel()
-
-
-if __name__ == "__main__":
-    gc.freeze()
-    trio.run(main)

@@ -1,7 +1,7 @@
-"""A search for what the tests' fixed seeds do not find: the same tests, many times, anew.
+"""Run the property tests and simulations with new seeds, to find what the fixed seeds miss.
 
-    python benchmarks/search.py [TESTS...] [-k WORDS] [--times 100] [--seed N] [--jobs 2]
-                                [--minutes M] [--json]
+    python tests/search.py [TESTS...] [-k WORDS] [--times 100] [--seed N] [--jobs 2]
+                           [--minutes M] [--json]
 
 Each round runs pytest over the property tests, and then over the simulations, with a seed of its
 own: ``--times`` rounds draw so many times the examples of a normal run. No run begins after

@@ -1,23 +1,20 @@
-"""How long a page with 10,000 tasks takes to draw, and what one costs that nobody looks at.
+"""The dashboard's drawing time with 10,000 tasks, and its cost without viewers.
 
-Serves a made-up swarm of 100 nodes, in which 100 tasks change every tenth of a second, opens it
-in a headless Chromium, and prints the time that the page's code took for each message.
+The benchmark serves a synthetic swarm of 100 nodes, in which 100 tasks change every tenth of a
+second. It opens the dashboard in a headless Chromium, and reports the time that the page's code
+takes for each message.
 
-    python benchmarks/page.py [--seconds 10]
-
-With ``--unseen``, three daemons run side by side, each a manager with 10 tasks. One serves a page
-and metrics, which were looked at once and are no more. For each turn it prints the CPU time of the
-daemon with a page beside that of one without; the third, without a page too, shows the noise.
-
-    python benchmarks/page.py --unseen [--turns 30] [--seconds 2]
+With ``--unseen``, three daemons run side by side, each a manager with 10 tasks. One serves the
+dashboard and metrics, which were viewed once. Its CPU time is compared with that of the first
+daemon, and the third daemon shows the noise.
 """
 
 from __future__ import annotations
 
-import argparse
 import re
 import sys
 import time
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
 from itertools import count
 from pathlib import Path
@@ -28,9 +25,11 @@ from typing import Any
 from urllib.request import urlopen
 
 import attrs
+import harness
 import trio
-from api import Client, running
-from raft_processes import cpu_seconds
+from harness import Row, row
+from harness.engine import Client, running
+from harness.processes import cpu_seconds
 
 from pyswarm.machine import Reason
 from pyswarm.model import Node, NodeState, Replicated, ServiceSpec, TaskSpec, TaskState
@@ -112,8 +111,7 @@ def swarm() -> Any:
     )
 
 
-async def main(seconds: float) -> None:
-    """Print the times of one page."""
+async def drawing(seconds: float) -> list[Row]:
     shown = swarm()
     async with served(lambda: shown, options("127.0.0.1:0")) as page, browser(page.url) as tab:
         await tab.until(f"document.querySelectorAll('#nodes .task').length == {TASKS}")
@@ -121,8 +119,8 @@ async def main(seconds: float) -> None:
         await trio.sleep(seconds)
         times = sorted(await tab.run("updates"))
     middle, late = times[len(times) // 2], times[int(len(times) * 0.99)]
-    print(f"{NODES} nodes, {TASKS} tasks, {CHANGES} changes a message: {len(times)} messages")
-    print(f"an update takes {middle:.1f} ms (median), {late:.1f} ms (99th percentile)")
+    workload = f"{NODES} nodes, {TASKS} tasks, {len(times)} messages of {CHANGES} changes"
+    return [row("drawing one message", middle, "ms", workload, p99=late)]
 
 
 # -- unseen
@@ -132,8 +130,7 @@ FORGOTTEN_S = 10.0
 """After the last look: the server has stopped following the swarm by then."""
 
 
-def unseen(turns: int, seconds: float) -> None:
-    """Print what a page and metrics cost while nobody looks."""
+def without_viewers(turns: int, seconds: float) -> Iterator[Row]:
     with ExitStack() as stack:
         pids = []
         for has_page in (False, True, False):
@@ -153,12 +150,13 @@ def unseen(turns: int, seconds: float) -> None:
             used = [cpu_seconds(pid) - start for pid, start in zip(pids, before, strict=True)]
             rows.append([one / seconds * 1e3 for one in used])
     without, served_too, again = zip(*rows, strict=True)
-    print(f"CPU of an idle manager with {UNSEEN_TASKS} tasks, in ms a second, {turns} turns:")
-    print(f"without a page {median(without):.2f}, with page and metrics {median(served_too):.2f}")
-    for what, column in (("with a page", served_too), ("without, again", again)):
+    workload = f"CPU time of an idle manager with {UNSEEN_TASKS} tasks, {turns} turns"
+    yield row("without the dashboard", median(without), "ms/s", workload)
+    for what, column in (("with the dashboard", served_too), ("without, again", again)):
         ratios = [one / other for one, other in zip(column, without, strict=True)]
         low, middle, high = quantiles(ratios, n=4)
-        print(f"{what} / without: {middle:.2f} (quartiles {low:.2f} to {high:.2f})")
+        quartiles = [round(low, 2), round(high, 2)]
+        yield row(what, median(column), "ms/s", workload, ratio=middle, quartiles=quartiles)
 
 
 def _fill(client: Client) -> None:
@@ -180,13 +178,9 @@ def _look(url: str) -> None:
         assert b"swarm_manager_nodes" in metrics.read()
 
 
+def measure(unseen: bool = False, turns: int = 30, seconds: float = 0.0) -> Iterable[Row]:
+    return without_viewers(turns, seconds or 2.0) if unseen else trio.run(drawing, seconds or 10.0)
+
+
 if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--unseen", action="store_true")
-    parser.add_argument("--turns", type=int, default=30)
-    parser.add_argument("--seconds", type=float)
-    chosen = parser.parse_args()
-    if chosen.unseen:
-        unseen(chosen.turns, chosen.seconds or 2.0)
-    else:
-        trio.run(main, chosen.seconds or 10.0)
+    harness.main(measure)

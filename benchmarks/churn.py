@@ -1,0 +1,115 @@
+"""Whether memory levels off under steady churn.
+
+A manager with a state directory and a worker run in this process, connected over TLS. Every
+``--period`` seconds they go through one cycle: create a network, a secret, a config and a service
+that uses them and publishes a port, scale and update the service, run a job, and remove everything.
+All names are new in every cycle, so whatever a node keeps for a removed object accumulates.
+
+Each row has the resident memory, the number of objects that the garbage collector tracks, open
+files, threads, the size of the state directory and the share of one core that was used. The last
+row is the growth of memory in the last third of the run. Histories and logs have limits, so memory
+rises until they are full.
+"""
+
+from __future__ import annotations
+
+import gc
+import logging
+import os
+import tempfile
+import threading
+from collections.abc import Iterator
+from itertools import count
+from pathlib import Path
+from time import monotonic, process_time
+
+import harness
+import trio
+from harness import Row, row
+from harness.processes import Child, answer, free_ports, memory_bytes
+
+from pyswarm import CallableExecutor, Cluster, TaskContext
+
+MANAGER, WORKER = "127.0.4.1", "127.0.4.2"
+TIMEOUT_S = 120.0
+
+
+async def idle(task: TaskContext) -> None:
+    await trio.sleep_forever()
+
+
+async def finish(task: TaskContext) -> None:
+    await trio.lowlevel.checkpoint()
+
+
+async def cycle(cluster: Cluster, name: str, port: int) -> None:
+    network = await cluster.networks.create(name)
+    secret = await cluster.secrets.create(name, os.urandom(4096))
+    config = await cluster.configs.create(name, os.urandom(4096))
+    uses = {"networks": [name], "secrets": [name], "configs": [name], "ports": [f"{port}:80"]}
+    web = await cluster.services.create(name, image="idle", replicas=2, update_monitor=0.01, **uses)
+    await web.wait_converged(timeout=TIMEOUT_S)
+    await web.scale(3)
+    await web.update(env_add={"VERSION": name})
+    await web.wait_converged(timeout=TIMEOUT_S)
+    job = await cluster.services.create(f"{name}-job", image="finish", mode="replicated-job")
+    await job.wait_converged(timeout=TIMEOUT_S)
+    for one in (job, web, secret, config):
+        await one.remove()
+    with trio.fail_after(TIMEOUT_S):
+        while await cluster.tasks.list():  # noqa: ASYNC110 - they still use the network
+            await trio.sleep(0.1)
+    await network.remove()
+
+
+def sample(state_dir: Path) -> dict[str, float]:
+    gc.collect()
+    files = [path for path in state_dir.rglob("*") if path.is_file()]
+    return {
+        "memory_mib": memory_bytes() / 2**20,
+        "objects": len(gc.get_objects()),
+        "files": len(os.listdir("/proc/self/fd")),
+        "threads": threading.active_count(),
+        "disk_mib": sum(path.stat().st_size for path in files) / 2**20,
+    }
+
+
+async def churn(state_dir: str, period: float, every_s: float) -> None:
+    """Run cycles until the process is killed, and report a sample every ``every_s`` seconds."""
+    logging.disable(logging.WARNING)
+    images, (port,) = {"idle": idle, "finish": finish}, free_ports(1)
+    async with Cluster.init(
+        state_dir=state_dir, listen_addr=f"{MANAGER}:0", executor=CallableExecutor(images)
+    ) as cluster:
+        token = await cluster.join_token("worker")
+        async with Cluster.join(
+            cluster.addr, token, listen_addr=f"{WORKER}:0", executor=CallableExecutor(images)
+        ):
+            began, cpu, samples = monotonic(), process_time(), 1
+            for number in count(1):
+                next_cycle = trio.current_time() + period
+                await cycle(cluster, f"churn-{number}", port)
+                if (elapsed := monotonic() - began) >= samples * every_s:
+                    share = (process_time() - cpu) / elapsed
+                    answer({**sample(Path(state_dir)), "cycles": number, "core_share": share})
+                    samples += 1
+                await trio.sleep_until(next_cycle)
+
+
+def measure(minutes: float = 60.0, period: float = 2.0, samples: int = 30) -> Iterator[Row]:
+    every, memory = minutes / samples, []
+    workload = f"one cycle every {period:g} s"
+    with (
+        tempfile.TemporaryDirectory(prefix="pyswarm-churn-") as state_dir,
+        Child(churn, state_dir, period, every * 60) as nodes,
+    ):
+        for number in range(1, samples + 1):
+            found = nodes.read(every * 60 + period + TIMEOUT_S)
+            memory.append(found.pop("memory_mib"))
+            yield row(f"memory after {number * every:g} min", memory[-1], "MiB", workload, **found)
+    growth = memory[-1] - memory[-1 - samples // 3]
+    yield row("growth in the last third", growth, "MiB", workload)
+
+
+if __name__ == "__main__":
+    harness.main(measure)

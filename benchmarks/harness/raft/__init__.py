@@ -1,0 +1,1 @@
+"""The systems that ``raft.py`` compares, each as three processes on loopback."""

@@ -1,0 +1,59 @@
+"""The benchmarks run and share one output format. Their figures are not checked here."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+BENCHMARKS = Path(__file__).parents[3] / "benchmarks"
+
+
+def output_of(*arguments):
+    return subprocess.check_output([sys.executable, *map(str, arguments)], text=True, timeout=300)
+
+
+def test_the_entry_point_lists_every_benchmark():
+    listed = {line.partition(" ")[0] for line in output_of(BENCHMARKS).splitlines()}
+    names = {path.stem for path in BENCHMARKS.glob("[a-z]*.py")}
+    assert "growth" in names and names <= listed
+
+
+@pytest.mark.long
+def test_every_benchmark_imports():
+    names = ", ".join(path.stem for path in BENCHMARKS.glob("[a-z]*.py"))
+    code = f"import {names}; print(all(callable(one.measure) for one in ({names})))"
+    assert output_of("-c", f"import sys; sys.path[0] = {str(BENCHMARKS)!r}; {code}") == "True\n"
+
+
+@pytest.mark.long
+def test_raft_gives_rows_and_leaves_nothing_behind(tmp_path):
+    options = ["--inflight", "1", "8", "--seconds", "0.1", "--dir", tmp_path, "--json"]
+    systems = ["--systems", "disk", "round-trip", "floor", "pyswarm"]
+    rows = json.loads(output_of(BENCHMARKS, "raft", *systems, *options))["rows"]
+    measured = [row for row in rows if "system" in row]
+    assert [(row["system"], row["inflight"]) for row in measured] == [
+        ("disk", 1),
+        ("round-trip", 1),
+        ("floor", 1),
+        ("floor", 8),
+        ("pyswarm", 1),
+        ("pyswarm", 8),
+    ]
+    for row in measured:
+        assert row["value"] > 0 and 0 < row["p50_ms"] <= row["p99_ms"]
+    assert {row["unit"] for row in measured[2:]} == {"commits/s"}
+    assert {f"pyswarm / floor, {n} in flight" for n in (1, 8)} <= {row["what"] for row in rows}
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.long
+def test_growth_compares_two_sizes():
+    options = ["--subjects", "networks", "--factor", "2", "--json"]
+    usual, larger = json.loads(output_of(BENCHMARKS / "growth.py", *options))["rows"]
+    assert (usual["what"], larger["what"]) == ("networks: 100", "networks: 200")
+    assert larger["ratio"] == pytest.approx(larger["value"] / usual["value"], rel=0.01)
+    assert larger["step_ms"] > 0 and larger["restart_step_ms"] > 0
