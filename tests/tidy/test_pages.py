@@ -84,5 +84,5 @@ def test_the_program_of_the_readme_is_short() -> None:
 
 def test_every_example_is_run() -> None:
     """By a test that names it, and looks at what it prints."""
-    tests = "".join(path.read_text() for path in (ROOT / "tests" / "e2e").glob("test_*.py"))
+    tests = "".join(path.read_text() for path in (ROOT / "tests" / "e2e").rglob("test_*.py"))
     assert [path.name for path in (ROOT / "examples").glob("*.py") if path.name not in tests] == []
