@@ -3,10 +3,10 @@
 A manager's store holds hundreds of thousands of objects, and every full collection visits all of
 them, at some 0.25 µs each. With a few 100,000 tasks, followers may take that pause for a lost
 leader. The objects have no cycles, so reference counts free them and the visits are useless. So
-objects that survived a collection are frozen (:func:`gc.freeze`), after the node has loaded and at
-intervals, which costs next to nothing. Rarely, and never while the node leads, everything is
-thawed, collected in full and frozen again, since some cycles may have been frozen while they were
-in use.
+objects that survived a full collection are frozen (:func:`gc.freeze`), which costs next to nothing,
+and the next collection visits only newer ones. Rarely, and never while the node leads, everything
+is thawed, collected in full and frozen again, since some cycles may have been frozen while they
+were in use.
 
 The collector belongs to the whole process, so an embedder has to ask for this (``tune_gc=True``).
 """
@@ -18,6 +18,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import trio
+
+OLDEST_GENERATION = 2
 
 FREEZE_EVERY_S = 30.0
 """Seconds between two collections of new objects: some 100,000 on a busy manager, a few ms."""
@@ -33,17 +35,24 @@ async def keep_frozen(
     every_s: float = FREEZE_EVERY_S,
     thaw_every_s: float = THAW_EVERY_S,
 ) -> None:
-    """Freeze now and at intervals, until cancelled; then leave the collector as it was."""
+    """Collect now and at intervals, and freeze the survivors of every full collection, until
+    cancelled; then leave the collector as it was."""
+
+    def freeze(phase: str, info: dict[str, int]) -> None:
+        if phase == "stop" and info["generation"] == OLDEST_GENERATION:
+            gc.freeze()
+
+    gc.callbacks.append(freeze)
     try:
         thawed = trio.current_time()
         while True:
             gc.collect()
-            gc.freeze()
             await trio.sleep(every_s)
             if trio.current_time() - thawed >= thaw_every_s and not leads():
                 thawed = trio.current_time()
                 gc.unfreeze()
     finally:
+        gc.callbacks.remove(freeze)
         gc.unfreeze()
 
 

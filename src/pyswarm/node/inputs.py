@@ -11,9 +11,10 @@ from typing import Any
 
 from pyswarm.machine import frozen
 from pyswarm.model import Identity, Request
+from pyswarm.node.calls import Barrier
 
 CALLS_TOGETHER = 64
-"""Requests that the machine gets as one input. More would keep other tasks of the loop waiting."""
+"""Calls that the machine gets as one input. More would keep other tasks of the loop waiting."""
 
 
 @frozen
@@ -48,7 +49,7 @@ class Call:
 @frozen
 class CallBatch:
     """Calls that waited together: the node takes all of them before it decides, so they share a
-    turn."""
+    turn, or a read index."""
 
     calls: tuple[Call, ...]
 
@@ -122,15 +123,15 @@ NodeInput = (
 
 
 def gathered(inbox: deque[Any]) -> Any:
-    """Take the next input from ``inbox``; requests that wait together become one ``CallBatch``."""
+    """Take the next input from ``inbox``; calls that wait together become one ``CallBatch``."""
     first = inbox.popleft()
-    if not (inbox and _is_request(first) and _is_request(inbox[0])):
+    if not (inbox and _can_share(first) and _can_share(inbox[0])):
         return first
     calls = [first]
-    while inbox and len(calls) < CALLS_TOGETHER and _is_request(inbox[0]):
+    while inbox and len(calls) < CALLS_TOGETHER and _can_share(inbox[0]):
         calls.append(inbox.popleft())
     return CallBatch(tuple(calls))
 
 
-def _is_request(input: Any) -> bool:
-    return type(input) is Call and type(input.body) is Request
+def _can_share(input: Any) -> bool:
+    return type(input) is Call and type(input.body) in (Request, Barrier)

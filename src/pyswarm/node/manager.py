@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
+from copy import copy
 
 import attrs
 
@@ -49,6 +50,10 @@ NAP_TICKS_MAX = 20
 tick: it may become leader at any time and then needs a fresh wall clock, and the driver measures
 how late it wakes."""
 
+APPLY_BYTES_MAX = 64 * 1024
+"""The bytes of log entries that a member applies in one step while it catches up, as after a
+restart. That takes 10 to 20 ms."""
+
 NO_LEADER = (
     "The swarm does not have a leader. It's possible that too few managers are online. "
     "Make sure more than half of the managers are online."
@@ -62,7 +67,9 @@ that finds it need not retry soon, because that rarely changes quickly."""
 
 @attrs.define
 class _Read:
-    done: Callable[[SwarmError | None], None]
+    """The callers that share one read index."""
+
+    callers: list[Callable[[SwarmError | None], None]]
     deadline: float
 
 
@@ -86,6 +93,7 @@ class Manager:
         self._restorer: SnapshotRestorer | None = None
         self._wrapped_by: bytes | None = None
         self._reads: dict[int, _Read] = {}
+        self._new_read: _Read | None = None
         self._next_read = 0
         self._peers: dict[int, ManagerAddress] = {}
         self._seated: Configuration | None = None
@@ -184,7 +192,7 @@ class Manager:
 
     def wake_at(self) -> float:
         """Return the monotonic time of the next deadline or tick that has work."""
-        if self.snapshots.is_taking or self._restorer is not None:
+        if self.snapshots.is_taking or self._unapplied:
             return self._now
         tick_s, nap, leadership = self.config.tick_s, self.replica.quiet_ticks(), self.leadership
         if nap and leadership is None and self.replica.role is not LEADER:
@@ -293,36 +301,38 @@ class Manager:
 
     @property
     def is_restoring(self) -> bool:
-        """True while a leader's snapshot is decoded: the store is behind the applied index."""
-        return self._restorer is not None
+        """True while the store is behind the applied index, because a leader's snapshot or a long
+        run of entries is applied in slices."""
+        return bool(self._unapplied)
 
     def _apply(self, ready: Ready) -> None:
-        """Apply ``ready``, after all that waits for an earlier snapshot."""
-        if self._restorer is None and ready.restore is None:
+        """Apply ``ready`` at once if that is quick and nothing waits before it; else queue it."""
+        is_quick = ready.restore is None and _slice_length(ready.committed) == len(ready.committed)
+        if not self._unapplied and (is_quick or self._still_leads()):
             self._apply_now(ready)
-        else:
-            self._unapplied.append(ready)
-            self._apply_waiting()
+            return
+        if ready.restore is not None:
+            self.snapshots.replaced(ready.restore.index)
+        self._unapplied.append(ready)
 
-    def _apply_waiting(self) -> None:
-        while self._unapplied and self._restorer is None:
-            ready = self._unapplied.popleft()
-            if ready.restore is None:
-                self._apply_now(ready)
-            else:
-                self.snapshots.replaced(ready.restore.index)
-                self._restorer = SnapshotRestorer(ready.restore)
-                self._unapplied.appendleft(attrs.evolve(ready, restore=None))
-
-    def _restore_on(self, restorer: SnapshotRestorer) -> None:
-        """Decode the next slice of a snapshot; after the last one, apply what waited for it."""
-        store = restorer.step()
-        if store is not None:
+    def _apply_slice(self) -> None:
+        """Decode the next slice of a snapshot, or apply the next slice of the queued entries."""
+        ready = self._unapplied[0]
+        if ready.restore is not None:
+            self._restorer = self._restorer or SnapshotRestorer(ready.restore)
+            if (store := self._restorer.step()) is None:
+                return
             self.store, self._restorer = store, None
             self.out.add(Published(None, restored=True))
             self._wrap_keys()
-            self._apply_waiting()
-            self._follow_role()
+        count = _slice_length(ready.committed)
+        if rest := ready.committed[count:]:
+            self._unapplied[0] = attrs.evolve(ready, restore=None, committed=rest)
+            ready = attrs.evolve(ready, committed=ready.committed[:count], reads=())
+        else:
+            self._unapplied.popleft()
+        self._apply_now(ready)
+        self._follow_role()
 
     def _apply_now(self, ready: Ready) -> None:
         for entry in ready.committed:
@@ -396,10 +406,13 @@ class Manager:
             leadership.close(reason)
 
     def work(self, now: float) -> None:
-        """Run the leader's next turn, and the next slice of a snapshot."""
+        """Begin new reads; run the leader's next turn, or the next slice of catching up; and run
+        the next slice of a snapshot."""
         self._now = now
-        if self._restorer is not None:
-            self._restore_on(self._restorer)
+        if self._new_read is not None:
+            self._begin_read(self._new_read)
+        if self._unapplied:
+            self._apply_slice()
             return
         leadership = self.leadership
         # Whatever ends a leadership gives the replica work, and then `drain` notices it.
@@ -434,21 +447,27 @@ class Manager:
         return self.leadership is not None and len(self.replica.configuration.voters) == 1
 
     def read(self, done: Callable[[SwarmError | None], None], now: float) -> None:
-        """Call ``done`` once the store holds everything that was settled before this moment."""
-        self._next_read += 1
+        """Call ``done`` once the store holds everything that was settled before this moment.
+        The reads of one step share the read index that :meth:`work` asks for."""
+        if self._new_read is None:
+            self._new_read = _Read([], now + READ_TIMEOUT_S)
+        self._new_read.callers.append(done)
+
+    def _begin_read(self, read: _Read) -> None:
+        self._new_read = None
+        number = self._next_read = self._next_read + 1
+        self._reads[number] = read
         try:
-            self.replica.read_index(self._next_read)
+            self.replica.read_index(number)
         except ResourceExhausted as error:
-            done(error)
+            self._end_read(number, error)
         except SwarmError:
-            done(self.no_leader())
-        else:
-            self._reads[self._next_read] = _Read(done, now + READ_TIMEOUT_S)
+            self._end_read(number, self.no_leader())
 
     def _end_read(self, number: int, error: SwarmError | None) -> None:
         read = self._reads.pop(number, None)
-        if read is not None:
-            read.done(error)
+        for done in read.callers if read is not None else ():
+            done(error and copy(error))  # each caller raises it, and adds a traceback
 
     def _expire_reads(self, now: float) -> None:
         while self._reads:
@@ -490,3 +509,13 @@ class Manager:
         for number in list(self._reads):
             self._end_read(number, Unavailable("the node stops"))
         assert not self._reads
+
+
+def _slice_length(entries: tuple[Entry, ...]) -> int:
+    """Return how many of ``entries`` fit into one step; at least one, if there are any."""
+    size = 0
+    for count, entry in enumerate(entries):
+        size += len(entry.data)
+        if count and size > APPLY_BYTES_MAX:
+            return count
+    return len(entries)

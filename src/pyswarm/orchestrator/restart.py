@@ -120,7 +120,7 @@ class Restarts:
         if old is not None and new is not None and (old.state, old.spec) == (new.state, new.spec):
             return
         for task in tx.tasks_of_node(change.id):
-            if task.desired_state <= TaskState.COMPLETE:
+            if not _is_over(task):
                 self._check.add(task.id)
             if task.id in self._waiting and has_stopped(task, tx):
                 self._check.update(self._waiting.pop(task.id))
@@ -202,9 +202,15 @@ def _waits_since(task: Task) -> float:
     return task.start_after if task.origin is TaskOrigin.UPDATED else task.created_at
 
 
+def _is_over(task: Task) -> bool:
+    """Return whether the task was shut down, or has completed its part of a job."""
+    desired = task.desired_state
+    return desired > TaskState.COMPLETE or desired is task.state is TaskState.COMPLETE
+
+
 def _needs_check(task: Task, view: Reader) -> bool:
     """Return whether a new leader must check the task."""
-    if task.desired_state > TaskState.COMPLETE:
+    if _is_over(task):
         return False
     if task.desired_state is TaskState.READY or has_ended(task):
         return True

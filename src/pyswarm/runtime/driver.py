@@ -25,6 +25,9 @@ from pyswarm.ioutil.waiter import Wakeup
 from pyswarm.machine import Effect, Machine
 
 INPUTS_PER_BREATH = 64  # inputs handled before other tasks of the loop get their turn
+BREATH_S = 0.01
+"""The time after which other tasks get their turn earlier. While the machine works in slices, as on
+a snapshot, every input costs a slice."""
 
 INBOX_MAX = 65_536
 """With so many waiting inputs, peers' messages are dropped and calls refused: the loop is seconds
@@ -83,15 +86,14 @@ class Driver:
 
     @trio.lowlevel.enable_ki_protection
     def act(self, input: Any) -> None:
-        """Like :meth:`post`, but if the driver sleeps, the machine handles ``input`` before this
-        returns, with all immediate effects. Only for the driver's own loop.
+        """Like :meth:`post`, but if the driver sleeps and the caller is in its thread, the machine
+        handles ``input`` before this returns, with all immediate effects.
 
         An exception of the machine is raised by :meth:`run`, not here.
         """
-        if self._is_acting or not self._wakeup.has_sleeper:
+        if self._is_acting or not self._wakeup.has_sleeper or self._thread != threading.get_ident():
             self.post(input)
             return
-        assert self._thread == threading.get_ident()
         self._inbox.append(input)
         self._is_acting = True
         try:
@@ -135,8 +137,9 @@ class Driver:
 
     def _breathe(self) -> None:
         """Handle a batch of inputs, then a deadline that is due."""
+        until = self._clock.monotonic() + BREATH_S
         for _ in range(INPUTS_PER_BREATH):
-            if not self._inbox or self._stopped:
+            if not self._inbox or self._stopped or self._clock.monotonic() > until:
                 break
             self._step(self._gather(self._inbox))
         self._at = self._machine.wake_at()

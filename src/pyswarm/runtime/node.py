@@ -71,10 +71,11 @@ from pyswarm.node import (
 from pyswarm.node.calls import HandOver
 from pyswarm.node.inputs import gathered
 from pyswarm.node.manager import MANAGERS
+from pyswarm.node.messages import RaftPacket
 from pyswarm.raft import RaftConfig, Snapshot
 from pyswarm.runtime.disk_lock import KeyWrapper
 from pyswarm.runtime.driver import INBOX_MAX, Driver
-from pyswarm.runtime.network import Endpoint, Network
+from pyswarm.runtime.network import Endpoint, MemoryNetwork, Network
 from pyswarm.runtime.node_disk import Disk
 from pyswarm.runtime.secret_drivers import Drivers
 from pyswarm.secretstore import Sealer
@@ -163,6 +164,7 @@ class RunningNode:
             gather=gathered,
         )
         self.endpoint: Endpoint = network.attach(addr, lambda: machine.identity, self._receive)
+        self._is_over_sockets = not isinstance(network, MemoryNetwork)
         self.networks = NetworksView()  # this node's view of its tasks' networks
         self.names = TaskNames(self.networks)
         self.overlay = NodeNetworks(machine.agent, self.networks, self._observe)
@@ -317,7 +319,10 @@ class RunningNode:
         if tap is not None:
             tap(identity, addr, message)
         elif self.driver.waiting < INBOX_MAX:  # else it is lost: any message may be
-            self.driver.post(FromPeer(identity, addr, message))
+            # A commit waits for Raft's messages, so they skip the switch to the driver's task. In
+            # memory, the caller is another node in the middle of its own step.
+            is_urgent = type(message) is RaftPacket and self._is_over_sockets
+            (self.driver.act if is_urgent else self.driver.post)(FromPeer(identity, addr, message))
 
     def _perform(self, effect: Effect) -> None:
         match effect:

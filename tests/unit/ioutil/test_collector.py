@@ -16,7 +16,15 @@ from pyswarm.ioutil.collector import THAW_EVERY_S, keep_frozen
 def calls(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """What is asked of the collector, in order."""
     asked: list[str] = []
-    for name in ("collect", "freeze", "unfreeze"):
+
+    def collect() -> None:
+        asked.append("collect")
+        for callback in gc.callbacks:
+            callback("stop", {"generation": 2})
+
+    monkeypatch.setattr(gc, "callbacks", [])
+    monkeypatch.setattr(gc, "collect", collect)
+    for name in ("freeze", "unfreeze"):
         monkeypatch.setattr(gc, name, lambda name=name: asked.append(name))
     return asked
 
@@ -47,3 +55,14 @@ def test_a_cluster_freezes_where_it_was_asked_to(tuned: bool) -> None:
     before = gc.get_freeze_count()
     assert (trio.run(main) > before) is tuned
     assert gc.get_freeze_count() == before
+
+
+async def test_the_survivors_of_any_full_collection_are_frozen() -> None:
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(keep_frozen, lambda: True)
+        await trio.testing.wait_all_tasks_blocked()
+        survivor: list[object] = []
+        assert any(one is survivor for one in gc.get_objects())
+        gc.collect()
+        assert not any(one is survivor for one in gc.get_objects())
+        nursery.cancel_scope.cancel()

@@ -9,7 +9,7 @@ import pytest
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.model import SwarmSpec, TaskState, replace, service_spec
 from pyswarm.model.requests import CreateService
-from pyswarm.node import NodeRecord
+from pyswarm.node import NodeRecord, manager
 from pyswarm.node.snapshots import SnapshotRestorer, SnapshotTaker, restore
 from pyswarm.raft import DiskLost
 from pyswarm.store import Store, snapshot as store_snapshot
@@ -231,4 +231,27 @@ def test_a_manager_with_an_older_copy_of_its_log_ends(changes_leader: bool) -> N
     bench.start("m3")
     bench.settle()
     assert bench["m3"].store.count("service") == 1
+    bench.check()
+
+
+@pytest.mark.parametrize("managers", [1, 3])
+def test_a_long_log_is_applied_over_several_steps(
+    monkeypatch: pytest.MonkeyPatch, managers: int
+) -> None:
+    monkeypatch.setattr(manager, "APPLY_BYTES_MAX", 1000)
+    bench = Bench.formed(managers)
+    create(bench, *numbered(0, 30))
+    station, step, counts = bench[f"m{managers}"], bench.step, set()
+
+    def counting_step(name: str, input: object) -> None:
+        step(name, input)
+        counts.add(station.store.count("service"))
+        assert not station.leads or station.store.count("service") == 30
+
+    bench.crash(station.name)
+    monkeypatch.setattr(bench, "step", counting_step)
+    bench.start(station.name)
+    bench.wait_until(lambda: 30 in counts)
+    assert len(counts) > 5
+    bench.settle()
     bench.check()

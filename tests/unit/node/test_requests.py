@@ -9,7 +9,8 @@ import pytest
 from pyswarm.errors import FailedPrecondition, PermissionDenied, SwarmError, Unavailable
 from pyswarm.model import Identity, Role, service_spec
 from pyswarm.model.requests import CreateService, LeaveNode, RemoveService
-from pyswarm.node import FromPeer
+from pyswarm.node import Barrier, Call, FromPeer
+from pyswarm.node.inputs import CallBatch
 from pyswarm.node.machine import NOT_A_MANAGER
 from pyswarm.node.manager import NO_LEADER, READ_TIMEOUT_S
 from pyswarm.node.messages import ForwardReply, ForwardRequest, RaftPacket
@@ -258,3 +259,14 @@ def test_a_lost_read_is_asked_again() -> None:
     bench.is_lost = first
     assert bench.answer("m2", bench.read("m2"), 2.0)[1] is None
     assert lost
+
+
+@pytest.mark.parametrize("name", ["m1", "m2"])
+def test_reads_that_arrive_together_share_one_read_index(name: str) -> None:
+    bench = Bench.formed(3)
+    tokens = range(1000, 1010)
+    bench.step(name, CallBatch(tuple(Call(token, Barrier()) for token in tokens)))
+    assert len(bench.wire) == (2 if name == "m1" else 1)
+    assert not bench[name].replies.keys() & tokens
+    bench.pump()
+    assert [bench[name].replies[token] for token in tokens] == [(None, None)] * 10

@@ -12,9 +12,9 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from pyswarm.model import Request
 from pyswarm.model.requests import RemoveService
 from pyswarm.node import Call
-from pyswarm.node.calls import Barrier
+from pyswarm.node.calls import Barrier, HandOver
 from pyswarm.node.inputs import CALLS_TOGETHER, CallBatch, gathered
-from pyswarm.runtime.driver import INPUTS_PER_BREATH, Driver
+from pyswarm.runtime.driver import BREATH_S, INPUTS_PER_BREATH, Driver
 
 WAKE = "wake"
 
@@ -184,7 +184,8 @@ def request() -> Call:
         (["x"], [0]),
         ([request()], [0]),
         ([request(), request()], [2]),
-        ([request(), "x", request(), request(), call(Barrier())], [0, 0, 2, 0]),
+        ([request(), "x", request(), request(), call(Barrier())], [0, 0, 3]),
+        ([request(), call(HandOver()), request()], [0, 0, 0]),
         ([request()] * (CALLS_TOGETHER + 1), [CALLS_TOGETHER, 0]),
     ],
 )
@@ -199,3 +200,23 @@ def test_requests_that_wait_side_by_side_are_one_input(
         part for one in found for part in (one.calls if isinstance(one, CallBatch) else [one])
     ]
     assert unpacked == waiting
+
+
+def test_slow_steps_let_other_tasks_run_between_them() -> None:
+    clock, ride, seen = MockClock(), Ride(), set()
+    ride.driver = Driver(
+        ride.machine, Clock(), wake=ride._wake, perform=lambda _: clock.jump(2 * BREATH_S)
+    )
+
+    async def main() -> None:
+        for number in range(10):
+            ride.driver.post(number)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ride.driver.run)
+            while ride.driver.waiting:
+                seen.add(ride.driver.waiting)
+                await trio.lowlevel.checkpoint()
+            ride.driver.stop()
+
+    trio.run(main, clock=clock)
+    assert len(seen) >= 5

@@ -59,6 +59,7 @@ class Connection:
         self.last_message = self.began
         self._news = trio.Event()
         self._is_writing = False
+        self._is_idle = False  # the writer sleeps, and everything before has been sent
         self._reader = FrameReader(wire.STRANGER_BYTES_MAX)
         self._scope = trio.CancelScope()
         self._early: list[bytes] = []
@@ -110,21 +111,34 @@ class Connection:
         return self.put_bytes(wire.kind_of(type(message)).lane(message), wire.encode(message))
 
     def put_bytes(self, lane: wire.Lane, data: bytes) -> bool:
-        """Queue an encoded message. Return False if there is no room."""
+        """Queue an encoded message. Return False if there is no room.
+
+        A Raft message leaves at once if the writer is idle, because a commit waits for it. Other
+        messages wait for the writer, which sends several with one system call.
+        """
         taken = self.queue.put(lane, data)
-        self._news.set()
+        if lane <= wire.Lane.LOG and self._is_idle and self._send_now():
+            return taken
+        self.wake()
         return taken
+
+    def _send_now(self) -> bool:
+        """Send the next chunk without waiting; return True if nothing is left for the writer."""
+        self.last_said = trio.current_time()
+        return self.channel.send(self._next_chunk()) and not self.queue
 
     def wake(self) -> None:
         """Wake the writer for messages in the queue."""
+        self._is_idle = False
         self._news.set()
 
     async def _write_waiting(self) -> None:
-        while chunk := self._next_chunk():
+        channel = self.channel
+        while (chunk := self._next_chunk()) or channel.pending or channel.failure:
             self._is_writing = True
             with trio.move_on_after(STALL_S) as stalled:
-                self.channel.send(chunk)
-                await self.channel.drain()
+                channel.send(chunk)
+                await channel.drain()
             self._is_writing = False
             if stalled.cancelled_caught:
                 raise trio.BrokenResourceError("the peer takes nothing")
@@ -172,6 +186,7 @@ class Connection:
 
     async def _write(self, _: object) -> None:
         while True:
+            self._is_idle = not self._news.is_set()
             await self._news.wait()
             self._news = trio.Event()
             await self._write_waiting()
@@ -196,7 +211,7 @@ class Connection:
     def retire(self) -> None:
         """Send the current message and close, since another connection replaces this one."""
         self.retired = True
-        self._news.set()
+        self.wake()
 
     def cancel(self) -> None:
         """End the connection at once."""
@@ -209,8 +224,10 @@ class Connection:
                 await trio.sleep(0.005)
 
     def _has_words(self) -> bool:
-        return bool(self.queue or self._is_writing) and not self._scope.cancel_called
+        is_sending = self.queue or self._is_writing or self.channel.pending
+        return bool(is_sending) and not self._scope.cancel_called
 
     def close(self) -> None:
         """Close the socket."""
+        self._is_idle = False
         self.channel.close()
