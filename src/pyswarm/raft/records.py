@@ -2,7 +2,7 @@
 
 A file is a **header** of 256 bytes and **records** one after the other::
 
-    header  magic, format, sequence, first index, key id, salt, key check, cluster, member ... crc
+    header  magic, format, sequence, first index, key id, salt, key check, owner, reserved ... crc
     record  | length 4 | marker 2 | type 1 | flags 1 | key id 4 | group 4 | header crc 4 | body ...
                                                                      behind the body: sealed tag 16
                                                                                     unsealed crc 4
@@ -23,6 +23,10 @@ being written, on which no promise depends yet: the next group begins after the 
 before. The group of an invalid record is known from the record before it. If a valid record of a
 later group follows, the invalid one had been synced: it is damaged, not torn. A torn tail is cut
 off only in the last segment; in any other, it is damage.
+
+**Cut short.** A file that is appended to gets its full size before its first record counts, and
+its header states that size. A crash leaves the size as it is. Closing the file shortens it to its
+records and a trailer of zeros. So a shorter file that ends in any other way has lost synced data.
 """
 
 from __future__ import annotations
@@ -47,13 +51,17 @@ RECORD_BODY_BYTES_MAX = 1024 * 1024
 """The most bytes of entries in one record (a larger entry has a record of its own): a record is
 decrypted and checked as a whole."""
 SEAL_TAG_BYTES = 16
+FRAME_BYTES = 64  # more than a record adds to its body
 IDENTITY_BYTES_MAX = 64  # cluster and member names in the header; a swarm's ids are 25 characters
 SALT_BYTES = 16
 KEY_CHECK_BYTES = 16
+TRAILER_BYTES = 32
+"""The zeros that end a closed file. No record begins with so many, so a file that was cut between
+two records does not look closed."""
 
 _MARKER = 0x7253
 _MARKER_BYTES = b"Sr"  # the marker as bytes in the file
-_HEADER = struct.Struct("<8sHHQQI16s16s64s64s")
+_HEADER = struct.Struct("<8sHHQQI16s16s64s64sQ")
 _RECORD = struct.Struct("<IHBBII")  # the CRC-32 of these 16 bytes follows
 _CRC = struct.Struct("<I")
 _RECORD_BYTES = _RECORD.size + _CRC.size
@@ -126,6 +134,9 @@ class FileHeader:
     salt: bytes = bytes(SALT_BYTES)
     key_check: bytes = attrs.field(default=bytes(KEY_CHECK_BYTES), repr=False)
     """A check value that distinguishes a wrong key from damage."""
+    reserved: int = 0
+    """The size of the file while it is being appended to. It is 0 in snapshots, and in the files of
+    versions that did not record it."""
 
     def encode(self) -> bytes:
         """Encode the header as 256 bytes."""
@@ -142,6 +153,7 @@ class FileHeader:
             self.key_check,
             self.cluster,
             self.member,
+            self.reserved,
         ).ljust(HEADER_BYTES - _CRC.size, b"\0")
         return fields + _CRC.pack(crc32(fields))
 
@@ -168,11 +180,11 @@ def decode_header(data: bytes, kind: FileKind, name: str) -> FileHeader:
     if not whole or data[:8] != kind or _CRC.unpack_from(data, len(head))[0] != crc32(head):
         raise damaged(name, 0, "its header does not check")
     fields = _HEADER.unpack_from(data)
-    _, number, _, sequence, first_index, key_id, salt, key_check, cluster, member = fields
+    _, number, _, sequence, first_index, key_id, salt, key_check, cluster, member, reserved = fields
     if number != FORMAT:
         raise damaged(name, 0, f"it is in format {number}")
     names = (cluster.rstrip(b"\0"), member.rstrip(b"\0"))
-    return FileHeader(kind, sequence, first_index, *names, key_id, salt, key_check)
+    return FileHeader(kind, sequence, first_index, *names, key_id, salt, key_check, reserved)
 
 
 def damaged(name: str, offset: int, what: str) -> DamagedRecords:
@@ -182,6 +194,15 @@ def damaged(name: str, offset: int, what: str) -> DamagedRecords:
         hint="nothing was changed; restore the directory from a backup, or remove this manager "
         "from the swarm and join it anew",
         details={"file": name, "offset": offset},
+    )
+
+
+def cut_short(name: str, offset: int) -> DamagedRecords:
+    """Return the error for a file whose records after ``offset`` were lost."""
+    return damaged(
+        name,
+        offset,
+        "its end is missing or unreadable, as after an interrupted copy or a file system repair",
     )
 
 
@@ -304,6 +325,15 @@ class RecordCodec:
             raise damaged(name, offset, "a record does not check and later ones do")
         del records[whole:]
         return Scan(records, end, "" if blank and complete else "an incomplete group of records")
+
+    def check_length(self, data: bytes, scan: Scan, name: str) -> None:
+        """Raise ``DamagedRecords`` if the file is shorter than it was written."""
+        if len(data) >= self.header.reserved:
+            return
+        closed_at = scan.end + TRAILER_BYTES
+        has_trailer = data[scan.end : closed_at] == bytes(TRAILER_BYTES)
+        if not has_trailer or (len(data) > closed_at and not scan.torn):  # records became zeros
+            raise cut_short(name, scan.end)
 
     def has_later_group(self, data: bytes, offset: int, group: int) -> bool:
         """Return True if a valid record of a group after ``group`` follows ``offset``, or its

@@ -22,16 +22,17 @@ from typing import Any
 import attrs
 
 from pyswarm.errors import FailedPrecondition
+from pyswarm.ioutil.paths import checked_path
 from pyswarm.node import NodeRecord
 from pyswarm.node.record import RECORD
 from pyswarm.raft import Entry, HardState, Snapshot
 from pyswarm.runtime.tls.keyfiles import files_of
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import Batch, FileDirectory, Identity, NewerFormat
-from pyswarm.storage.directory import hold
-from pyswarm.storage.errors import disk_errors
+from pyswarm.storage.directory import hold, release
+from pyswarm.storage.errors import disk_errors, read_errors
 from pyswarm.storage.files import SystemFiles, replace_file
-from pyswarm.storage.staging import made
+from pyswarm.storage.staging import made, new_path
 
 NOTE = "backup.json"
 FORMAT = 2  # in format 1, backup.json had no checksum of its own
@@ -116,29 +117,33 @@ def copy_stopped(state_dir: Path, target: Path, now: float) -> Backup:
     Raises ``FailedPrecondition`` if the directory holds no manager, ``DirectoryInUse`` while the
     manager runs, ``AlreadyExists``, ``DiskFull`` and ``WriteFailed``.
     """
-    if not (state_dir / "raft" / "manifest").exists():
-        raise FailedPrecondition(f"{state_dir} holds no manager")
-    lock = hold(state_dir / LOCK)
+    state_dir = checked_path(state_dir, "state_dir")
+    target = new_path(target, "a backup's target")
+    with read_errors():
+        if not (state_dir / "raft" / "manifest").exists():
+            raise FailedPrecondition(f"{state_dir} holds no manager")
+        lock = hold(state_dir / LOCK)
     try:
         with made(target, "the backup") as path, disk_errors("the backup"):
             copy_files(state_dir, path)
             return _noted(path, target, None, 0, now)
     finally:
-        os.close(lock)
+        release(lock)
 
 
 def verify(path: Path) -> Backup:
     """Check every file of the backup at ``path``, and return its description.
 
-    Raises ``NotABackup``, ``DamagedBackup`` and ``NewerFormat``.
+    Raises ``NotABackup``, ``DamagedBackup``, ``ReadFailed`` and ``NewerFormat``.
     """
-    backup = read_note(path)
-    for name, (size, digest) in backup.files.items():
-        file = path / name
-        if not file.is_file():
-            raise DamagedBackup(f"{name} is missing in the backup", details={"file": name})
-        if (file.stat().st_size, _digest(file)) != (size, digest):
-            raise DamagedBackup(f"{name} is damaged in the backup", details={"file": name})
+    backup = read_note(checked_path(path, "a backup"))
+    with read_errors():
+        for name, (size, digest) in backup.files.items():
+            file = backup.path / name
+            if not file.is_file():
+                raise DamagedBackup(f"{name} is missing in the backup", details={"file": name})
+            if (file.stat().st_size, _digest(file)) != (size, digest):
+                raise DamagedBackup(f"{name} is damaged in the backup", details={"file": name})
     return backup
 
 

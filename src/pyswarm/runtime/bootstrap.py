@@ -27,6 +27,7 @@ from pyswarm.executors.ownership import check_free
 from pyswarm.ids import new_id
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.observe import Observer
+from pyswarm.ioutil.paths import checked_path
 from pyswarm.ipam.pool import check_pools
 from pyswarm.model import Availability, Identity, NodeDescription, Role, Swarm, SwarmSpec
 from pyswarm.model.defaults import DATA_PATH_PORT
@@ -46,6 +47,7 @@ from pyswarm.runtime.location import (
     data_path_address,
     find_place,
     first_credentials,
+    former_addresses,
     join_by_certificate,
     preferred_address,
 )
@@ -57,7 +59,6 @@ from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.policy import MakeScheduler, scheduler_maker
 from pyswarm.secretstore import UnlockKey, new_sealing_key
 from pyswarm.storage import FileDirectory, MemoryDirectory
-from pyswarm.storage.files import checked_path
 
 StateDir = str | os.PathLike[str] | MemoryDirectory
 """Where a node's state is kept: a directory, or one in memory that outlives the node."""
@@ -77,12 +78,22 @@ class NoNodeHere(FailedPrecondition):
     """The state directory holds no node: no swarm was founded or joined there."""
 
 
+def _resolved(state_dir: StateDir | None) -> StateDir | None:
+    if isinstance(state_dir, MemoryDirectory | None):
+        return state_dir
+    return checked_path(state_dir, "state_dir")
+
+
+class _DefaultNetwork(MemoryNetwork):
+    """The network of a node that was given none. A restart may replace it by the former one."""
+
+
 @attrs.frozen(kw_only=True)
 class Settings:
     """The settings of every node, checked before anything runs."""
 
-    state_dir: StateDir | None = None
-    network: Network = attrs.field(factory=MemoryNetwork)
+    state_dir: StateDir | None = attrs.field(default=None, converter=_resolved)
+    network: Network = attrs.field(factory=_DefaultNetwork)
     executor: Executor | None = None
     make_executor: Callable[[], Executor] | None = None
     """Makes the executor once the node is sure to start; an alternative to ``executor``."""
@@ -101,8 +112,6 @@ class Settings:
     def __attrs_post_init__(self) -> None:
         if self.name is not None and not self.name:
             raise InvalidArgument("a node's name must not be empty")
-        if not isinstance(self.state_dir, MemoryDirectory | None):
-            checked_path(self.state_dir, "state_dir")
         if self.advertise_addr is not None and not self.advertise_addr:
             raise InvalidArgument("the advertised address must not be empty")
         check_addresses(self.network, self.listen_addr, self.advertise_addr)
@@ -296,6 +305,7 @@ def _prepared(
     )
     machine = NodeMachine(config, SystemClock().monotonic())
     disk.belongs_to(identity)
+    place.save_addresses(disk, description.data_path_addr)
     disk.save(RECORD, machine.record().to_bytes())
     return Prepared(machine, disk, executor, place.network)
 
@@ -440,11 +450,12 @@ def reopen(settings: Settings, how: Resuming) -> Prepare:
             assert remembered.record is not None
             if remembered.is_unfounded:
                 raise NoNodeHere(NEVER_FOUNDED, hint="Cluster.init founds it anew")
-            place = closing.place = _place(settings, _preferred(settings, remembered.record))
+            restored = _with_former_addresses(settings, disk, remembered.record)
+            place = closing.place = _place(restored, _preferred(restored, remembered.record))
             place.prove_again(disk, remembered.record.identity)
             if how.force_new_cluster:
                 remembered = await make_new_cluster(disk, remembered, place.addr)
-            return _reopened(settings, disk, remembered, place)
+            return _reopened(restored, disk, remembered, place)
 
     return prepare
 
@@ -468,11 +479,30 @@ def reopen_or_found(settings: Settings, swarm: Swarm, how: Resuming) -> Prepare:
             await disk.aclose()
             return await init_swarm(settings, swarm)()
         async with _closing(disk) as closing:
-            place = closing.place = _place(settings, _preferred(settings, remembered.record))
+            restored = _with_former_addresses(settings, disk, remembered.record)
+            place = closing.place = _place(restored, _preferred(restored, remembered.record))
             place.prove_again(disk, remembered.record.identity)
-            return _reopened(settings, disk, remembered, place)
+            return _reopened(restored, disk, remembered, place)
 
     return prepare
+
+
+def _with_former_addresses(settings: Settings, disk: Disk, record: NodeRecord) -> Settings:
+    """Return the settings of a restart. Without ``listen_addr``, a node that used TLS does so
+    again, and addresses that were not given are those of its last run."""
+    network = settings.network
+    if isinstance(network, _DefaultNetwork) and disk.certificates.load() is not None:
+        network = TlsNetwork()
+    if not isinstance(network, TlsNetwork) or settings.listen_addr is not None:
+        return settings
+    former = former_addresses(disk, record)
+    return attrs.evolve(
+        settings,
+        network=network,
+        listen_addr=former.listen,
+        advertise_addr=settings.advertise_addr or former.advertise,
+        data_path_addr=settings.data_path_addr or former.data_path,
+    )
 
 
 def _preferred(settings: Settings, record: NodeRecord) -> str:

@@ -6,6 +6,7 @@ certificate, which the node keeps in its own state.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -30,6 +31,7 @@ from pyswarm.runtime.tls.external import issue
 from pyswarm.runtime.usage import UsageRequest, UsageResponse
 
 NO_CERTIFICATE = "this node has no certificate: its swarm lived in memory"
+ADDRESSES = "addresses"  # the name of the blob with the addresses of the node's last run
 
 
 @attrs.frozen
@@ -58,6 +60,20 @@ class Location:
             credentials.check_own(identity, SystemClock().realtime())
             self.network.credentials = credentials
 
+    def save_addresses(self, disk: Disk, data_path: str) -> None:
+        """Store the node's addresses for :func:`former_addresses`."""
+        if not isinstance(self.network, NodeNetwork):
+            return
+        listen = self.network.listen
+        is_implied = addresses.is_here(self.addr) if listen.is_any else self.addr == str(listen)
+        saved = {
+            "node": self.addr,
+            "listen": str(listen),
+            "advertise": None if is_implied else self.addr,
+            "data_path": data_path or None,
+        }
+        disk.save(ADDRESSES, json.dumps(saved).encode())
+
     def described(self, description: NodeDescription) -> NodeDescription:
         """Return ``description`` with the roots that the node trusts and the issuer of its
         certificate."""
@@ -69,6 +85,31 @@ class Location:
         """Release the address, because no node started."""
         if isinstance(self.network, NodeNetwork):
             self.network.close()
+
+
+@attrs.frozen
+class FormerAddresses:
+    """The addresses for a restart; None leaves one to its default."""
+
+    listen: str | None = None
+    advertise: str | None = None
+    data_path: str | None = None
+
+
+def former_addresses(disk: Disk, record: NodeRecord) -> FormerAddresses:
+    """Return the addresses of the node's last run, as far as they still apply.
+
+    They do not if a restore gave the node another address, or if this host no longer has them.
+    Older versions stored none. In these cases the default follows from the advertised address.
+    """
+    saved = json.loads(disk.directory.state.load(ADDRESSES) or b"{}")
+    if saved.get("node") != record.addr or not addresses.is_here(saved["listen"]):
+        return FormerAddresses()
+    data_path = saved["data_path"]
+    has_data_path = data_path is not None and addresses.is_here(data_path)
+    return FormerAddresses(
+        saved["listen"], saved["advertise"], data_path if has_data_path else None
+    )
 
 
 class CertificateExpired(FailedPrecondition):

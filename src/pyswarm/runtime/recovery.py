@@ -24,6 +24,7 @@ from pyswarm.raft import Ready, force_new_cluster, new_epoch
 from pyswarm.runtime.backup import NOTE
 from pyswarm.runtime.node_disk import Disk, RecoveredState
 from pyswarm.secretstore import UnlockKey
+from pyswarm.storage.errors import read_errors
 
 
 @attrs.frozen
@@ -51,7 +52,9 @@ def check_not_backup(state_dir: object) -> None:
     """
     if not isinstance(state_dir, (str, os.PathLike)):
         return
-    if (Path(state_dir) / NOTE).exists():
+    with read_errors():
+        is_backup = (Path(state_dir) / NOTE).exists()
+    if is_backup:
         raise FailedPrecondition(
             f"{os.fspath(state_dir)} is a backup",
             hint="`pyswarm restore` makes a state directory of it",

@@ -11,6 +11,7 @@ import trio
 
 from pyswarm.errors import FailedPrecondition, Unavailable
 from pyswarm.ioutil.clock import SystemClock
+from pyswarm.ioutil.paths import checked_path
 from pyswarm.model.strings import trimmed
 from pyswarm.node.machine import NOT_A_MANAGER
 from pyswarm.node.record import RECORD
@@ -25,9 +26,8 @@ from pyswarm.runtime.tls.credentials import BLOB
 from pyswarm.sdk.member import Member
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import StateDirectory
-from pyswarm.storage.errors import disk_errors
-from pyswarm.storage.files import checked_path
-from pyswarm.storage.staging import check_free, made
+from pyswarm.storage.errors import disk_errors, read_errors
+from pyswarm.storage.staging import made, new_path
 from pyswarm.store import Store
 
 
@@ -37,8 +37,7 @@ async def backup(member: Member, path: str | os.PathLike[str], *, stale: bool) -
     The store's tables are captured at once and encoded in slices between the node's turns; a thread
     writes the files.
     """
-    target = checked_path(path, "a backup's target")
-    check_free(target)
+    target = new_path(path, "a backup's target")
     member.check_manager()
 
     async def take() -> Image:
@@ -118,9 +117,9 @@ async def restore(
     errors of :func:`~pyswarm.runtime.backup.verify` and of opening a directory; ``state_dir`` does
     not exist afterwards.
     """
-    source, state_dir = checked_path(source, "a backup"), checked_path(state_dir, "state_dir")
-    check_free(state_dir)
-    check_source(source)
+    source, state_dir = checked_path(source, "a backup"), new_path(state_dir, "state_dir")
+    with read_errors():
+        check_source(source)
     with made(state_dir, "the state directory") as part:
         with disk_errors("the state directory"):
             copy_files(source, part)

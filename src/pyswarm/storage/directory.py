@@ -22,9 +22,11 @@ from typing import Protocol
 import trio
 
 from pyswarm.env import Entropy, system_entropy
+from pyswarm.ioutil import fork
+from pyswarm.ioutil.paths import checked_path
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage.errors import DirectoryInUse, disk_errors, read_errors
-from pyswarm.storage.files import Files, SystemFiles, checked_path, remove_file
+from pyswarm.storage.files import Files, SystemFiles, remove_file
 from pyswarm.storage.filestorage import FileStorage
 from pyswarm.storage.keys import KeyRing
 from pyswarm.storage.protocol import BlobStorage, Done, Identity, LogStorage
@@ -125,7 +127,7 @@ class FileDirectory:
                 ring = open_ring(path, files, unlock_key, entropy, unlock_key_version)
                 return cls(path, lock, ring, files, deliver)
         except BaseException:
-            os.close(lock)
+            release(lock)
             raise
 
     @staticmethod
@@ -147,10 +149,10 @@ class FileDirectory:
         """Remove the state, readable or not, of a node that left its swarm. Blocking. The keys go
         first, so that nobody can read what a crash in the middle leaves. Raises ``DirectoryInUse``
         and ``WriteFailed``."""
-        path, files = Path(path), SystemFiles()
-        if not path.exists():
-            return
+        path, files = checked_path(path, "state_dir"), SystemFiles()
         with disk_errors("the state directory"):
+            if not path.exists():
+                return
             lock = hold(path / "lock")
             try:
                 remove_file(files, path / "keys")
@@ -162,7 +164,7 @@ class FileDirectory:
                 remove_file(files, path / "state")
                 files.sync_directory(path)
             finally:
-                os.close(lock)
+                release(lock)
 
     @property
     def state(self) -> StateFile:
@@ -275,7 +277,7 @@ class FileDirectory:
                 self._log.close_blocking()
             self._state.close_blocking()
             lock, self._lock = self._lock, -1
-            os.close(lock)
+            release(lock)
 
 
 def collecting(ended: trio.Event, errors: list[BaseException]) -> Done:
@@ -290,7 +292,7 @@ def collecting(ended: trio.Event, errors: list[BaseException]) -> Done:
 
 
 def hold(path: Path) -> int:
-    """Lock the file ``path`` until it is closed or the process ends.
+    """Lock the file ``path`` until :func:`release` or the end of the process.
 
     Raises ``DirectoryInUse``. The lock belongs to the open file, so a second node of this process
     is refused like one of another process.
@@ -304,7 +306,17 @@ def hold(path: Path) -> int:
     except BaseException:
         os.close(fd)
         raise
-    return fd
+    with contextlib.suppress(OSError):  # some file systems have no modes
+        os.fchmod(fd, 0o600)  # whatever the umask
+    return fork.close_on_fork(fd)
+
+
+def release(lock: int) -> None:
+    """Release a lock that :func:`hold` returned."""
+    # Closing is not enough while a child that was forked a moment ago still has the descriptor.
+    with contextlib.suppress(OSError):
+        fcntl.flock(lock, fcntl.LOCK_UN)
+    fork.close(lock)
 
 
 def open_ring(

@@ -76,7 +76,8 @@ class DirectoryInUse(FailedPrecondition):
 
 
 class DiskFull(ResourceExhausted):
-    """The disk is full, so nothing was written; writing works again once there is room."""
+    """Nothing was written, because the disk is full or no file descriptor is free. Writing works
+    again once that has passed."""
 
 
 class WriteFailed(Unavailable):
@@ -87,7 +88,7 @@ class ReadFailed(Unavailable):
     """The disk cannot be read (an I/O error, a missing permission)."""
 
 
-_FULL = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
+_FULL = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EMFILE, errno.ENFILE})
 
 
 class disk_errors:

@@ -16,6 +16,7 @@ from typing import Protocol
 
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.paths import checked_path as checked_path, make_directory as make_directory
+from pyswarm.raft.records import TRAILER_BYTES
 from pyswarm.storage.errors import disk_errors
 
 _DSYNC = getattr(os, "RWF_DSYNC", 0)
@@ -167,6 +168,15 @@ def settle_file(files: Files, path: Path) -> None:
         finally:
             files.close(fd)
         files.sync_directory(path.parent)
+
+
+def close_trimmed(files: Files, fd: int, end: int) -> None:
+    """Close a file whose records end at ``end`` and are followed by zeros. The space after the
+    trailer is freed if possible; the file is valid either way."""
+    with contextlib.suppress(OSError):
+        files.truncate(fd, end + TRAILER_BYTES)
+    with contextlib.suppress(OSError):
+        files.close(fd)
 
 
 def remove_file(files: Files, path: Path) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from pyswarm.env import system_entropy
 from pyswarm.errors import SwarmError
+from pyswarm.ioutil.paths import checked_path
 from pyswarm.raft.records import HEADER_BYTES, damaged
 from pyswarm.raft.snapshot import Snapshot
 from pyswarm.storage.errors import WriteFailed, disk_errors, read_errors
@@ -48,7 +49,7 @@ class FileStorage:
         segment_bytes: int = SEGMENT_BYTES,
         cleared: Callable[[], None] | None = None,
     ) -> None:
-        self.directory = directory
+        self.directory = directory = checked_path(directory, "the log's directory")
         self.identity = identity
         self.ring = ring
         self.disk = disk

@@ -29,6 +29,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from pyswarm.env import Entropy, system_entropy
 from pyswarm.errors import FailedPrecondition
+from pyswarm.ioutil.paths import checked_path
 from pyswarm.raft.records import KEY_CHECK_BYTES, SALT_BYTES, FileHeader, RecordCodec, damaged
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage.errors import (
@@ -70,7 +71,7 @@ class KeyRing:
     """Data keys by id; the highest id seals. ``repr`` shows ids only."""
 
     def __init__(self, path: Path, files: Files, entropy: Entropy) -> None:
-        self._path = path
+        self._path = checked_path(path, "the key ring")
         self._files = files
         self._entropy = entropy
         self._keys: dict[int, bytes] = {}

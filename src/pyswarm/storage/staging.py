@@ -20,6 +20,8 @@ from pathlib import Path
 from tempfile import mkdtemp
 
 from pyswarm.errors import AlreadyExists
+from pyswarm.ioutil import fork
+from pyswarm.ioutil.paths import absolute_path, checked_path
 from pyswarm.storage.errors import disk_errors
 from pyswarm.storage.files import SystemFiles
 
@@ -49,7 +51,14 @@ def made(target: Path, what: str) -> Iterator[Path]:
         shutil.rmtree(path, ignore_errors=True)
         raise
     finally:
-        os.close(lock)
+        fork.close(lock)
+
+
+def new_path(path: str | os.PathLike[str], what: str) -> Path:
+    """Resolve the path of a directory that is to be created. Raises ``InvalidArgument``, and
+    ``AlreadyExists`` if there is anything at the path, even a dangling symbolic link."""
+    check_free(absolute_path(path, what))
+    return checked_path(path, what)
 
 
 def check_free(path: Path) -> None:
@@ -82,9 +91,11 @@ def _begun(target: Path) -> tuple[Path, int]:
         path = Path(mkdtemp(SUFFIX, target.name + ".", target.parent))
         lock = -1
         try:
+            with contextlib.suppress(OSError):  # some file systems have no modes
+                path.chmod(0o700)  # whatever the umask
             lock = os.open(path / MARK, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
             if _is_held(lock):
-                return path, lock
+                return path, fork.close_on_fork(lock)
         except BaseException:
             shutil.rmtree(path, ignore_errors=True)
             if lock >= 0:

@@ -20,17 +20,20 @@ import msgpack
 import trio
 
 from pyswarm.errors import SwarmError
+from pyswarm.ioutil.paths import checked_path
 from pyswarm.raft.records import (
+    FRAME_BYTES,
     HEADER_BYTES,
     JOURNAL,
     FileHeader,
     RecordCodec,
     RecordType,
+    cut_short,
     damaged,
     decode_header,
 )
 from pyswarm.storage.errors import WriteFailed, disk_errors
-from pyswarm.storage.files import Files, SystemFiles, settle_file
+from pyswarm.storage.files import Files, SystemFiles, close_trimmed, settle_file
 from pyswarm.storage.keys import KeyRing, codec_of, new_codec
 from pyswarm.storage.protocol import Done
 from pyswarm.storage.writer import DiskThread
@@ -52,7 +55,7 @@ class StateFile:
     def __init__(
         self, path: Path, ring: KeyRing | None, disk: DiskThread, *, files: Files | None = None
     ) -> None:
-        self.path = path
+        self.path = checked_path(path, "the state file")
         self.ring = ring
         self.disk = disk
         self.notes: list[str] = []
@@ -79,7 +82,11 @@ class StateFile:
             return
         name = self.path.name
         header = decode_header(data, JOURNAL, name)
-        scan = codec_of(self.ring, header, name).scan(data, name)
+        codec = codec_of(self.ring, header, name)
+        scan = codec.scan(data, name)
+        codec.check_length(data, scan, name)
+        if not scan.records:  # the first group was synced before the file got its name
+            raise cut_short(name, scan.end)
         if scan.torn:
             self.notes.append(f"{name}: {scan.torn} at byte {scan.end} is cut")
         for record in scan.records:
@@ -161,7 +168,9 @@ class StateFile:
 
     def close_blocking(self) -> None:
         """Close the file, once the disk's thread has ended."""
-        self._release()
+        if self._codec is not None:
+            fd, self._fd, self._codec = self._fd, -1, None
+            close_trimmed(self._files, fd, self._offset)
 
     # -- on the disk's thread
 
@@ -206,6 +215,9 @@ class StateFile:
             data = self._codec.encode_group(
                 [(RecordType.BLOBS, body)], self._offset, self._group + 1
             )
+            if self._offset + len(data) > self._codec.header.reserved:
+                self._rewrite()
+                return
             self._files.write(self._fd, data, self._offset, sync=True)
             self._offset += len(data)
             self._group += 1
@@ -220,11 +232,16 @@ class StateFile:
         """Replace the file by a new one with the present contents."""
         files = self._files
         files.make_directory(self.path.parent)
-        codec = new_codec(self.ring, FileHeader(JOURNAL, self._generation + 1, 0, b"", b""))
-        data = codec.encode_group(self._bodies(), HEADER_BYTES, 1)
+        bodies = self._bodies()
+        size = HEADER_BYTES + sum(len(body) + FRAME_BYTES for _, body in bodies)
+        reserved = size + (COMPACT_FACTOR - 1) * self._live_bytes + COMPACT_SLACK_BYTES
+        header = FileHeader(JOURNAL, self._generation + 1, 0, b"", b"", reserved=reserved)
+        codec = new_codec(self.ring, header)
+        data = codec.encode_group(bodies, HEADER_BYTES, 1)
         temporary = self.path.with_name(self.path.name + ".tmp")
         fd = files.create(temporary)
         try:
+            files.truncate(fd, reserved)  # a sparse file, whose length shows if it was cut short
             files.write(fd, codec.header.encode() + data, 0, sync=False)
             files.sync(fd)
             files.rename(temporary, self.path)

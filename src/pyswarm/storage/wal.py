@@ -1,14 +1,14 @@
-"""The log on disk: a row of segments and a manifest that names them.
+"""The write-ahead log: a sequence of segment files, and a manifest that names them.
 
-``manifest`` names the segments that count (first and last sequence number) and the log's owner. It
-is replaced atomically: a segment counts once the manifest names it, and is unlinked only after the
-manifest no longer does. So a crash leaves either the segments before or those after, plus unused
-files, which are removed.
+``manifest`` names the valid segments (first and last sequence number) and the log's owner. It is
+replaced atomically: a segment becomes valid when the manifest names it, and is unlinked only after
+the manifest no longer does. So a crash leaves either the old or the new set of segments, plus
+unused files, which are removed later.
 
-Nothing is changed while reading. The first write after opening cuts the torn tail (if there is
-one) and begins a new segment: no file is ever continued by a later run.
+Reading changes nothing. The first write after opening removes a torn tail, if there is one, and
+begins a new segment: a later run never appends to an existing file.
 
-All of this runs on the disk's own thread once the log is open.
+Once the log is open, all of this runs on the disk's thread.
 """
 
 from __future__ import annotations
@@ -27,14 +27,17 @@ from pyswarm.raft.entry import Entry, HardState
 from pyswarm.raft.records import (
     ENTRIES,
     FORMAT,
+    FRAME_BYTES,
     HEADER_BYTES,
     RECORD_BODY_BYTES_MAX,
     SEGMENT,
+    TRAILER_BYTES,
     FileHeader,
     LogState,
     NewerFormat,
     RecordCodec,
     SnapshotMark,
+    cut_short,
     damaged,
     decode_header,
     decode_log_record,
@@ -44,11 +47,10 @@ from pyswarm.raft.records import (
     encode_state,
 )
 from pyswarm.storage.errors import MissingFile, OtherNode, WriteFailed, disk_errors
-from pyswarm.storage.files import Files, remove_file, replace_file
+from pyswarm.storage.files import Files, close_trimmed, remove_file, replace_file
 from pyswarm.storage.keys import KeyRing, codec_of, new_codec
 from pyswarm.storage.protocol import Batch, Identity
 
-FRAME_BYTES = 64  # more than a record adds to its body
 SEGMENT_BYTES = 16 * 1024 * 1024
 """The preallocated size of a segment. A new segment costs about a millisecond, every 50,000 small
 entries; after a snapshot, space is freed in whole segments."""
@@ -148,6 +150,7 @@ class WriteAheadLog:
         self.fd = -1
         self.codec: RecordCodec | None = None
         self.offset = 0
+        self.reserved = 0  # the size of the current segment, which no write goes beyond
         self.filled = 0  # up to where the segment's blocks have been written, if only with zeros
         self.group = 0
         self.pack: Callable[[object], bytes] = msgpack.Packer().pack  # `packb` makes one each time
@@ -208,9 +211,17 @@ class WriteAheadLog:
         self.check_identity(name, header.cluster.decode(), header.member.decode())
         if header.sequence != sequence:
             raise damaged(name, 0, f"it is segment {header.sequence}")
-        scan = codec_of(self.ring, header, name).scan(data, name)
+        codec = codec_of(self.ring, header, name)
+        scan = codec.scan(data, name)
         if scan.torn and not is_last:
             raise damaged(name, scan.end, scan.torn)
+        # An older version cuts a torn tail without a trailer; the next segment confirms that end.
+        if is_last or len(data) != scan.end:
+            codec.check_length(data, scan, name)
+        # Older versions did not record the size, but a torn write of theirs is followed by zeros.
+        is_short = len(data) < self.segment_bytes and any(data[-TRAILER_BYTES:])
+        if scan.torn and is_short and not header.reserved:
+            raise cut_short(name, scan.end)
         if scan.torn:
             self.torn = (name, scan.end)
             self.notes.append(f"{name}: {scan.torn} at byte {scan.end} is cut")
@@ -279,7 +290,7 @@ class WriteAheadLog:
                     self.write_group(records, undo)
         except BaseException:
             self.hard_state, self.mark, self.terms = undo
-            self.close()
+            self.abandon()
             raise
 
     def append(self, batch: Batch) -> bool:
@@ -292,17 +303,17 @@ class WriteAheadLog:
             return False
         body = self.pack(entries)
         size = len(body)
-        if size > RECORD_BODY_BYTES_MAX or self.offset + size + FRAME_BYTES > self.segment_bytes:
+        if size > RECORD_BODY_BYTES_MAX or self.offset + size + FRAME_BYTES > self.reserved:
             return False
         data = codec.encode_group(((ENTRIES, body),), self.offset, self.group + 1)
         end = self.offset + len(data)
         if end > self.filled and size < BLOCK_BYTES // 4:
-            self.filled = min(end - end % FILL_BYTES + FILL_BYTES, self.segment_bytes)
+            self.filled = min(end - end % FILL_BYTES + FILL_BYTES, self.reserved)
             data += bytes(self.filled - end)
         try:
             self.files.write(self.fd, data, self.offset, sync=True)
         except BaseException:
-            self.close()
+            self.abandon()
             with disk_errors("the log"):
                 raise
         self.offset = end
@@ -359,9 +370,8 @@ class WriteAheadLog:
         self, records: list[tuple[int, bytes]], before: tuple[HardState, SnapshotMark | None, Terms]
     ) -> None:
         size = sum([len(body) for _, body in records]) + FRAME_BYTES * len(records)
-        full = self.offset + size > self.segment_bytes and self.group > 1
-        if self.codec is None or full:
-            self.begin_segment(*before)
+        if not self.has_room(size):
+            self.begin_segment(*before, room=size)
         assert self.codec is not None
         data = self.codec.encode_group(records, self.offset, self.group + 1)
         self.files.write(self.fd, data, self.offset, sync=True)
@@ -371,11 +381,17 @@ class WriteAheadLog:
     def has_room(self, size: int) -> bool:
         """Return whether ``size`` bytes fit into the current segment, so that nothing else has to
         be done first. Only valid while the disk's thread is idle."""
-        return self.codec is not None and self.offset + size <= self.segment_bytes
+        return self.codec is not None and self.offset + size <= self.reserved
 
-    def begin_segment(self, hard_state: HardState, mark: SnapshotMark | None, terms: Terms) -> None:
-        """Start a new file, which counts from the moment the manifest names it."""
+    def begin_segment(
+        self, hard_state: HardState, mark: SnapshotMark | None, terms: Terms, room: int = 0
+    ) -> None:
+        """Start a new segment with at least ``room`` bytes for records after its state. It is valid
+        from the moment the manifest names it."""
         self.prepare_directory()
+        snapshot = (mark.snapshot_index, mark.snapshot_term) if mark else (0, 0)
+        state = encode_state(LogState(hard_state, *snapshot, terms.last, terms.last_term))
+        reserved = max(self.segment_bytes, HEADER_BYTES + FRAME_BYTES + len(state[1]) + room)
         sequence = self.next_sequence
         path = self.directory / segment_name(sequence)
         header = FileHeader(
@@ -384,14 +400,13 @@ class WriteAheadLog:
             terms.last + 1,
             self.identity.cluster.encode(),
             self.identity.member.encode(),
+            reserved=reserved,
         )
         codec = new_codec(self.ring, header)
-        snapshot = (mark.snapshot_index, mark.snapshot_term) if mark else (0, 0)
-        state = LogState(hard_state, *snapshot, terms.last, terms.last_term)
-        group = codec.encode_group([encode_state(state)], HEADER_BYTES, 1)
+        group = codec.encode_group([state], HEADER_BYTES, 1)
         fd = self.files.create(path)
         try:
-            self.files.allocate(fd, self.segment_bytes)
+            self.files.allocate(fd, reserved)
             self.files.write(fd, codec.header.encode() + group, 0, sync=False)
             self.files.sync(fd)
             self.files.sync_directory(self.directory)
@@ -401,23 +416,15 @@ class WriteAheadLog:
             self.next_sequence = sequence + 1
             self.write_manifest(self.segments[0].sequence, sequence)
         except BaseException:
-            self.release(fd, HEADER_BYTES + len(group))
+            close_trimmed(self.files, fd, HEADER_BYTES + len(group))
             raise
         self.close()
-        self.fd, self.codec = fd, codec
+        self.fd, self.codec, self.reserved = fd, codec, reserved
         self.offset, self.filled, self.group = HEADER_BYTES + len(group), 0, 1
 
     def prepare_directory(self) -> None:
         """Prepare the directory before the first write of a run."""
-        if self.torn is not None:
-            name, end = self.torn
-            fd = self.files.open(self.directory / name)
-            try:
-                self.files.truncate(fd, end)
-                self.files.sync(fd)
-            finally:
-                self.files.close(fd)
-            self.torn = None
+        self.cut_torn_tail()
         if not self.has_manifest:
             self.files.make_directory(self.directory)
             self.write_manifest(1, 0)
@@ -432,21 +439,39 @@ class WriteAheadLog:
         crc = crc32(data).to_bytes(4, "little")
         replace_file(self.files, self.directory / MANIFEST, data + crc)
 
-    def release(self, fd: int, end: int) -> None:
-        """Close a segment and free the space reserved after its end, as far as possible."""
-        with contextlib.suppress(OSError):
-            self.files.truncate(fd, end)
-        with contextlib.suppress(OSError):
+    def cut_torn_tail(self) -> None:
+        """Replace what follows the last complete group of a segment by a trailer."""
+        if self.torn is None:
+            return
+        name, end = self.torn
+        fd = self.files.open(self.directory / name)
+        try:
+            # The trailer comes first: a short file without one would be refused after a crash.
+            self.files.write(fd, bytes(TRAILER_BYTES), end, sync=True)
+            self.files.truncate(fd, end + TRAILER_BYTES)
+            self.files.sync(fd)
+        finally:
             self.files.close(fd)
+        self.torn = None
 
     def close(self) -> None:
-        """End the current segment. This is needed after a failed write too: its nonces may be used
-        up, and a group that was not synced may be complete in the file. The next write begins
-        another segment, which states where the log really ends. (To sync the same file again would
-        prove nothing: Linux reports a write error once, and then treats the data as written.)"""
+        """End the current segment, and free the space that it did not use."""
         if self.codec is not None:
-            self.release(self.fd, self.offset)
-            self.codec, self.fd = None, -1
+            fd, self.fd, self.codec = self.fd, -1, None
+            close_trimmed(self.files, fd, self.offset)
+
+    def abandon(self) -> None:
+        """End the current segment after a failed write: its nonces may be used up, and a group that
+        was not synced may be complete in the file. The next write begins another segment, which
+        states where the log really ends. (To sync the same file again would prove nothing: Linux
+        reports a write error once, and then treats the data as written.)"""
+        if self.codec is not None:
+            self.torn = (segment_name(self.codec.header.sequence), self.offset)
+            fd, self.fd, self.codec = self.fd, -1, None
+            with contextlib.suppress(OSError):
+                self.files.close(fd)
+            with contextlib.suppress(OSError):  # the next write tries again
+                self.cut_torn_tail()
 
     def roll(self) -> None:
         """Continue in a new segment (under the current data key)."""

@@ -26,10 +26,12 @@ from pyswarm.model.states import Role
 from pyswarm.node import NodeRecord
 from pyswarm.node.record import RECORD
 from pyswarm.raft import HardState, Ready
+from pyswarm.raft.records import TRAILER_BYTES
 from pyswarm.runtime.node_disk import Disk, open_disk
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import DiskFull, FileDirectory, MissingFile, OtherNode, ReadFailed
 from pyswarm.storage.directory import hold
+from pyswarm.storage.wal import SEGMENT_BYTES
 
 ME = NodeRecord(
     Identity("node1", Role.MANAGER, "swarm1"),
@@ -193,7 +195,8 @@ async def test_torn_ends_are_noted(tmp_path) -> None:
     disk.save("task/t1", b"x" * 100)
     await disk.aclose()
     for name in ("state", "raft/0000000000000001.wal"):
-        os.truncate(tmp_path / name, (tmp_path / name).stat().st_size - 7)
+        os.truncate(tmp_path / name, (tmp_path / name).stat().st_size - TRAILER_BYTES - 7)
+        os.truncate(tmp_path / name, SEGMENT_BYTES)  # a crash leaves the reserved space
     disk, _ = open_disk(tmp_path)
     assert [note.split(":")[0] for note in disk.notes] == ["state", "0000000000000001.wal"]
     await disk.aclose()

@@ -59,7 +59,8 @@ OPERATIONS = ["create", "allocate", "write", "sync", "rename", "sync_directory"]
 
 @pytest.mark.parametrize("operation", OPERATIONS)
 @pytest.mark.parametrize("when", ["first write", "in a segment", "at a roll", "snapshot"])
-def test_a_full_disk_refuses_and_recovers(tmp_path, operation, when) -> None:
+@pytest.mark.parametrize("code", [errno.ENOSPC, errno.EMFILE], ids=errno.errorcode.get)
+def test_a_full_disk_refuses_and_recovers(tmp_path, operation, when, code) -> None:
     files = FailingFiles()
     log = Log(tmp_path, files=files, segment_bytes=4096)
     written = 0
@@ -72,7 +73,7 @@ def test_a_full_disk_refuses_and_recovers(tmp_path, operation, when) -> None:
     item = batch(*entries(written + 1, written + 9))
     if when == "snapshot":
         item = batch(*entries(written + 1, written + 9), snap=snapshot(3))
-    files.code, files.at = errno.ENOSPC, {operation}
+    files.code, files.at = code, {operation}
     error = log.write(item)
     assert error is None or isinstance(error, DiskFull)
     if error is not None:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import hashlib
-import os
 from pathlib import Path
 
+import attrs
 import pytest
 from storage_helpers import Log, batch, entries, entry, snapshot
 
+from pyswarm.raft.records import HEADER_BYTES, SEGMENT, TRAILER_BYTES, decode_header
 from pyswarm.storage import (
     DamagedRecords,
     Identity,
@@ -52,11 +53,56 @@ def three_groups(root: Path, sealed: bool) -> tuple[Path, list[int]]:
     return next((root / "raft").glob("*.wal")), ends
 
 
+def as_crashed(data: bytes) -> bytes:
+    """Return a segment as a crash leaves it: with all of its reserved space."""
+    data = bytes(data)
+    return data.ljust(decode_header(data, SEGMENT, "").reserved, b"\0")
+
+
+@pytest.mark.parametrize("crashed", [False, True], ids=["closed", "crashed"])
+def test_a_segment_that_was_cut_short_is_refused(tmp_path, sealed, crashed) -> None:
+    path, ends = three_groups(tmp_path, sealed)
+    whole = as_crashed(path.read_bytes()) if crashed else path.read_bytes()
+    for size in (*range(0, ends[2], 7), *ends, *(end + TRAILER_BYTES for end in ends[:2])):
+        path.write_bytes(whole[:size])
+        stops(tmp_path, DamagedRecords, sealed=sealed)
+
+
+def test_a_closed_segment_whose_end_became_zeros_is_refused(tmp_path, sealed) -> None:
+    path, ends = three_groups(tmp_path, sealed)
+    whole = path.read_bytes()
+    for size in (ends[0], ends[1], ends[2] - 5):
+        path.write_bytes(whole[:size].ljust(len(whole), b"\0"))
+        assert "its end is missing" in str(stops(tmp_path, DamagedRecords, sealed=sealed))
+
+
+def test_a_group_larger_than_a_segment_cannot_be_cut_unnoticed(tmp_path, sealed) -> None:
+    log = Log(tmp_path, sealed=sealed, segment_bytes=1024)
+    log.put(batch(entry(1, 1, b"x" * 5000), term=1))
+    log.close()
+    path = next((tmp_path / "raft").glob("*.wal"))
+    path.write_bytes(path.read_bytes()[:3000])
+    stops(tmp_path, DamagedRecords, sealed=sealed, segment_bytes=1024)
+
+
+def test_a_segment_of_an_older_version_that_ends_within_a_record(tmp_path, sealed) -> None:
+    path, ends = three_groups(tmp_path, sealed)
+    whole = path.read_bytes()
+    header = attrs.evolve(decode_header(whole, SEGMENT, ""), reserved=0)
+    older = header.encode() + whole[HEADER_BYTES : ends[2]]
+    path.write_bytes(older)
+    assert Log(tmp_path, sealed=sealed).recovered.entries == entries(1, 9)
+    path.write_bytes(older[: ends[1] + 40].ljust(64 * 1024, b"\0"))
+    assert Log(tmp_path, sealed=sealed).recovered.entries == entries(1, 6)
+    path.write_bytes(older[: ends[1] + 40])
+    stops(tmp_path, DamagedRecords, sealed=sealed)
+
+
 def test_every_cut_of_the_last_group_is_a_torn_tail(tmp_path, sealed) -> None:
     path, ends = three_groups(tmp_path, sealed)
     whole = path.read_bytes()
     for size in range(ends[1] + 1, ends[2]):
-        path.write_bytes(whole[:size] + bytes(50 if size % 2 else 0))
+        path.write_bytes(as_crashed(whole[:size]))
         before = fingerprint(tmp_path)
         log = Log(tmp_path, sealed=sealed)
         assert log.recovered.entries == entries(1, 6), size
@@ -67,11 +113,11 @@ def test_every_cut_of_the_last_group_is_a_torn_tail(tmp_path, sealed) -> None:
 
 def test_the_log_goes_on_after_a_torn_tail(tmp_path, sealed) -> None:
     path, ends = three_groups(tmp_path, sealed)
-    os.truncate(path, ends[2] - 5)
+    path.write_bytes(as_crashed(path.read_bytes()[: ends[2] - 5]))
     log = Log(tmp_path, sealed=sealed)
     log.put(batch(*entries(7, 8, 9), term=9))
     log.close()
-    assert path.stat().st_size == ends[1]
+    assert path.stat().st_size == ends[1] + TRAILER_BYTES
     log = Log(tmp_path, sealed=sealed)
     assert log.recovered.entries == entries(1, 6) + entries(7, 8, 9)
     assert log.recovered.notes == ()
@@ -95,6 +141,8 @@ def test_a_flipped_bit_in_the_last_group_never_brings_other_entries(tmp_path, se
         flipped = bytearray(whole)
         flipped[place] ^= 0x01
         path.write_bytes(flipped)
+        stops(tmp_path, DamagedRecords, sealed=sealed)
+        path.write_bytes(as_crashed(flipped))
         log = Log(tmp_path, sealed=sealed)
         assert log.recovered.entries == entries(1, 6), place
         log.close()

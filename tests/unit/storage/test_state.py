@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
 from storage_helpers import Answers
 
 from pyswarm.env import Rng
 from pyswarm.secretstore import UnlockKey
-from pyswarm.storage import DiskThread, KeyRing, StateFile, statefile as module
+from pyswarm.storage import DamagedRecords, DiskThread, KeyRing, StateFile, statefile as module
 from pyswarm.storage.files import SystemFiles
 from pyswarm.storage.memory import MemoryState
 
@@ -41,6 +42,19 @@ def test_saved_names_come_back(tmp_path) -> None:
         ("a", b"3"),
         ("tasks/1", b"one"),
     ]
+
+
+def test_a_journal_that_was_cut_short_is_refused(tmp_path) -> None:
+    state = opened(tmp_path)
+    for number in range(3):
+        assert state.write([{"node": b"%d" % number}]) is None
+    state.close_blocking()
+    whole = (tmp_path / "state").read_bytes()
+    assert opened(tmp_path).load("node") == b"2"
+    for size in range(len(whole)):
+        (tmp_path / "state").write_bytes(whole[:size])
+        with pytest.raises(DamagedRecords):
+            opened(tmp_path)
 
 
 def test_nothing_is_written_by_opening(tmp_path) -> None:
@@ -115,9 +129,9 @@ def test_entropy_is_asked_for_each_file(tmp_path) -> None:
     ring = KeyRing.create(tmp_path / "keys", SystemFiles(), entropy=Rng(1).bytes)
     state = StateFile(tmp_path / "state", ring, DiskThread())
     assert state.write([{"a": b"same" * 50}]) is None
-    first = (tmp_path / "state").read_bytes()
+    first = (tmp_path / "state").read_bytes()[: state._offset]
     state.rewrite()
-    second = (tmp_path / "state").read_bytes()
+    second = (tmp_path / "state").read_bytes()[: state._offset]
     state.close_blocking()
     assert len(first) == len(second)
     same = sum(a == b for a, b in zip(first[280:], second[280:], strict=True))
