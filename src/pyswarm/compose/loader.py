@@ -19,6 +19,7 @@ from pyswarm.compose.stack import External, Kind, Stack
 from pyswarm.compose.writer import one_file
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.references import named, references
+from pyswarm.model.serializable import Json
 from pyswarm.model.specs import ServiceSpec
 
 SOURCES = ("file", "content", "environment", "driver")
@@ -68,7 +69,7 @@ def _apply(rules: Rules, stack: Stack, found: Files) -> None:
 
 def merge_files(
     files: Sequence[str], *, env: Mapping[str, str], read: Read, folder: str = ""
-) -> dict[str, Any]:
+) -> dict[str, Json]:
     """Return the files as one: plain data, of which :func:`load_stack` makes the same stack.
 
     Variables are replaced and paths are absolute. Arguments and errors are those of

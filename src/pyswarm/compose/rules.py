@@ -16,7 +16,7 @@ from pyswarm.compose.specs import Origin
 from pyswarm.compose.stack import Kind, Stack
 from pyswarm.document import SequenceNode
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.specs import ServiceSpec
+from pyswarm.model.specs import ConfigSpec, SecretSpec, ServiceSpec
 from pyswarm.model.states import PublishMode
 
 CONSTRAINTS = ("deploy", "placement", "constraints")
@@ -44,7 +44,7 @@ class Rules:
 
     constraint: Callable[[str], object]
     service: Callable[[ServiceSpec], Iterable[tuple[str, InvalidArgument]]]
-    payload: Callable[[Kind, Any, bytes | None], object]
+    payload: Callable[[Kind, SecretSpec | ConfigSpec, bytes | None], object]
 
 
 def check_stack(stack: Stack, rules: Rules) -> None:

@@ -7,12 +7,13 @@ the docker CLI, so that each of the two can manage a stack that the other deploy
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Literal
+from typing import Literal
 
 import attrs
 
 from pyswarm.document import Place
 from pyswarm.model.labels import NAMESPACE as NAMESPACE, FrozenDict
+from pyswarm.model.serializable import Json
 from pyswarm.model.specs import ConfigSpec, NetworkSpec, SecretSpec, ServiceSpec
 
 IMAGE = "com.docker.stack.image"  # the label of a service that holds its image as the file has it
@@ -67,7 +68,7 @@ class ExportedStack:
     """A stack file as plain data, and what a person has to add."""
 
     name: str
-    data: Mapping[str, Any]
+    data: Mapping[str, Json]
     files: Mapping[str, bytes] = attrs.field(default=FrozenDict(), repr=False)
     """The contents of configs that are not text, by the paths that ``data`` has for them."""
     by_hand: tuple[str, ...] = ()

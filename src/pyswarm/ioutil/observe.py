@@ -28,7 +28,7 @@ _LEVELS = {
 class Observer(Protocol):
     """Receives events for metrics or traces. Runs in the node's loop, so it must not wait."""
 
-    def event(self, name: str, fields: Mapping[str, Any]) -> None:
+    def event(self, name: str, fields: Mapping[str, object]) -> None:
         """Receive an event (the names are in docs/logging.md)."""
         ...
 
@@ -50,7 +50,7 @@ class SafeObserver:
         self._node = node
         self._has_failed = False
 
-    def event(self, name: str, fields: Mapping[str, Any]) -> None:
+    def event(self, name: str, fields: Mapping[str, object]) -> None:
         self._tell("event", name, fields)
 
     def count(self, name: str, value: float = 1.0) -> None:
@@ -75,7 +75,7 @@ class Counters:
     def __init__(self) -> None:
         self.values: dict[str, float] = {}
 
-    def event(self, name: str, fields: Mapping[str, Any]) -> None:
+    def event(self, name: str, fields: Mapping[str, object]) -> None:
         self.count(f"events.{name}")
 
     def count(self, name: str, value: float = 1.0) -> None:

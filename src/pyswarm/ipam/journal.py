@@ -31,7 +31,7 @@ class Journal:
         self._recording = True
         return len(self._undos)
 
-    def note(self, undo: Undo, *args: Any) -> None:
+    def note(self, undo: Undo, *args: object) -> None:
         """Record that ``undo(*args)`` undoes a change just made. Callers may add their own."""
         if self._recording:
             self._undos.append((undo, args))

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import attrs
 
 from pyswarm.errors import InvalidArgument
+from pyswarm.model.serializable import Json
 from pyswarm.model.value import WrongKindError, converter as content_converter
 
 if TYPE_CHECKING:
@@ -30,7 +31,7 @@ T = TypeVar("T")
 FORMAT = 1  # the version of the dict form
 
 
-def to_dict(value: Any) -> dict[str, Any]:
+def to_dict(value: object) -> dict[str, Json]:
     """Convert any value of the model to a dict."""
     data: dict[str, Any] = _converter().unstructure(value)
     if "format" in data:  # the value has a field of that name: rename it
@@ -38,7 +39,7 @@ def to_dict(value: Any) -> dict[str, Any]:
     return {"format": FORMAT, **data}
 
 
-def from_dict(cls: type[T], data: Mapping[str, Any]) -> T:
+def from_dict(cls: type[T], data: Mapping[str, object]) -> T:
     """Convert a dict to a value of class ``cls``. A missing ``format`` means the current one.
 
     Raises:

@@ -36,7 +36,7 @@ def stamped(value: T, version: int, created_at: float, updated_at: float) -> T:
     return made
 
 
-def replace(value: T, **changes: Any) -> T:
+def replace(value: T, **changes: object) -> T:
     """Return a copy of ``value`` with some fields changed.
 
     :data:`HOT_CLASSES` are copied without validation. Other classes run their constructor, which

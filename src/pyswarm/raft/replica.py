@@ -19,7 +19,6 @@ batches that it returns, and reports what is on disk::
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
 from pyswarm.env import Rng
 from pyswarm.errors import ResourceExhausted, Unavailable
@@ -315,7 +314,7 @@ class Replica:
         self.is_idle = False
         leadership.transfer_leadership(self._s, to)
 
-    def read_index(self, ctx: Any) -> None:
+    def read_index(self, ctx: object) -> None:
         """Ask for the index at which a read is linearizable; ``ctx`` comes back in ``Ready.reads``
         once that index is applied here, or in ``Ready.aborted_reads``.
 

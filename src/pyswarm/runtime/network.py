@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
-from typing import Any, Protocol
+from typing import Protocol
 
 from pyswarm.errors import AlreadyExists, InvalidArgument
 from pyswarm.model import Identity
 from pyswarm.node import SessionBroken
 
-Receive = Callable[[Identity | None, str, Any], None]
+Receive = Callable[[Identity | None, str, object], None]
 """``receive(sender's identity, sender's address, message)``; called in any thread."""
 
 OnBroken = Callable[[SessionBroken], None]
@@ -30,7 +30,7 @@ class Endpoint(Protocol):
         """The address at which others reach this node."""
         ...
 
-    def send(self, addr: str, message: Any, node_id: str = "") -> bool:
+    def send(self, addr: str, message: object, node_id: str = "") -> bool:
         """Hand ``message`` to the network; return False if no node is at ``addr``. With a
         ``node_id`` only that node gets it, even if another one listens at ``addr``."""
         ...
@@ -108,7 +108,7 @@ class MemoryNetwork:
         """Undo every cut."""
         self._cuts.clear()
 
-    def deliver(self, sender: MemoryEndpoint, addr: str, message: Any) -> bool:
+    def deliver(self, sender: MemoryEndpoint, addr: str, message: object) -> bool:
         """Deliver a message to the endpoint that listens at ``addr``."""
         if (sender.addr, addr) in self._cuts:
             return True
@@ -147,7 +147,7 @@ class MemoryEndpoint:
         """The address at which others reach this node."""
         return self._addr
 
-    def send(self, addr: str, message: Any, node_id: str = "") -> bool:
+    def send(self, addr: str, message: object, node_id: str = "") -> bool:
         """Deliver ``message``; return False if no node listens at ``addr``."""
         return self._network.deliver(self, addr, message)
 

@@ -39,6 +39,7 @@ from pyswarm.model.parse import (
     parse_preference,
 )
 from pyswarm.model.resources import GenericResource, Platform, Resources
+from pyswarm.model.serializable import Json, to_json
 from pyswarm.model.specs import (
     MODE_WORDS,
     Mount,
@@ -231,10 +232,10 @@ class PlanInput:
         )
 
 
-def plan_to_dict(plan: Plan) -> dict[str, Any]:
+def plan_to_dict(plan: Plan) -> dict[str, Json]:
     """Convert a plan to plain data: ``counts`` by service and node, ``pending`` and ``lost``."""
     return {
-        "counts": {service: plan.counts(service) for service in plan.services},
+        "counts": {service: to_json(plan.counts(service)) for service in plan.services},
         "pending": [
             {"service": service, "count": count, "reason": reason}
             for service, count, reason in plan.pending_counts()
@@ -257,7 +258,7 @@ def networks_of(services: Iterable[ServiceSpec]) -> tuple[Network, ...]:
     return tuple(found.values())
 
 
-def parse_plan(data: Any, where: str = "plan") -> PlanInput:
+def parse_plan(data: object, where: str = "plan") -> PlanInput:
     """Parse a document; errors call it ``where``."""
     top = Place(data, where).fields(TOP_KEYS)
     nodes: dict[str, Node] = {}

@@ -22,7 +22,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property
-from typing import Any
+from typing import Any, Protocol, TypedDict, Unpack
 
 import attrs
 
@@ -42,22 +42,69 @@ from pyswarm.scheduler import STRATEGIES, Filter, NodeInfo, Plan, Strategy, pars
 from pyswarm.scheduler.explain import SHOWN_MAX, rejections_of
 from pyswarm.scheduler.planfile import networks_of
 
-Where = str | Iterable[str] | Mapping[str, Any]
+LabelValue = str | int | bool
+LabelValues = LabelValue | Iterable[LabelValue]
+Where = str | Iterable[str] | Mapping[str, LabelValues]
 """Nodes, by a name, names, or labels with the value (or one of the values) that each must have."""
 
 
-def node(name: str, **keys: Any) -> Node:
+class NodeKeys(TypedDict, total=False):
+    """The keywords of :func:`node`: the keys of a node in a plan file."""
+
+    id: str
+    labels: Mapping[str, LabelValue]
+    engine_labels: Mapping[str, LabelValue]
+    cpus: float | str
+    memory: int | str
+    availability: str
+    state: str
+    role: str
+    os: str
+    arch: str
+    addr: str
+    plugins: Sequence[str]
+    generic: Mapping[str, int | Sequence[str]]
+
+
+class ServiceKeys(TypedDict, total=False):
+    """The keywords of :func:`service`: the keys of a service in a plan file."""
+
+    replicas: int
+    mode: str
+    constraints: Sequence[str]
+    preferences: Sequence[str]
+    max_replicas_per_node: int
+    platforms: Sequence[str]
+    log_driver: str
+    volume_drivers: Sequence[str]
+    network_drivers: Sequence[str]
+    reserve_cpu: float | str
+    reserve_memory: int | str
+    generic: Mapping[str, int]
+    ports: Sequence[int | str]
+
+
+class HasPlacement(Protocol):
+    """The result of ``cluster.plan``."""
+
+    @property
+    def placement(self) -> Plan:
+        """The nodes for the tasks that would be created or moved."""
+        ...
+
+
+def node(name: str, **keys: Unpack[NodeKeys]) -> Node:
     """Return a node from plan file keys: ``node("a", cpus=4, memory="8g", labels={"rack": 1})``."""
     (made,) = parse_plan({"nodes": [{"name": name, **keys}]}, f"node {name!r}").nodes
     return made
 
 
-def nodes(count: int, name: str = "node", **keys: Any) -> tuple[Node, ...]:
+def nodes(count: int, name: str = "node", **keys: Unpack[NodeKeys]) -> tuple[Node, ...]:
     """Return ``count`` equal nodes: ``node-1``, ``node-2`` …"""
     return tuple(node(f"{name}-{number}", **keys) for number in range(1, count + 1))
 
 
-def service(name: str, **keys: Any) -> ServiceSpec:
+def service(name: str, **keys: Unpack[ServiceKeys]) -> ServiceSpec:
     """Return a service from plan file keys: ``service("web", replicas=6, reserve_cpu=0.5)``."""
     document = {"services": [{"name": name, **keys}]}
     (made,) = parse_plan(document, f"service {name!r}").services
@@ -110,19 +157,19 @@ class Fleet:
         kept = [task for task in self.existing if task.state is not TaskState.PENDING]
         return self._with(existing=[*kept, *placed])
 
-    def lose(self, *names: str, **labels: Any) -> Fleet:
+    def lose(self, *names: str, **labels: LabelValues) -> Fleet:
         """Take nodes down, by name or all with these labels; their tasks are lost."""
         return self._leave(names, labels, lambda one: replace(one, state=NodeState.DOWN))
 
-    def drain(self, *names: str, **labels: Any) -> Fleet:
+    def drain(self, *names: str, **labels: LabelValues) -> Fleet:
         """Drain nodes; their tasks stop and go elsewhere."""
         return self._leave(names, labels, _available(Availability.DRAIN))
 
-    def pause(self, *names: str, **labels: Any) -> Fleet:
+    def pause(self, *names: str, **labels: LabelValues) -> Fleet:
         """Pause nodes; they keep their tasks and get no new ones."""
         return self._change(names, labels, _available(Availability.PAUSE))
 
-    def restore(self, *names: str, **labels: Any) -> Fleet:
+    def restore(self, *names: str, **labels: LabelValues) -> Fleet:
         """Make nodes ready and active again; no task moves to them by itself."""
 
         def up(one: Node) -> Node:
@@ -151,7 +198,7 @@ class Fleet:
         fleet = self.settled().scale(name, limit)
         return sum(fleet.plan.counts(name).values())
 
-    def chosen(self, names: Sequence[str], labels: Mapping[str, Any]) -> list[str]:
+    def chosen(self, names: Sequence[str], labels: Mapping[str, LabelValues]) -> list[str]:
         """Return the names of nodes: those named, and those with all of these labels."""
         by_name = {one.hostname: one for one in self.nodes}
         for name in names:
@@ -163,7 +210,10 @@ class Fleet:
         return [*names, *(one.hostname for one in found if one.hostname not in names)]
 
     def _change(
-        self, names: Sequence[str], labels: Mapping[str, Any], change: Callable[[Node], Node]
+        self,
+        names: Sequence[str],
+        labels: Mapping[str, LabelValues],
+        change: Callable[[Node], Node],
     ) -> Fleet:
         if not names and not labels:
             raise InvalidArgument("which nodes?", hint='name them, or say a label: rack="1"')
@@ -172,7 +222,10 @@ class Fleet:
         return self._with(nodes=changed)
 
     def _leave(
-        self, names: Sequence[str], labels: Mapping[str, Any], change: Callable[[Node], Node]
+        self,
+        names: Sequence[str],
+        labels: Mapping[str, LabelValues],
+        change: Callable[[Node], Node],
     ) -> Fleet:
         fleet = self._change(names, labels, change)
         chosen = self.chosen(names, labels)
@@ -186,7 +239,7 @@ class Fleet:
 fleet = Fleet
 
 
-def document(data: Any, where: str = "document") -> Fleet:
+def document(data: object, where: str = "document") -> Fleet:
     """Return a fleet from a parsed plan file, with its existing tasks and strategy."""
     read = parse_plan(data, where)
     strategy = STRATEGIES[read.strategy]
@@ -197,7 +250,7 @@ def _available(availability: Availability) -> Callable[[Node], Node]:
     return lambda one: replace(one, spec=replace(one.spec, availability=availability))
 
 
-def _matches(one: Node, labels: Mapping[str, Any]) -> bool:
+def _matches(one: Node, labels: Mapping[str, LabelValues]) -> bool:
     for key, wanted in labels.items():
         values = [wanted] if isinstance(wanted, str | int) else list(wanted)
         if one.spec.labels.get(key, "") not in [_text(value) for value in values]:
@@ -222,7 +275,11 @@ def _show(where: Where) -> str:
 
 
 def assert_placed(
-    made: Plan | Fleet | Any, service: str, tasks: int | None = None, *, on: Where | None = None
+    made: Plan | Fleet | HasPlacement,
+    service: str,
+    tasks: int | None = None,
+    *,
+    on: Where | None = None,
 ) -> None:
     """Assert that tasks of ``service`` are placed: ``tasks`` of them, or all wanted ones.
 
@@ -250,7 +307,7 @@ def assert_placed(
 
 
 def assert_pending(
-    made: Plan | Fleet | Any, service: str, tasks: int | None = None, *, because: str = ""
+    made: Plan | Fleet | HasPlacement, service: str, tasks: int | None = None, *, because: str = ""
 ) -> None:
     """Assert that tasks of ``service`` wait, with ``because`` in each reason."""
     __tracebackhide__ = True
@@ -265,7 +322,7 @@ def assert_pending(
 
 
 def assert_spread(
-    made: Plan | Fleet | Any, service: str, over: str = "", *, within: int = 1
+    made: Plan | Fleet | HasPlacement, service: str, over: str = "", *, within: int = 1
 ) -> None:
     """Assert that tasks of ``service`` are spread evenly over a label's values, or over nodes.
 
@@ -292,7 +349,7 @@ def assert_spread(
         _fail(answer, service, f"expected to be even over {unit} (within {within}), found {shown}")
 
 
-def plan_of(made: Plan | Fleet | Any) -> Plan:
+def plan_of(made: Plan | Fleet | HasPlacement) -> Plan:
     """Return a plan itself, or that of a fleet or of a swarm's what-if."""
     if isinstance(made, Plan):
         return made
