@@ -18,7 +18,7 @@ from pyswarm.runtime.tls import Credentials
 
 NOW = time.time()
 ROOT = RootCA.create(NOW)
-LARGE = bytes(range(256)) * 8192  # 2 MiB: more than any buffer between the two
+LARGE = bytes(range(256)) * 32768  # 8 MiB: twice the largest send buffer that Linux grants
 
 
 def credentials(root: RootCA = ROOT) -> Credentials:
