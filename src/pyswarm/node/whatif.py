@@ -204,10 +204,10 @@ def what_if(
     Raises the errors that the same requests would raise: ``NotFound``, ``InvalidArgument`` …
     """
     tx = store.fork(max(now, store.stamp))
-    reconcilers = Reconcilers(
-        (rebuild(cls, store, tx.now, make_scheduler), rng.child(cls.__name__))
-        for cls in RECONCILERS
-    )
+    reconcilers = Reconcilers(set_aside={one.id: None for one in store.services() if one.set_aside})
+    for cls in RECONCILERS:
+        view = reconcilers.view_for(cls, store, tx.now)
+        reconcilers.add(rebuild(cls, view, tx.now, make_scheduler), rng.child(cls.__name__))
     listed = [changes] if isinstance(changes, str) or not isinstance(changes, Sequence) else changes
     context = Context.beside(reconcilers, rng)
     if not is_own:
