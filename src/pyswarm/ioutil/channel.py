@@ -16,6 +16,8 @@ from contextlib import suppress
 
 import trio
 
+from pyswarm.ioutil import fork
+
 READ_BYTES = 64 * 1024
 """The size of the read buffer, which is reused: a new one would cost as much as waking up."""
 RECORD_BYTES = 16 * 1024  # the largest TLS record (RFC 8446, 5.1)
@@ -49,7 +51,9 @@ class Channel:
         if context is not None:
             self.tls = context.wrap_bio(self.incoming, self.outgoing, server, server_hostname)
         taken = stream.socket
-        self.sock: socket.socket = socket.fromfd(taken.fileno(), taken.family, taken.type)
+        self.sock: socket.socket = fork.close_on_fork(
+            socket.fromfd(taken.fileno(), taken.family, taken.type)
+        )
         self.sock.setblocking(False)
         taken.close()
 

@@ -14,14 +14,23 @@ from __future__ import annotations
 import os
 import socket
 from contextlib import suppress
-from typing import TypeVar
+from typing import Protocol, TypeVar
 from weakref import WeakSet
 
 from pyswarm.errors import FailedPrecondition
 
-D = TypeVar("D", int, socket.socket)
 
-_sockets: WeakSet[socket.socket] = WeakSet()
+class Socket(Protocol):
+    """A socket of the standard library or of trio."""
+
+    def fileno(self) -> int:
+        """Return the descriptor, or -1 if the socket is closed."""
+        ...
+
+
+D = TypeVar("D", bound=int | Socket)
+
+_sockets: WeakSet[Socket] = WeakSet()
 _files: dict[int, os.stat_result] = {}
 
 

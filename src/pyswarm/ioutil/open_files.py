@@ -1,37 +1,78 @@
 """The limit on this process's open files, which include its connections.
 
-The system has a soft limit, which is in force, and a hard one, up to which a process may raise it.
-The soft one is low everywhere, for the sake of programs that use ``select``. A node that forwards
-connections raises it; its tasks get the former one.
+The soft limit is the one in force, and a process may raise it up to the hard limit. The soft limit
+is low by default, for the sake of programs that use ``select``. A node raises it while it forwards
+connections. Its tasks, and processes that the host program forks, get the original limit, and so
+does the host program when its last such node has stopped.
 """
 
 from __future__ import annotations
 
+import os
 import resource
 import sys
+import threading
 from contextlib import suppress
 
 LIMIT = resource.RLIMIT_NOFILE
 OPEN_MAX = 10_240  # macOS allows so many where its hard limit is "unlimited", see setrlimit(2)
 
-_former: list[tuple[int, int]] = []  # the limits from before they were raised
+
+class _Raise:
+    """The state of the limit, which all nodes of the process share."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.users = 0
+        self.original: tuple[int, int] | None = None
+        self.raised: tuple[int, int] | None = None
+
+    def undo(self) -> None:
+        """Restore the original limit, unless the host program has set another one since."""
+        if self.original is not None and resource.getrlimit(LIMIT) == self.raised:
+            with suppress(OSError, ValueError):
+                resource.setrlimit(LIMIT, self.original)
+        self.original = self.raised = None
+
+
+_state = _Raise()
 
 
 def raise_limit() -> int:
-    """Raise the soft limit to the hard one, if the system lets it, and return the limit now in
-    force."""
-    soft, hard = resource.getrlimit(LIMIT)
-    wanted = max(soft, min(hard, OPEN_MAX)) if sys.platform == "darwin" else hard
-    if soft != wanted:
-        with suppress(OSError, ValueError):
-            resource.setrlimit(LIMIT, (wanted, hard))
-            _former.append((soft, hard))
+    """Raise the soft limit to the hard one, if the system allows it, until :func:`release_limit`.
+    Return the limit that is now in force."""
+    with _state.lock:
+        _state.users += 1
+        soft, hard = resource.getrlimit(LIMIT)
+        wanted = max(soft, min(hard, OPEN_MAX)) if sys.platform == "darwin" else hard
+        if soft != wanted:
+            with suppress(OSError, ValueError):
+                resource.setrlimit(LIMIT, (wanted, hard))
+                _state.original, _state.raised = (soft, hard), (wanted, hard)
     soft = resource.getrlimit(LIMIT)[0]
     return sys.maxsize if soft == resource.RLIM_INFINITY else soft
 
 
+def release_limit() -> None:
+    """Undo one :func:`raise_limit`. The last call restores the original limit."""
+    with _state.lock:
+        _state.users = max(0, _state.users - 1)
+        if not _state.users:
+            _state.undo()
+
+
 def restore_limit(pid: int) -> None:
-    """Give a child process the limits from before they were raised (Linux only)."""
-    if _former and hasattr(resource, "prlimit"):
+    """Give a child process the original limit (Linux only)."""
+    original = _state.original
+    if original is not None and hasattr(resource, "prlimit"):
         with suppress(OSError):
-            resource.prlimit(pid, LIMIT, _former[0])
+            resource.prlimit(pid, LIMIT, original)
+
+
+def _restore_in_child() -> None:
+    global _state
+    _state.undo()
+    _state = _Raise()  # another thread may have held the lock
+
+
+os.register_at_fork(after_in_child=_restore_in_child)

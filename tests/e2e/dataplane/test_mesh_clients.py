@@ -18,7 +18,6 @@ from pyswarm import Cluster, TlsNetwork
 from pyswarm.agent import TaskContext
 from pyswarm.dataplane.mesh import loop, relay, tcp_proxy, tunnels
 from pyswarm.executors import CallableExecutor, ProcessExecutor
-from pyswarm.ioutil import open_files
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
 from pyswarm.testing.executors import Bench, ShellBehaviours
 from swarms import free_ports, until
@@ -179,10 +178,7 @@ async def test_what_the_system_takes_for_a_slow_reader_is_limited(
             assert max(taken) < 1024 * 1024
 
 
-async def test_a_node_that_forwards_may_have_more_open_files_than_its_tasks(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(open_files, "_former", [])
+async def test_a_node_that_forwards_may_have_more_open_files_than_its_tasks() -> None:
     former = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (former[1] - 1, former[1]))
     try:
@@ -192,6 +188,7 @@ async def test_a_node_that_forwards_may_have_more_open_files_than_its_tasks(
                 shell = ShellBehaviours()
                 [limit] = await Bench(executor, shell).run(shell.shell("ulimit -Sn"))
                 assert int(limit) == former[1] - 1
+        assert resource.getrlimit(resource.RLIMIT_NOFILE) == (former[1] - 1, former[1])
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, former)
 

@@ -17,6 +17,7 @@ import trio
 from pyswarm.dataplane.dns import messages
 from pyswarm.dataplane.dns.forwarder import Forwarder, read_message
 from pyswarm.dataplane.dns.messages import TCP_BYTES_MAX, Question, Refusal
+from pyswarm.ioutil import fork
 from pyswarm.network import Answer, Asker, Names, answer as answer_of
 
 FORWARDED_MAX = 64  # questions of one asker that are forwarded at once; each takes a socket
@@ -89,7 +90,7 @@ class NameServer:
         desk = _Desk(asker, forwarder or self._forwarder)
         async with trio.open_nursery() as nursery:
             for sock in sockets:
-                sock.setblocking(False)
+                fork.close_on_fork(sock).setblocking(False)
                 serve = self._datagrams if sock.type == socket.SOCK_DGRAM else self._clients
                 nursery.start_soon(serve, desk, trio.socket.from_stdlib_socket(sock))
 

@@ -20,7 +20,7 @@ from itertools import count
 from typing import Any
 
 from pyswarm.dataplane.mesh.pipe import Pipe
-from pyswarm.ioutil.open_files import raise_limit
+from pyswarm.ioutil.open_files import raise_limit, release_limit
 
 logger: logging.Logger = logging.getLogger("pyswarm.mesh")
 
@@ -92,6 +92,7 @@ class PollLoop:
         self.post(self._end)
         self._thread.join()
         os.close(self._write_fd)
+        release_limit()
 
     # -- in the thread
 

@@ -9,6 +9,7 @@ from contextlib import suppress
 
 from pyswarm.dataplane.mesh.loop import OUT, PollLoop
 from pyswarm.dataplane.rootless.node_networks import YARD
+from pyswarm.ioutil import fork
 
 CONNECT_S = 3.0  # how long one task may take to accept a connection
 _IN_PROGRESS = (0, errno.EINPROGRESS, errno.EWOULDBLOCK, errno.EINTR)
@@ -34,7 +35,8 @@ def open_socket(loop: PollLoop, host: str, kind: int) -> tuple[socket.socket, st
     """Return a socket for ``host``, and the address by which the kernel knows that host."""
     if host.endswith(YARD):
         return loop.open_in_yard(kind), host.removesuffix(YARD)
-    return socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, kind), host
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    return fork.close_on_fork(socket.socket(family, kind)), host
 
 
 def open_port(loop: PollLoop, hosts: Iterable[str], port: int, kind: int) -> list[socket.socket]:

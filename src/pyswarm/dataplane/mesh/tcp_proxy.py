@@ -20,6 +20,7 @@ from pyswarm.dataplane.mesh.relay import SWEEP_S, Relay, Side
 from pyswarm.dataplane.mesh.sockets import Place, connect, open_port, send_at_once
 from pyswarm.dataplane.mesh.tunnel import Answered, Question, Stream
 from pyswarm.env import Rng, system_entropy
+from pyswarm.ioutil import fork
 from pyswarm.network import Balancer, Forward, Port, Target
 from pyswarm.network.proxy_protocol import proxy_header
 
@@ -214,7 +215,7 @@ class TcpProxy:
                 if error.errno in _NO_ROOM:
                     self._pause(listener, error.strerror or str(error), ROOM)
                 return
-            client.setblocking(False)
+            fork.close_on_fork(client).setblocking(False)
             call = Call(self, client)
             self.calls[call] = None
             call.begin()

@@ -20,6 +20,7 @@ from pyroute2.netlink.exceptions import NetlinkDumpInterrupted, NetlinkError
 from pyswarm.dataplane.overlay import filters, namespaces, tunnels
 from pyswarm.dataplane.overlay.flows import forget_flows
 from pyswarm.dataplane.overlay.pings import Pings
+from pyswarm.ioutil import fork
 from pyswarm.network.overlay import Balance, Neighbour, OwnAddress, Peer, Rule, Segment, Tunnels
 
 VXLAN_BYTES = 50, 70
@@ -88,6 +89,7 @@ class Fabric:
         self._indexes: dict[str, int] = {}
         self._mtus: dict[str, int] = {}
         self._ports = 0
+        namespaces.close_sockets_on_fork(self.namespace)
 
     def close(self) -> None:
         """Release the namespace: the kernel removes everything in it."""
@@ -97,8 +99,8 @@ class Fabric:
         self.links.close()
         self._on_host.close()
         namespaces.enter(self.host)
-        os.close(self.namespace)
-        os.close(self.host)
+        fork.close(self.namespace)
+        fork.close(self.host)
 
     def apply(self, gone: Sequence[Rule], new: Sequence[Rule]) -> None:
         """Apply a difference between rules; see :func:`pyswarm.network.difference`. After an error
@@ -171,6 +173,7 @@ class Fabric:
                     mtu = self._host_mtu(self._on_host, rule.host) - tunnels.BYTES[":" in rule.host]
                     places = self.links, self._on_host, self.namespace
                     self._tunnels = tunnels.WireGuardInterface(rule, self._key, *places, mtu)
+                    namespaces.close_sockets_on_fork(self.namespace)
                 self._tunnels.share(rule.secret)
             case Peer():
                 if self._tunnels is not None:

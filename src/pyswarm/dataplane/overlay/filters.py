@@ -121,12 +121,17 @@ def apply(script: str) -> None:
         _nft("-f", "-", script=script)
 
 
+def tables() -> list[str]:
+    """Return the names of the IPv4 tables in the calling thread's namespace."""
+    return [line.split()[-1] for line in _nft("list", "tables", "ip").splitlines()]
+
+
 def sweep() -> None:
     """Remove the tables that ended nodes left in the calling thread's namespace. A node's link has
     the same name as its table, and disappears with the node, even if the node is killed."""
-    tables = [line.split()[-1] for line in _nft("list", "tables", "ip").splitlines()]
+    found = tables()
     links = [name for _, name in socket.if_nameindex()]
-    for name in tables:
+    for name in found:
         if name.startswith(NAME) and name not in links:
             with suppress(OSError):  # another node may remove it at the same time
                 apply(f"delete table ip {name}")

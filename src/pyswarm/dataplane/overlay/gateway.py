@@ -17,7 +17,7 @@ from zlib import crc32
 
 from pyroute2 import IPRoute
 
-from pyswarm.dataplane.overlay import filters, namespaces
+from pyswarm.dataplane.overlay import filters, forwarding, namespaces
 from pyswarm.dataplane.overlay.fabric import Fabric, Plug, whole
 from pyswarm.ipam import Subnet
 from pyswarm.network.overlay import mac_of
@@ -26,8 +26,6 @@ BRIDGE, UPLINK = "gateway", "uplink"
 
 RANGE, PREFIX = ip_network("172.16.0.0/12"), 20
 """The range from which container engines take their networks; they too look for a free subnet."""
-
-FORWARDING = "ipv4/ip_forward"
 
 
 class Gateway:
@@ -47,7 +45,7 @@ class Gateway:
             links.addr("add", index=index, address=self._subnet.gateway, prefixlen=PREFIX)
             links.link("set", index=index, state="up")
             filters.apply(filters.gateway(self.name, self._subnet.cidr))
-            _allow_forwarding()
+            forwarding.enable()
         fabric.adopt(UPLINK, BRIDGE)
 
     def plug(self, name: str, address: str, *, leads_out: bool, more: Iterable[str] = ()) -> Plug:
@@ -73,11 +71,12 @@ class Gateway:
             self._left_out.update(dict.fromkeys(new))
 
     def close(self) -> None:
-        """Remove the link and the table from the host."""
+        """Remove the link and the table from the host, and restore its forwarding setting."""
         with namespaces.inside(self._fabric.host), IPRoute() as links:
             for index in links.link_lookup(ifname=self.name):
                 links.link("del", index=index)
             filters.sweep()
+            forwarding.restore()
 
 
 def free_subnet(used: Iterable[IPv4Network], first: int) -> IPv4Network:
@@ -100,12 +99,3 @@ def _used(links: IPRoute) -> list[IPv4Network]:
         if (to := route.get("dst")) and route.get("dst_len"):
             found.append(IPv4Network(f"{to}/{route['dst_len']}", strict=False))
     return found
-
-
-def _allow_forwarding() -> None:
-    """Enable IP forwarding on the host. It stays enabled, since other programs, such as container
-    engines, may rely on it."""
-    with open(f"/proc/sys/net/{FORWARDING}", encoding="ascii") as file:
-        is_on = file.read().strip() == "1"
-    if not is_on:
-        namespaces.set_sysctls({FORWARDING: "1"})

@@ -13,6 +13,7 @@ from pyswarm.dataplane.overlay import namespaces
 from pyswarm.dataplane.overlay.fabric import Fabric, Plug
 from pyswarm.dataplane.overlay.gateway import Gateway
 from pyswarm.dataplane.overlay.pings import Pings
+from pyswarm.ioutil import fork
 from pyswarm.network.overlay import Rule, Segment, Tunnels
 
 P = ParamSpec("P")
@@ -79,7 +80,7 @@ class Kernel:
         """
         plugs = list(plugs)
         address = self._gateway.lease()
-        own = os.dup(namespace) if namespace is not None else namespaces.new()
+        own = namespaces.new() if namespace is None else fork.close_on_fork(os.dup(namespace))
         try:
             name = f"eth{len(plugs)}"
             last = self._gateway.plug(name, address, leads_out=leads_out, more=other)

@@ -30,6 +30,7 @@ def lacks_wireguard() -> bool:
     header = struct.pack("=IHHII", 16 + len(body), FAMILY_CONTROL, 1, 1, 0)
     try:
         with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, GENERIC) as kernel:
+            kernel.setblocking(True)  # whatever the default timeout
             kernel.send(header + body)
             answer = kernel.recv(4096)
     except OSError:

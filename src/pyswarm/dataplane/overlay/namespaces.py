@@ -6,18 +6,22 @@ removed after a node was killed.
 
 from __future__ import annotations
 
+import fcntl
 import os
+import stat
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 from pyswarm.executors.process import sandbox
+from pyswarm.ioutil import fork
 
 _OWN = "/proc/thread-self/ns/net"
+SIOCGSKNS = 0x894C  # the ioctl that returns a socket's namespace
 
 
 def current() -> int:
     """Return a descriptor of the calling thread's namespace."""
-    return os.open(_OWN, os.O_RDONLY | os.O_CLOEXEC)
+    return fork.close_on_fork(os.open(_OWN, os.O_RDONLY | os.O_CLOEXEC))
 
 
 def enter(namespace: int) -> None:
@@ -39,7 +43,7 @@ def inside(namespace: int) -> Iterator[None]:
         yield
     finally:
         enter(before)
-        os.close(before)
+        fork.close(before)
 
 
 def new() -> int:
@@ -50,7 +54,21 @@ def new() -> int:
         return current()
     finally:
         enter(before)
-        os.close(before)
+        fork.close(before)
+
+
+def close_sockets_on_fork(namespace: int) -> None:
+    """Keep the present sockets of ``namespace`` out of forked children, including those that
+    libraries opened. A single one would keep the namespace, its links and their ports alive."""
+    wanted = os.fstat(namespace)
+    for descriptor in map(int, os.listdir("/proc/self/fd")):
+        with suppress(OSError):  # another thread may close it
+            if stat.S_ISSOCK(os.fstat(descriptor).st_mode):
+                found = fcntl.ioctl(descriptor, SIOCGSKNS)
+                is_inside = os.path.samestat(os.fstat(found), wanted)
+                os.close(found)
+                if is_inside:
+                    fork.close_on_fork(descriptor)
 
 
 def set_sysctls(values: dict[str, str]) -> None:

@@ -23,6 +23,7 @@ import trio
 
 from pyswarm.docker.client.ssh import dial_ssh, ssh_command
 from pyswarm.errors import InvalidArgument, Unavailable
+from pyswarm.ioutil.paths import absolute_path, absolute_socket_path
 
 PLAIN_PORT, TLS_PORT = 2375, 2376  # Docker's defaults for an address without a port
 DOCKER = "docker"  # as an address: the one that the docker CLI would use
@@ -45,6 +46,11 @@ class EngineAddress:
             raise InvalidArgument(f"not an address of an engine: {self.text!r}")
         if parts.scheme == "ssh":
             ssh_command(parts)  # validates the address
+        if parts.scheme == "unix" and "://" not in self.text:
+            object.__setattr__(self, "text", absolute_socket_path(self.text, "the engine's socket"))
+        if self.certificates is not None:
+            directory = absolute_path(self.certificates, "certificates")
+            object.__setattr__(self, "certificates", directory)
 
     def __str__(self) -> str:
         return self.text
@@ -75,6 +81,7 @@ class EngineAddress:
             return None
         size = struct.calcsize("3i")
         with socket.socket(socket.AF_UNIX) as sock:
+            sock.setblocking(True)  # whatever the default timeout
             try:
                 sock.connect(self.socket)
                 peer = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size)

@@ -144,11 +144,13 @@ class TlsEndpoint:
         another certificate by now, or is no longer a member.
         """
         former: Credentials | None = getattr(self, "credentials", None)
+        self._server, self._client, self._for_traffic = (  # all or nothing: each opens a file
+            credentials.server_context(),
+            credentials.client_context(),
+            credentials.client_context(for_traffic=True),
+        )
         self.credentials = credentials
         self.identity: Identity = credentials.identity
-        self._server = credentials.server_context()
-        self._client = credentials.client_context()
-        self._for_traffic = credentials.client_context(for_traffic=True)
         if former is None:
             return
         is_renamed = former.identity != self.identity

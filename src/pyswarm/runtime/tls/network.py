@@ -13,7 +13,7 @@ from collections.abc import Callable
 import attrs
 
 from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
-from pyswarm.ioutil import addresses
+from pyswarm.ioutil import addresses, fork
 from pyswarm.model import Identity
 from pyswarm.runtime.network import Receive
 from pyswarm.runtime.tls.credentials import Credentials
@@ -68,7 +68,7 @@ class TlsNetwork:
 def open_listener(address: addresses.Address) -> socket.socket:
     """Return a socket that listens at the address."""
     family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
-    listener = socket.socket(family, socket.SOCK_STREAM)
+    listener = fork.close_on_fork(socket.socket(family, socket.SOCK_STREAM))
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind((address.host, address.port))
