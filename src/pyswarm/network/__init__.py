@@ -1,10 +1,10 @@
-"""Internal: forwarding rules and name resolution, derived only from what the leader tells a node.
+"""Internal: forwarding rules and name resolution, derived only from the leader's updates to a node.
 
-For published ports, ``view`` holds what the leader said, ``plane`` derives rules from it,
-``balancer`` chooses among the tasks behind a port, and ``proxyprotocol`` writes the header that
-tells a task its client's address. Sockets are in ``pyswarm.dataplane.mesh``. For the networks
-between tasks, ``networks`` holds what the leader said, ``names`` and ``answers`` resolve names, and
-``overlay`` derives rules for the kernel.
+For published ports, ``view`` stores the updates, ``plane`` derives rules from them, ``balancer``
+chooses among the tasks behind a port, and ``proxy_protocol`` writes the header that gives a task
+its client's address. The sockets are in :mod:`pyswarm.dataplane.mesh`. For overlay networks,
+``topology`` stores the updates, ``names`` and ``answers`` resolve names, and ``overlay`` derives
+rules for the kernel.
 """
 
 from pyswarm.network.answers import (

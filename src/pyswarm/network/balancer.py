@@ -1,6 +1,7 @@
 """Load balancing by least connections, with round robin among equals.
 
-A task that could not be reached rests: it gets a connection only if all others rest as well.
+An unreachable task enters a cooldown, during which it gets connections only if all other tasks are
+in a cooldown too.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ class Balancer:
         self._targets: dict[str, Target] = {}
         self._counts: dict[str, int] = {}
         """Includes former targets until their last connection has ended."""
-        self._resting: dict[str, float] = {}  # task → end of its rest
+        self._resting: dict[str, float] = {}  # task → end of its cooldown
         self.use(targets)
 
     def use(self, targets: Iterable[Target]) -> None:
@@ -70,7 +71,7 @@ class Balancer:
         self._resting[task_id] = until
 
     def ended(self, task_id: str) -> None:
-        """Count one connection less to this task: it has ended or could not be opened."""
+        """Record that a connection to this task has ended or could not be opened."""
         left = self._counts.get(task_id, 0) - 1
         if left > 0:
             self._counts[task_id] = left

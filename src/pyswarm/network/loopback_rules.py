@@ -34,9 +34,9 @@ def doors(
     """Return the rules for all subjects in ``view``, or for these alone; a subject without rules
     has an empty dict.
 
-    A ``zone`` means that the node's tasks have network namespaces. Those tasks use doors at the
+    A ``zone`` means that the node's tasks have network namespaces. Those tasks use listeners at the
     overlay addresses themselves, with ``zone`` appended. Other programs of the host reach the tasks
-    through doors at loopback addresses.
+    through listeners at loopback addresses.
     """
     wanted = view.subjects() if subjects is None else subjects
     return {one: _doors(view.networks.get(one[0]), node_id, one, zone) for one in wanted}
@@ -60,7 +60,7 @@ def _doors(
 
 
 def _inside(found: Mapping[Door, Forward], address: str, zone: str) -> dict[Door, Forward]:
-    """Return the same doors for tasks with network namespaces."""
+    """Return the same listeners for tasks with network namespaces."""
     return {Door(address + zone, door.port): rule for door, rule in found.items() if zone}
 
 

@@ -1,4 +1,4 @@
-"""An index of the names on the networks that a node was told of.
+"""An index of the names on the networks that a node knows.
 
 A service has its name and its aliases, a task its own name and aliases as long as it runs and is
 healthy. Letter case is ignored. :class:`Names` indexes a :class:`~pyswarm.network.NetworksView`,

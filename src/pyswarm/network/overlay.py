@@ -1,11 +1,11 @@
-"""Rules, as plain values, for the kernel of a node that carries its tasks' overlay networks.
+"""Rules, as plain values, for the kernel of a node with overlay networking.
 
 ``overlay_rules(view, node_id)`` is a pure function of what the node was told. The driver compares
 its result with the rules in force (:func:`difference`) and applies the changes, so no stale rule
-remains, and the order of the news does not matter.
+remains, and the order of the updates does not matter.
 
 Each network is a VXLAN segment. Nothing in it is flooded: each member on another node has an entry
-with its hardware address and the host behind which it is.
+with its hardware address and its host.
 
 Segments of encrypted networks run through WireGuard tunnels between the nodes; their entries name
 hosts by their addresses inside the tunnels.

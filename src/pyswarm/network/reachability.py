@@ -1,20 +1,20 @@
-"""Detection of the nodes that this one does not reach on its networks, by their answers to pings.
+"""Detects unreachable nodes on the overlay networks by pinging them.
 
 A node may be cut off from others while the leader still hears from it, and a node without a leader
-gets no news. So each node probes the others itself. Only several results in a row change a
-judgement, so that one lost packet moves no connection.
+gets no updates. So each node probes the others itself. Only several results in a row change a
+node's status, so that one lost packet moves no connection.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 
-TURNS = 3  # rounds in a row that must contradict a judgement before it changes
+TURNS = 3  # rounds in a row that must contradict a status before it changes
 ASKED_MAX = 200  # nodes probed in one round; the others follow in the next rounds
 
 
 class Reach:
-    """The judgement of each node from rounds of pings. A new node counts as reached."""
+    """The reachability of each node, from rounds of pings. A new node counts as reachable."""
 
     def __init__(self) -> None:
         self.lost: frozenset[str] = frozenset()  # nodes that are not reached

@@ -114,8 +114,8 @@ class NetworksView:
         return tuple(touched)
 
     def learn(self, news: Iterable[NetworkNews], *, full: bool = False) -> tuple[Subject, ...]:
-        """Apply the leader's news; return the subjects that changed. ``full``: networks without
-        news are gone."""
+        """Apply the leader's update; return the subjects that changed. ``full``: networks that it
+        omits are removed."""
         news = tuple(news)
         touched: dict[Subject, None] = {}
         if full:

@@ -1,4 +1,4 @@
-"""A node's view of the services with published ports and of their tasks, as the leader told it."""
+"""A node's view of the services with published ports and of their tasks, as the leader sent it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class TrafficView:
         return tuple(self._of_service.get(service_id, {}).values())
 
     def learn(self, news: Traffic) -> tuple[str, ...]:
-        """Apply the leader's news; return the ids of the services that changed."""
+        """Apply the leader's update; return the ids of the services that changed."""
         touched: dict[str, None] = {}
         if news.full:
             touched.update(dict.fromkeys([*self.frontends, *self._of_service]))

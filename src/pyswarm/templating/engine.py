@@ -45,9 +45,9 @@ class Program:
 def expand(text: str, data: object, *, functions: Mapping[str, Lookup] | None = None) -> str:
     """Expand a template: replace what is between ``{{`` and ``}}``, as Go's text/template does.
 
-    ``data`` is the value of ``.``: a mapping (of mappings, lists, texts, numbers, None) or a
-    :class:`Struct`. ``functions`` are additional functions of one text. A missing key is an error
-    (``missingkey=error``).
+    ``data`` is the value of ``.``: a mapping (of mappings, lists, strings, numbers, None) or a
+    :class:`Struct`. ``functions`` are additional functions that take one string. A missing key is
+    an error (``missingkey=error``).
 
     Raises:
         TemplateError: the template is malformed, refers to a missing key or field, or exceeds a

@@ -32,7 +32,7 @@ def number_of(value: object) -> int:
 
 
 def octets(value: str) -> bytes:
-    """Encode a text, since Go counts and indexes bytes."""
+    """Encode a string, since Go counts and indexes bytes."""
     return value.encode("utf-8", "surrogateescape")
 
 
@@ -123,7 +123,7 @@ def less(first: object, second: object) -> bool:
 
 
 def sprint(*values: object) -> str:
-    """Implement ``print``, which adds a space between two values if neither is a text."""
+    """Implement ``print``, which adds a space between two values if neither is a string."""
     parts: list[str] = []
     for number, value in enumerate(values):
         if number and not isinstance(value, str) and not isinstance(values[number - 1], str):

@@ -1,8 +1,9 @@
-"""Gates of the mesh at the loopback addresses that stand for overlay addresses on this host.
+"""Proxies at the loopback addresses that stand for overlay addresses on this host.
 
-A gate is open at each door (:mod:`pyswarm.network.loopback_rules`). It prevents programs of this
-host from binding the same port at all addresses. So before a task starts whose service is known to
-do that, the gates at its ports are closed for a moment, and the task binds them first.
+One proxy listens at each address and port that :mod:`pyswarm.network.loopback_rules` lists. It
+prevents programs of this host from binding the same port at all addresses. So before a task starts
+whose service is known to do that, the proxies at its ports are closed for a moment, and the task
+binds them first.
 """
 
 from __future__ import annotations
@@ -18,8 +19,8 @@ from pyswarm.network.topology import Subject
 
 
 class LoopbackProxies:
-    """Keeps a gate open for each door of ``view``. Methods with ``loop`` in their name are called
-    in the mesh's thread."""
+    """Runs the loopback proxies that ``view`` calls for. Methods with ``loop`` in their name are
+    called in the mesh's thread."""
 
     def __init__(
         self,
@@ -90,6 +91,6 @@ class LoopbackProxies:
                 gate.make_way()
 
     def end_in_loop(self) -> None:
-        """End all gates and their connections at once."""
+        """Close all proxies and their connections at once."""
         for gate in self._gates.values():
             gate.end()

@@ -8,10 +8,10 @@ TLS record, in one packet.
 
     stream (4 bytes)  kind (1)  length (3, big endian)  content
 
-The client's node opens a stream with a question (task, port, protocol, in msgpack) and receives yes
-or no. After a yes both ends forward data. For UDP each frame is a datagram.
+The client's node opens a stream with a request (task, port, protocol, in msgpack) which is accepted
+or rejected. Once it is accepted, both ends forward data. For UDP each frame is a datagram.
 
-Each stream has flow control: it sends only as much as the other end has given it *room* for, so a
+Each stream has flow control: it sends only as much as the other end's window allows, so a
 client that reads nothing delays no other. The window starts small and doubles while it is used up.
 """
 
@@ -330,7 +330,7 @@ class Stream(Side):
             self.tunnel.say(self.number, DATA, data)
 
     def gain(self, size: int) -> None:
-        """Enlarge the room by ``size`` bytes, and send waiting data."""
+        """Enlarge the window by ``size`` bytes, and send waiting data."""
         is_waited_for = not self.room
         self.room += size
         if self.rest:

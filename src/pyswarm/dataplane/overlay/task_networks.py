@@ -48,7 +48,7 @@ ASK_S = 1.0  # the interval between pings to other nodes
 
 
 def missing() -> str:
-    """Return what this host lacks to carry networks in its kernel, or "" if nothing."""
+    """Return what this host lacks for overlay networking in its kernel, or "" if nothing."""
     if sys.platform != "linux":
         return "networks of tasks need Linux"
     if not can_make_namespaces() or not effective() >> NAMES.index("NET_ADMIN") & 1:
@@ -113,7 +113,7 @@ class TaskNetworks:
         """Called with the subjects that have changed in the view."""
 
     def learn(self, said: NetworksChanged) -> None:
-        """Apply the leader's news to the view."""
+        """Apply the leader's update to the view."""
         self._touch(self._view.learn(said.news, full=said.full))
         if said.full:
             self._told = said.is_told

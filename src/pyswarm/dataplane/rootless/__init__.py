@@ -1,7 +1,7 @@
 """Internal: networks between tasks without privileges (Linux).
 
-``networks`` gives tasks their network namespaces, as :mod:`pyswarm.dataplane.overlay` does for
-root. They are in a user namespace (``space``), which a separate process keeps open (``keeper``).
+``node_networks`` gives tasks their network namespaces, as :mod:`pyswarm.dataplane.overlay` does for
+root. They are in a user namespace (``userns``), which a separate process keeps open (``keeper``).
 Traffic from other nodes and to virtual IPs passes through the mesh.
 """
 

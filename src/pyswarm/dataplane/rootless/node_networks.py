@@ -29,7 +29,7 @@ from pyswarm.network import NetworksView
 if TYPE_CHECKING:
     from pyswarm.dataplane.overlay.kernel import Kernel
 
-YARD = "%yard"  # appended to an address of the yard (see ``space``), not of the host
+YARD = "%yard"  # appended to an address of the router namespace (see ``userns``)
 
 
 def obstacle(executor: object) -> str:
@@ -141,9 +141,9 @@ class NodeNetworks(overlay.TaskNetworks):
             await self._thread.run(self.space.unplug, *known)
 
     def open_socket(self, kind: int) -> socket.socket:
-        """Open a socket in the yard, from any thread. Raises ``OSError``."""
+        """Open a socket in the router namespace, from any thread. Raises ``OSError``."""
         if self.space is None:
-            raise OSError("this node's tasks have no yard")
+            raise OSError("this node's tasks have no router namespace")
         return self.space.open_socket(kind)
 
     @property
