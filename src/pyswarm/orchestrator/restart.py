@@ -100,8 +100,8 @@ class Restarts:
         new: Task | None = change.new
         if self._held and new is not None:
             self._check.update(self._held.pop(new.service_id, ()))
-        if new is None and old is not None and old.state <= TaskState.READY:
-            for waiting in self._held.values():
+        if old is not None and old.desired_state is TaskState.READY:
+            for waiting in self._held.values():  # it is checked below if it still waits
                 waiting.pop(old.id, None)
         if new is None or has_stopped(new, tx):
             gone = change.id
