@@ -10,7 +10,7 @@ A status carries no time (``at`` is 0): the leader stamps it with cluster time.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from pyswarm.agent.reporter import Reporter
 from pyswarm.agent.session import Session
@@ -46,6 +46,7 @@ from pyswarm.model.session import (
     StatusRecorded,
     Trust,
 )
+from pyswarm.model.states import TaskState
 
 
 class Agent:
@@ -109,6 +110,10 @@ class Agent:
     def tasks(self) -> list[tuple[str, TaskStatus]]:
         """Return the tasks assigned to this node, as (id, local status)."""
         return self._worker.statuses()
+
+    def states_of(self, service_id: str) -> Iterator[TaskState]:
+        """Yield the local states of a service's tasks on this node."""
+        return self._worker.states_of(service_id)
 
     def payloads(self) -> tuple[tuple[str, str], ...]:
         """Return the secrets and configs that this node has now, as (kind, id)."""

@@ -12,7 +12,7 @@ started is prepared again.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
 import attrs
 
@@ -89,7 +89,9 @@ class Worker:
         self._report = report
         self._works = {id: Work(kept.task, kept.status, resumed=True) for id, kept in saved.items()}
         self._retries: list[tuple[float, str]] = [(0.0, id) for id in self._works]
+        self._by_service: dict[str, dict[str, Work]] = {}
         for id, work in self._works.items():
+            self._by_service.setdefault(work.task.service_id, {})[id] = work
             work.retry_at = 0.0
             report(id, work.status)
         self._stopping = False
@@ -101,6 +103,11 @@ class Worker:
     def statuses(self) -> list[tuple[str, TaskStatus]]:
         """Return the assigned tasks, as (id, status)."""
         return [(id, w.status) for id, w in self._works.items() if not w.removing]
+
+    def states_of(self, service_id: str) -> Iterator[TaskState]:
+        """Yield the states of a service's assigned tasks, newest first."""
+        works = self._by_service.get(service_id, {})
+        return (work.status.state for work in reversed(works.values()) if not work.removing)
 
     def task(self, task_id: str) -> Task | None:
         work = self._works.get(task_id)
@@ -227,6 +234,7 @@ class Worker:
             status = attrs.evolve(task.status, at=0.0)
             work = Work(task, status, resumed=task.state > TaskState.ASSIGNED)
             self._works[task.id] = work
+            self._by_service.setdefault(task.service_id, {})[task.id] = work
         elif work.removing:
             work.successor = task
             return
@@ -388,7 +396,10 @@ class Worker:
         if isinstance(answer.error, TemporaryFailure):
             self._retry_after(now, work, RETRY_SECONDS)
             return
-        del self._works[work.task.id]
+        service_id = work.task.service_id
+        del self._works[work.task.id], self._by_service[service_id][work.task.id]
+        if not self._by_service[service_id]:
+            del self._by_service[service_id]
         out.append(SaveTask(work.task.id, None, None))
         if work.successor is not None:
             self._take(now, work.successor, out)

@@ -48,8 +48,8 @@ from pyswarm.store import TURN_CHANGES_MAX, Change, Commit, Store, Transaction
 QUEUE_MAX = 10_000
 """Requests that may wait for a turn; more are refused (``Unavailable``), to bound memory."""
 
-OBJECTS_PER_STEP = 50_000
-"""Objects read in one step of rebuilding: at some 1 µs each, far below an election timeout."""
+OBJECTS_PER_STEP = 10_000
+"""Objects read in one step of rebuilding. At 1 to 3 µs each, this does not stall the loop."""
 
 UNSETTLED_PER_TURN = TURN_CHANGES_MAX // 2
 """Nodes that a new leader sets to *unknown* in one turn."""

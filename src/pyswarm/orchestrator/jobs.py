@@ -55,10 +55,11 @@ class Jobs:
 
     @classmethod
     def rebuild(cls, view: Reader, now: float) -> Jobs:
-        """Start with every job due."""
+        """Start with every job due, except those that plainly have finished."""
         self = cls()
         for service in view.services():
-            self._on_service(None, service)
+            if not _has_finished(view, service):
+                self._on_service(None, service)
         return self
 
     def wake_at(self) -> float | None:
@@ -106,7 +107,11 @@ class Jobs:
                 self._queue_node(task.service_id, old.node_id)
             return
         run = self._runs.get(task.service_id)
-        if run is None or run.iteration != task.job_iteration:
+        if run is None:  # a finished job may have lost one of its completions
+            if old is not None and _may_free_slot(old, new):
+                self._due.add(task.service_id)
+            return
+        if run.iteration != task.job_iteration:
             return
         if old is None:
             if run.is_under_way(task.slot):
@@ -166,6 +171,25 @@ class Jobs:
         return nodes
 
 
+def _has_finished(view: Reader, service: Service) -> bool:
+    """Return whether a replicated job has all its completions, and no task to remove."""
+    mode, status = service.spec.mode, service.job_status
+    if not isinstance(mode, ReplicatedJob) or status is None:
+        return False
+    completed: dict[int, None] = {}
+    for task in view.tasks_of_service(service.id):
+        if task.job_iteration != status.iteration:
+            if _is_obsolete(task, status.iteration, overlaps=False):
+                return False
+        elif task.state is TaskState.COMPLETE:
+            completed[task.slot] = None
+    return len(completed) >= _completions(mode)
+
+
+def _completions(mode: ReplicatedJob) -> int:
+    return mode.max_concurrent if mode.total_completions is None else mode.total_completions
+
+
 def _may_free_slot(old: Task, new: Task | None) -> bool:
     """Return whether a task ended, was shut down, or was deleted."""
     if new is None:
@@ -198,7 +222,7 @@ def _is_obsolete(task: Task, iteration: int, *, overlaps: bool) -> bool:
 
 
 def _fill_slots(tx: Transaction, service: Service, mode: ReplicatedJob, run: Run, rng: Rng) -> bool:
-    total = mode.max_concurrent if mode.total_completions is None else mode.total_completions
+    total = _completions(mode)
     missing = min(mode.max_concurrent - run.under_way, total - len(run))
     allowed = max(tx.room // WRITES_PER_TASK, 1)
     while missing > 0 and (slot := run.next_free(total)) is not None:

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from pytest import MonkeyPatch
 
+from pyswarm.machine import Reason
 from pyswarm.model.objects import Task
 from pyswarm.model.specs import Placement, RestartPolicy
 from pyswarm.model.states import Availability, NodeState, RestartCondition, TaskState
+from pyswarm.orchestrator.jobs import Jobs
+from pyswarm.orchestrator.restart import Restarts
 from pyswarm.store import Transaction
 
 from .harness import GlobalJob, Program, ReplicatedJob, World, a_spec
@@ -213,3 +216,16 @@ def test_attempts_of_a_job_are_counted_by_slot_and_within_their_window() -> None
     world.programs["app:1"] = DONE
     world.run(20)
     assert completed(world, service_id) == [0]
+
+
+def test_a_new_leader_skips_a_finished_job_until_it_loses_a_completion() -> None:
+    world = World()
+    service_id = job(world, ReplicatedJob(2, 2))
+    world.run(5)
+    for reconciler in (Jobs, Restarts):
+        assert reconciler.rebuild(world.store, world.now).wake_at() is None
+    world.rebuild()
+    lost = world.tasks(service_id)[0]
+    world.turn(lambda tx: tx.delete("task", lost.id, Reason("test")))
+    world.run(5)
+    assert completed(world, service_id) == [0, 1]

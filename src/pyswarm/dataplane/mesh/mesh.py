@@ -203,21 +203,16 @@ class Mesh:
     def _own_ports(self, task: Task) -> list[Port]:
         """Return the ports published by their own number, if a task of the service has failed
         here: perhaps because this node had bound them."""
-        agent = self._agent
-        ended = [agent.task(id) for id, one in agent.tasks() if one.state is TaskState.FAILED]
-        if not any(one is not None and one.service_id == task.service_id for one in ended):
-            return []
-        return [
+        ports = [
             Port(str(one.protocol), one.published_port)
             for one in (task.endpoint.ports if task.endpoint is not None else ())
             if one.publish_mode is PublishMode.INGRESS and one.target_port == one.published_port
         ]
+        return ports if ports and TaskState.FAILED in self._agent.states_of(task.service_id) else []
 
     def _expects_task(self, service_id: str) -> bool:
         """Return whether a task of the service is about to start on this node."""
-        agent = self._agent
-        tasks = [agent.task(id) for id, status in agent.tasks() if status.state < TaskState.RUNNING]
-        return any(one is not None and one.service_id == service_id for one in tasks)
+        return any(state < TaskState.RUNNING for state in self._agent.states_of(service_id))
 
     @asynccontextmanager
     async def running(self, executor: object) -> AsyncIterator[None]:
