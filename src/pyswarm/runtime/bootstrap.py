@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -229,7 +230,7 @@ def init_swarm(settings: Settings, swarm: Swarm) -> Prepare:
             identity = Identity(new_id(Rng(_seed())), Role.MANAGER, swarm.id)
             place = closing.place = _place(settings)
             place.prove(disk, await first_credentials(place, swarm, identity))
-            return _prepared(
+            return await _prepared(
                 *(settings, disk, place, executor, description, identity),
                 bootstrap=swarm_here,
                 availability=settings.availability,
@@ -285,7 +286,7 @@ def _check_new(remembered: RecoveredState) -> None:
         raise FailedPrecondition(ALREADY_PART)
 
 
-def _prepared(
+async def _prepared(
     settings: Settings,
     disk: Disk,
     place: Location,
@@ -303,7 +304,11 @@ def _prepared(
         make_scheduler=settings.make_scheduler,
         **more,
     )
-    machine = NodeMachine(config, SystemClock().monotonic())
+    make_machine = partial(NodeMachine, config, SystemClock().monotonic())
+    if disk.is_lasting and config.log is not None and config.log.snapshot is not None:
+        machine = await trio.to_thread.run_sync(make_machine)  # it decodes the whole snapshot
+    else:
+        machine = make_machine()
     disk.belongs_to(identity)
     place.save_addresses(disk, description.data_path_addr)
     disk.save(RECORD, machine.record().to_bytes())
@@ -382,7 +387,7 @@ def join(settings: Settings, remotes: Sequence[str], token: str) -> Prepare:
                 reply = await ask_to_join(settings.network, place.addr, remotes, request)
             # A future manager is a worker until it is a member of the Raft group.
             identity = Identity(reply.node_id, Role.WORKER, reply.swarm_id)
-            return _prepared(
+            return await _prepared(
                 *(settings, disk, place, executor, description, identity),
                 availability=settings.availability,
                 managers=reply.managers or tuple(ManagerAddress("", one) for one in remotes),
@@ -444,7 +449,7 @@ def reopen(settings: Settings, how: Resuming) -> Prepare:
         check_not_backup(settings.state_dir)
         if isinstance(settings.state_dir, (str, os.PathLike)):  # open_disk would create it
             check_node(settings.state_dir, not FileDirectory.is_blank(settings.state_dir))
-        disk, remembered = open_disk(settings.state_dir, unlock_key=how.unlock_key)
+        disk, remembered = await _reopen_disk(settings.state_dir, how)
         async with _closing(disk) as closing:
             check_node(settings.state_dir, remembered.record is not None)
             assert remembered.record is not None
@@ -455,9 +460,17 @@ def reopen(settings: Settings, how: Resuming) -> Prepare:
             place.prove_again(disk, remembered.record.identity)
             if how.force_new_cluster:
                 remembered = await make_new_cluster(disk, remembered, place.addr)
-            return _reopened(restored, disk, remembered, place)
+            return await _reopened(restored, disk, remembered, place)
 
     return prepare
+
+
+async def _reopen_disk(state_dir: StateDir | None, how: Resuming) -> tuple[Disk, RecoveredState]:
+    """Open the disk. A directory is read in a thread, because a large one takes seconds."""
+    read = partial(open_disk, state_dir, unlock_key=how.unlock_key)
+    if isinstance(state_dir, MemoryDirectory | None):
+        return read()
+    return await trio.to_thread.run_sync(read)
 
 
 def check_node(state_dir: StateDir, is_there: bool) -> None:
@@ -474,7 +487,7 @@ def reopen_or_found(settings: Settings, swarm: Swarm, how: Resuming) -> Prepare:
 
     async def prepare() -> Prepared:
         check_not_backup(settings.state_dir)
-        disk, remembered = open_disk(settings.state_dir, unlock_key=how.unlock_key)
+        disk, remembered = await _reopen_disk(settings.state_dir, how)
         if remembered.record is None or remembered.is_unfounded:
             await disk.aclose()
             return await init_swarm(settings, swarm)()
@@ -482,7 +495,7 @@ def reopen_or_found(settings: Settings, swarm: Swarm, how: Resuming) -> Prepare:
             restored = _with_former_addresses(settings, disk, remembered.record)
             place = closing.place = _place(restored, _preferred(restored, remembered.record))
             place.prove_again(disk, remembered.record.identity)
-            return _reopened(restored, disk, remembered, place)
+            return await _reopened(restored, disk, remembered, place)
 
     return prepare
 
@@ -511,7 +524,7 @@ def _preferred(settings: Settings, record: NodeRecord) -> str:
     return preferred_address(settings.network, record, settings.listen_addr)
 
 
-def _reopened(
+async def _reopened(
     settings: Settings, disk: Disk, remembered: RecoveredState, place: Location
 ) -> Prepared:
     record = remembered.record
@@ -519,7 +532,7 @@ def _reopened(
     if record.member_id:
         check_not_moved(place, record.addr)
     executor = settings.executor or default_executor(settings)
-    return _prepared(
+    return await _prepared(
         *(settings, disk, place, executor, described(settings, executor), record.identity),
         incarnation=record.incarnation + 1,
         managers=record.managers,

@@ -248,7 +248,7 @@ def open_disk(
     """Open the disk at ``state_dir`` (None: in memory, lost with the process); return it and its
     contents.
 
-    Blocking; to be called on the loop that the node will run on. Raises what
+    Blocking, so it may be called in a worker thread. Raises what
     :meth:`FileDirectory.open` and :meth:`FileStorage.load` raise, and then releases the directory.
     """
     directory: StateDirectory
