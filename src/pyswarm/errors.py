@@ -202,3 +202,31 @@ def from_wire(data: Mapping[str, Any]) -> SwarmError:
         hint=str(data.get("hint", "")),
         details=data.get("details") or {},
     )
+
+
+def encode_error(error: SwarmError) -> dict[str, Any]:
+    """Return an error for another process: ``to_wire`` with its class, in msgpack's types."""
+    return {**error.to_wire(), "class": type(error).__name__, "details": _plain(error.details)}
+
+
+def decode_error(data: Mapping[str, Any]) -> SwarmError:
+    """Return the error of :func:`encode_error`: in its own class if this process knows that class,
+    and otherwise in the class of its code."""
+    error = from_wire(data)
+    classes = [type(error)]
+    for cls in classes:
+        if cls.__name__ == data.get("class"):
+            made = cls.__new__(cls)  # its constructor may take other arguments
+            SwarmError.__init__(made, error.message, hint=error.hint, details=error.details)
+            vars(made).update({**vars(error), **vars(made)})
+            return made
+        classes += cls.__subclasses__()
+    return error
+
+
+def _plain(value: Any) -> Any:
+    if isinstance(value, Mapping):
+        return {str(key): _plain(content) for key, content in value.items()}
+    if isinstance(value, (list, tuple)):
+        return [_plain(item) for item in value]
+    return value if type(value) in (bool, int, float, str, bytes, type(None)) else str(value)

@@ -29,16 +29,17 @@ from pyswarm.daemon.frames import (
 from pyswarm.daemon.host import Host
 from pyswarm.daemon.listener import Address, SocketStream, accept_all, listening
 from pyswarm.daemon.rpc_methods import HostVerbs
-from pyswarm.daemon.wire import Wire, encode_error
-from pyswarm.errors import Internal, InvalidArgument, ResourceExhausted, SwarmError
+from pyswarm.daemon.wire import Wire, peer_format
+from pyswarm.errors import Internal, InvalidArgument, ResourceExhausted, SwarmError, encode_error
 from pyswarm.ioutil.errorgroups import leaves
 from pyswarm.ioutil.observe import log_event
 from pyswarm.model import Node
+from pyswarm.model.formats import FORMAT
 from pyswarm.sdk.handles import Handle
 from pyswarm.sdk.operations import TARGETS, has_state, remote_methods
 
 CONNECTIONS_MAX = 32  # further ones wait until one ends; the clients are people and scripts
-CALLS_MAX = 64  # calls and streams under way on one connection
+CALLS_MAX = 1024  # calls and streams on one connection; a web application has one per viewer
 QUESTIONS_BYTES_MAX = 2 * QUESTION_BYTES_MAX  # of the questions under way on one connection
 ITEMS_MAX = 500
 """The number of items that are encoded or sent before other tasks get a turn."""
@@ -92,7 +93,8 @@ class _Client:
             handshake = await self._frames.read()
         if handshake is None:
             return
-        await self._frames.write([MAGIC, VERSION, self._about()])
+        self._wire.peer_format = peer_format(handshake[2:])
+        await self._frames.write([MAGIC, VERSION, self._about(), FORMAT])
         if handshake[:2] != [MAGIC, VERSION]:
             raise BadFrame("a handshake of another version")
         async with trio.open_nursery() as nursery:

@@ -1,7 +1,8 @@
 """Frames on the control socket: four bytes of length, then a msgpack array.
 
-The first frame each way is the handshake, ``["pyswarm-control", version, …]``. Then the client asks
-and the daemon answers, each question with a number of its own::
+The first frame each way is the handshake: ``["pyswarm-control", version, format]`` from the client,
+and ``["pyswarm-control", version, about, format]`` from the daemon. The format says which fields
+the sender knows. Then the client makes numbered calls, and the daemon answers them::
 
     client                                        daemon
     [CALL, n, target, verb, self, args, kwargs]   [DONE, n, value, self, about] | [FAIL, n, error]

@@ -26,11 +26,12 @@ from pyswarm.daemon.frames import (
     Frames,
     Op,
 )
-from pyswarm.daemon.wire import Wire, decode_error
-from pyswarm.errors import InvalidArgument, PermissionDenied, Unavailable
+from pyswarm.daemon.wire import Wire, peer_format
+from pyswarm.errors import InvalidArgument, PermissionDenied, Unavailable, decode_error
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.loops import trio_loop
 from pyswarm.model import Node
+from pyswarm.model.formats import FORMAT
 from pyswarm.model.strings import trimmed
 from pyswarm.sdk.handles import Handle, Handles
 from pyswarm.sdk.member import MAY_WRITE, READ_ONLY
@@ -215,7 +216,7 @@ class Connection:
         """Exchange versions. Raises ``Unavailable`` unless the peer is a daemon of this version."""
         try:
             with trio.fail_after(HANDSHAKE_S):
-                await self._frames.write([MAGIC, VERSION])
+                await self._frames.write([MAGIC, VERSION, FORMAT])
                 handshake = await self._frames.read()
         except (BadFrame, trio.BrokenResourceError, trio.TooSlowError) as problem:
             raise Unavailable(f"no pyswarm daemon answers there: {problem}") from None
@@ -227,6 +228,7 @@ class Connection:
                 hint="use the pyswarm of the daemon's version",
             )
         self._about = handshake[2]
+        self.wire.peer_format = peer_format(handshake[3:])
 
 
 @asynccontextmanager

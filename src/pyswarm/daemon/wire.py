@@ -1,19 +1,16 @@
-"""Encodes the arguments and results of verbs as plain data for the control socket.
+"""Encodes the arguments and results of methods as plain data for the control socket.
 
 Values that msgpack knows stay as they are. Everything else is a pair ``[tag, content]``; lists
-themselves are ``["l", …]``, so nothing is ambiguous. Classes are sent by name, and only those in
-the modules of :data:`MODEL` and :data:`OTHERS` are accepted: their constructors only check values.
-Model objects are sent in the compact form of the log, handles as their object, a plan as its parts.
+themselves are ``["l", …]``, so nothing is ambiguous. Classes are sent by name, and only those of
+:mod:`.wire_classes` are accepted. Model objects are sent in the compact form of the log, handles as
+their object, and a plan as its parts. Fields that the peer's version lacks are left out.
 
-No secret is sent, except one that the verb asks for by name (a token, the unlock key): secrets'
+No secret is sent, except one that the method asks for by name (a token, the unlock key): secrets'
 payloads and the swarm's keys are blanked.
 """
 
 from __future__ import annotations
 
-import functools
-import importlib
-import inspect
 from collections.abc import Callable, Mapping
 from datetime import datetime
 from enum import Enum
@@ -24,9 +21,9 @@ import attrs
 import msgpack
 
 from pyswarm.document import Place
-from pyswarm.errors import InvalidArgument, SwarmError, from_wire
-from pyswarm.machine import Reason
+from pyswarm.errors import InvalidArgument
 from pyswarm.model import wire as model_wire
+from pyswarm.model.formats import FORMAT, within
 from pyswarm.model.labels import FrozenDict
 from pyswarm.scheduler import Plan
 from pyswarm.scheduler.explain import Explanation, Explanations
@@ -35,44 +32,15 @@ from pyswarm.sdk.events import blanked
 from pyswarm.sdk.operations import has_state
 from pyswarm.store import Change
 
-FORMAT = 1  # the version of this layout
 DEPTH_MAX = 32  # levels of nested values; a spec has about ten
-MODEL = (
-    *("model.container", "model.objects", "model.progress", "model.resources"),
-    *("model.specs", "model.states", "model.trust"),
-)
-"""Modules whose values are sent in the log's form."""
 
-OTHERS = (
-    *("docker.api.host_operations", "compose.stack", "durations", "machine"),
-    *("node.stack_diff", "model.differences", "node.stacks", "node.whatif"),
-    *("scheduler.explain", "scheduler.rebalance", "scheduler.shape", "invariants.state"),
-    *("runtime.backup", "raftnode.metrics", "sdk.authority", "sdk.convergence"),
-    *("sdk.events", "sdk.logs", "sdk.raft_status", "sdk.rebalancing"),
-    *("sdk.resolution", "sdk.stacks", "sdk.status", "sdk.update_status"),
-    *("runtime.usage",),
-)
-"""Modules whose values are sent field by field."""
+UNSTATED_FORMAT = 2
+"""The format of a peer whose handshake names none. Format 1 peers name none either."""
 
 
-@functools.cache
-def _classes(modules: tuple[str, ...]) -> dict[str, type]:
-    found: dict[str, type] = {}
-    for name in modules:
-        module = importlib.import_module(f"pyswarm.{name}")
-        for cls in vars(module).values():
-            if inspect.isclass(cls) and cls.__module__ == module.__name__ and _is_value(cls):
-                assert found.setdefault(_name_of(cls), cls) is cls, f"two classes {cls.__name__}"
-    return found
-
-
-def _name_of(cls: type) -> str:
-    """Return the name under which values of ``cls`` are sent, which a rename must not change."""
-    return "Because" if cls is Reason else cls.__name__
-
-
-def _is_value(cls: type) -> bool:
-    return issubclass(cls, Enum) or attrs.has(cls)
+def peer_format(rest: list[Any]) -> int:
+    """Return the format from the optional last element of a handshake."""
+    return rest[0] if rest and type(rest[0]) is int else UNSTATED_FORMAT
 
 
 class Wire:
@@ -83,10 +51,14 @@ class Wire:
     """
 
     def __init__(self, handle: Callable[[str, Any], Any], *, trusted: bool) -> None:
+        from pyswarm.daemon import wire_classes  # a node without a socket needs few of these
+
         self._handle = handle
         self._decode_model = model_wire.decode_trusted if trusted else model_wire.decode
-        self._model = _classes(MODEL)
-        self._others = _classes(OTHERS)
+        self._is_client = trusted
+        self._model, self._others = wire_classes.MODEL, wire_classes.VALUES
+        self._names = wire_classes.NAMES
+        self.peer_format: int = FORMAT
 
     # -- to plain data
 
@@ -95,7 +67,7 @@ class Wire:
         if value is None or type(value) in (bool, int, float, str, bytes):
             return value
         if isinstance(value, Enum):
-            return ["e", type(value).__name__, value.value]
+            return ["e", self._names.get(type(value), type(value).__name__), value.value]
         if isinstance(value, Change):
             whole = [value.kind, blanked(value.old), blanked(value.new), value.because]
             return ["change", [self.encode(part) for part in whole]]
@@ -118,11 +90,12 @@ class Wire:
         if has_state(cls):
             warnings = list(getattr(value, "warnings", ()))
             return ["h", value._target, self.encode(value._state), warnings]
-        if self._model.get(cls.__name__) is cls:
-            return ["m", cls.__name__, model_wire.encode(blanked(value))]
-        if self._others.get(_name_of(cls)) is cls:
-            fields = [self.encode(getattr(value, field.name)) for field in attrs.fields(cls)]
-            return ["v", _name_of(cls), fields]
+        name = self._names.get(cls)
+        if name in self._model:
+            known = value if self._is_client else within(value, self.peer_format)
+            return ["m", name, model_wire.encode(blanked(known))]
+        if name is not None:
+            return ["v", name, [self.encode(content) for content in self._contents(value)]]
         if isinstance(value, Plan):
             return ["plan", [self.encode(part) for part in _parts(value)]]
         if isinstance(value, datetime):
@@ -138,6 +111,16 @@ class Wire:
             f"a {cls.__name__} cannot be sent to a daemon",
             hint="functions and open files stay in their process; run a node in this one instead",
         )
+
+    def _contents(self, value: Any) -> list[Any]:
+        """Return the fields that the peer knows. A client also sends a newer one that it has set,
+        so that an older daemon refuses the call rather than ignoring a part of it."""
+        fields = list(attrs.fields(type(value)))
+        while fields and fields[-1].metadata.get("since", 1) > self.peer_format:
+            if self._is_client and getattr(value, fields[-1].name) != _default(fields[-1]):
+                break
+            fields.pop()
+        return [getattr(value, field.name) for field in fields]
 
     # -- from plain data
 
@@ -204,14 +187,23 @@ class Wire:
     def _made(self, name: str, values: list[Any]) -> Any:
         cls: Any = self._others[name]
         fields = attrs.fields(cls)
+        if len(values) > len(fields) and not self._is_client:
+            raise InvalidArgument(
+                f"{name} has fields that this daemon does not know", hint="upgrade the daemon"
+            )
         given = {}
-        for field, value in zip(fields, values, strict=True):
+        for field, value in zip(fields, values, strict=False):  # an older peer sends fewer
             given[field.alias] = FrozenDict(value) if isinstance(value, dict) else value
         if not hasattr(cls, "__attrs_init__"):
             return cls(**given)
         made = cls.__new__(cls)  # its public constructor takes other arguments
         made.__attrs_init__(**given)
         return made
+
+
+def _default(field: Any) -> Any:
+    default = field.default
+    return default.factory() if hasattr(default, "factory") else default
 
 
 @attrs.frozen
@@ -245,40 +237,3 @@ def _made_of(
     for task in tasks:
         scheduler.upsert_task(task)
     return Plan(scheduler, planned, names)
-
-
-# -- errors, with their classes
-
-
-def encode_error(error: SwarmError) -> dict[str, Any]:
-    """Return an error as plain data, with the name of its class."""
-    return {**error.to_wire(), "class": type(error).__name__, "details": _plain(error.details)}
-
-
-def decode_error(data: Mapping[str, Any]) -> SwarmError:
-    """Return the error, in its own class if this process knows that, else in its code's class."""
-    error = from_wire(data)
-    known = _error_classes(type(error)).get(str(data.get("class")))
-    if known is None:
-        return error
-    made = known.__new__(known)
-    SwarmError.__init__(made, error.message, hint=error.hint, details=error.details)
-    vars(made).update({**vars(error), **vars(made)})
-    return made
-
-
-def _error_classes(base: type[SwarmError]) -> dict[str, type[SwarmError]]:
-    """Return ``base`` and all classes derived from it, by name."""
-    found = {base.__name__: base}
-    for cls in base.__subclasses__():
-        found.update(_error_classes(cls))
-    return found
-
-
-def _plain(value: Any) -> Any:
-    """Return an error's details in msgpack's types."""
-    if isinstance(value, Mapping):
-        return {str(key): _plain(content) for key, content in value.items()}
-    if isinstance(value, (list, tuple)):
-        return [_plain(item) for item in value]
-    return value if type(value) in (bool, int, float, str, bytes, type(None)) else str(value)

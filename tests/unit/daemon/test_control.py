@@ -29,7 +29,7 @@ from pyswarm.daemon.frames import (
     Op,
 )
 from pyswarm.daemon.process import notify
-from pyswarm.daemon.wire import Wire, decode_error, encode_error
+from pyswarm.daemon.wire import Wire
 from pyswarm.docker.api import host_operations
 from pyswarm.errors import (
     AlreadyExists,
@@ -39,6 +39,8 @@ from pyswarm.errors import (
     NotFound,
     ResourceExhausted,
     Unavailable,
+    decode_error,
+    encode_error,
 )
 from pyswarm.model import NodeState, ServiceSpec, objects, specs
 from pyswarm.runtime import MemoryNetwork, TlsNetwork

@@ -3,12 +3,22 @@
 from __future__ import annotations
 
 import inspect
+import re
+import typing
+from enum import Enum
 
-from pyswarm import Cluster, Daemon, LocalSwarm
+import attrs
+
+from pyswarm import Cluster, Daemon, LocalSwarm, Status, sdk
+from pyswarm.daemon.wire_classes import MODEL, NAMES
 from pyswarm.docker.swarm.methods import DockerVerbs
+from pyswarm.document import Place
 from pyswarm.sdk.operations import TARGETS, ApiObject, operation_of, remote_methods
+from pyswarm.store import Change
 
 LIFECYCLE = {"start", "aclose"}
+SENT_IN_PARTS = (Change, Place)
+PUBLIC = {cls.__name__: cls for cls in NAMES}  # for names that only type checkers import
 
 
 def api_classes() -> list[type]:
@@ -40,3 +50,29 @@ def test_a_class_with_remote_methods_has_a_name_on_the_socket() -> None:
         if not issubclass(cls, tuple(TARGETS.values()))
     ]
     assert not unnamed, 'declare it as `class Things(Collection[Thing], target="things")`'
+
+
+def classes_in(hint: object, module: dict[str, object], found: dict[type, None]) -> None:
+    """Add the attrs classes and enumerations of an annotation, and those of their fields."""
+    if isinstance(hint, str):
+        hint = eval(re.sub(r"\bsdk\.(?=\w)", "", hint), {**PUBLIC, **vars(sdk), **module})
+    if isinstance(hint, type) and (attrs.has(hint) or issubclass(hint, Enum)) and hint not in found:
+        found[hint] = None
+        if attrs.has(hint) and hint not in MODEL.values():  # the model has a codec of its own
+            for field in attrs.fields(hint):
+                classes_in(field.type, hint.__init__.__globals__, found)
+    if typing.get_origin(hint) is not typing.Literal:
+        for argument in typing.get_args(hint):
+            if not isinstance(argument, str):  # an alias that refers to itself
+                classes_in(argument, module, found)
+
+
+def test_the_results_of_remote_methods_can_be_sent() -> None:
+    found: dict[type, None] = {}
+    for cls in TARGETS.values():
+        for operation in remote_methods(cls).values():
+            function = operation.function
+            classes_in(function.__annotations__["return"], function.__globals__, found)
+    assert Status in found
+    missing = [cls.__name__ for cls in found if cls not in NAMES and cls not in SENT_IN_PARTS]
+    assert not missing, "add them to pyswarm/daemon/wire_classes.py"

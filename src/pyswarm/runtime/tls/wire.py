@@ -19,7 +19,7 @@ from typing import Any
 import attrs
 import msgpack
 
-from pyswarm.errors import Internal, InvalidArgument, SwarmError, from_wire
+from pyswarm.errors import Internal, InvalidArgument, SwarmError, decode_error, encode_error
 from pyswarm.model import session, wire
 from pyswarm.model.objects import KINDS as OBJECTS
 from pyswarm.model.requests import Request
@@ -194,7 +194,7 @@ def check_plain(content: Any, *classes: type) -> Any:
 
 def pack_error(error: SwarmError | None) -> bytes:
     """Return the bytes of an error inside a message, or b"" without an error."""
-    return b"" if error is None else msgpack.packb(error.to_wire(), default=str)
+    return b"" if error is None else msgpack.packb(encode_error(error))
 
 
 def unpack_error(data: bytes) -> SwarmError | None:
@@ -204,7 +204,7 @@ def unpack_error(data: bytes) -> SwarmError | None:
     form = msgpack.unpackb(check_plain(data, bytes))
     check_plain(form, dict)
     check_plain(form.get("details"), dict)
-    return from_wire(form)
+    return decode_error(form)
 
 
 _OBJECT_OF = {cls.__name__: cls for cls in OBJECTS.values()}
