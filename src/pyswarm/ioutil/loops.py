@@ -491,6 +491,19 @@ def current_loop() -> Loop:
     return known
 
 
+async def run_under_trio(function: Callable[..., Awaitable[T]], *args: Any) -> T:
+    """Return ``await function(*args)``, which needs trio but no particular loop, to any task."""
+    here = current_loop()
+    if isinstance(here, TrioLoop):
+        return await function(*args)
+    thread = LoopThread(owner=here)
+    thread.start()
+    try:
+        return await thread.run(function, *args)
+    finally:
+        await thread.aclose()
+
+
 # -- the application's callbacks
 
 
@@ -517,11 +530,21 @@ async def call_user(function: Callable[..., Any], *args: Any, may_block: bool = 
     """
     loop = user_loop()
     if (may_block or loop is None) and not is_async(function):
-        result = await trio.to_thread.run_sync(function, *args, abandon_on_cancel=True)
-        if not inspect.isawaitable(result):
-            return result
-        return await (loop or trio_loop()).run(resolve, lambda: result)
+        return await call_in_thread(loop or trio_loop(), function, *args, abandon=True)
     return await (loop or trio_loop()).run(resolve, function, *args)
+
+
+async def call_in_thread(
+    loop: Loop, function: Callable[..., Any], *args: Any, abandon: bool = False
+) -> Any:
+    """Call a plain function in a worker thread. If it returns an awaitable, as a lambda that calls
+    an async function does, await that in ``loop``."""
+    (result,) = await trio.to_thread.run_sync(
+        lambda: (function(*args),),  # trio would refuse a bare coroutine
+        abandon_on_cancel=abandon,
+        limiter=trio.CapacityLimiter(1),  # trio's shared limit would allow only 40 function tasks
+    )
+    return await loop.run(resolve, lambda: result) if inspect.isawaitable(result) else result
 
 
 async def resolve(function: Callable[..., Any], *args: Any) -> Any:

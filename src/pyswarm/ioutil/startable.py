@@ -131,6 +131,7 @@ class HostedBlock(Generic[T_co]):
     async def _leave(self, cause: BaseException | None) -> None:
         if not self._is_spawned:
             return
+        traceback = None if cause is None else cause.__traceback__
         if isinstance(cause, Exception):
             self._cause = cause
         elif cause is not None:
@@ -138,6 +139,8 @@ class HostedBlock(Generic[T_co]):
         self._leaving.set()
         with trio.CancelScope(shield=True):
             await self._ended.wait()
+        if cause is not None:
+            cause.__traceback__ = traceback  # without the frames of this thread
 
     async def _host(self) -> None:
         try:

@@ -2,21 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
+import inspect
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, nullcontext
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 import trio
 
+from pyswarm.errors import Cancelled
+from pyswarm.ioutil.errorgroups import plain_errors
+from pyswarm.ioutil.loops import STOPPED, LoopThread, trio_loop
+from pyswarm.ioutil.startable import Startable
+from pyswarm.raftnode.outcomes import stopped
 from pyswarm.raftnode.statemachine import MachineFailed
 
 if TYPE_CHECKING:
     from pyswarm.raftnode.node import RaftNode
 
+_SNAPSHOT_METHODS = ("status", "metrics")
+"""Plain methods that read several fields, which must not change meanwhile."""
 
-@asynccontextmanager
-async def run_raft(node: RaftNode) -> AsyncIterator[RaftNode]:
+
+def run_raft(node: RaftNode) -> Startable[RaftNode]:
     """Run a member while the block is open. The storage stays open: its owner closes it.
+
+    Under asyncio the member runs in a thread of its own, which also calls the state machine.
 
     Raises ``WriteFailed`` when the disk has failed, which cancels the block; a full disk is waited
     for, but raises ``DiskFull`` when a new group is started by force. Raises ``DiskLost`` when the
@@ -24,12 +35,55 @@ async def run_raft(node: RaftNode) -> AsyncIterator[RaftNode]:
     on its address. When the state machine could not make or restore a snapshot, its exception comes
     in a group whose text names the method (``node.failure`` is a ``MachineFailed``).
     """
+    return Startable("RaftNode", _running(node))
+
+
+@asynccontextmanager
+async def _running(node: RaftNode) -> AsyncIterator[RaftNode]:
+    loop = trio_loop()
+    with _callable_from_outside(node, loop) if isinstance(loop, LoopThread) else nullcontext():
+        async with _driven(node):
+            yield node
+
+
+@contextmanager
+def _callable_from_outside(node: RaftNode, loop: LoopThread) -> Iterator[None]:
+    """Send calls of the node's public methods to ``loop``. The wrappers are set on the object
+    rather than the class, so that proposals cost nothing more under trio."""
+
+    async def run(method: Callable[..., Awaitable[Any]], /, *args: Any, **kwargs: Any) -> Any:
+        try:
+            return await loop.run(partial(method, node, *args, **kwargs))
+        except Cancelled as error:
+            if error.message != STOPPED:
+                raise
+            raise stopped(node.failure, outcome="unknown") from None
+
+    for name, method in inspect.getmembers(type(node), inspect.iscoroutinefunction):
+        if not name.startswith("_"):
+            setattr(node, name, partial(run, method))
+    for name in _SNAPSHOT_METHODS:
+        setattr(node, name, partial(loop.ask, getattr(node, name)))
+    try:
+        yield
+    except BaseExceptionGroup:
+        if node.failure is not None:
+            raise  # this group is documented
+        with plain_errors():
+            raise
+    finally:
+        for name in _SNAPSHOT_METHODS:
+            delattr(node, name)
+
+
+@asynccontextmanager
+async def _driven(node: RaftNode) -> AsyncIterator[None]:
     try:
         async with trio.open_nursery() as nursery:
             await nursery.start(node.transport.run, node.receive)
             nursery.start_soon(node.drive)
             try:
-                yield node
+                yield
             finally:
                 node.end()
                 nursery.cancel_scope.cancel()

@@ -1,4 +1,4 @@
-"""A replicated state machine for any application: Raft, a log on disk, and a transport, on trio.
+"""A replicated state machine for any application: Raft, a log on disk, and a transport.
 
     class Counter:
         value = 0

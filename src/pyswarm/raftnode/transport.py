@@ -23,6 +23,7 @@ import trio
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil.channel import Channel
+from pyswarm.ioutil.loops import trio_loop
 from pyswarm.raft.wire import MESSAGE_BYTES_MAX
 from pyswarm.raftnode.addresses import is_anywhere
 
@@ -98,7 +99,15 @@ class MemoryTransport:
         self, receive: Receive, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         """See :class:`RaftTransport`."""
-        self._hub[self._address] = receive
+        loop = trio_loop()
+
+        def deliver(frames: Sequence[bytes]) -> None:
+            if loop.is_current:
+                receive(frames)
+            else:  # under asyncio, each member has a thread of its own
+                loop.soon(lambda: receive(frames))
+
+        self._hub[self._address] = deliver
         task_status.started()
         try:
             await trio.sleep_forever()

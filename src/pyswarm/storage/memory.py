@@ -13,6 +13,7 @@ import attrs
 import trio
 
 from pyswarm.env import system_entropy
+from pyswarm.ioutil.loops import run_under_trio
 from pyswarm.raft.snapshot import Snapshot
 from pyswarm.raft.storedlog import StoredLog
 from pyswarm.secretstore import UnlockKey
@@ -86,7 +87,7 @@ class MemoryStorage:
 
     async def aclose(self) -> None:
         """Write what waits."""
-        await trio.lowlevel.checkpoint()
+        await run_under_trio(trio.lowlevel.checkpoint)
         self._flusher.flush()
 
     def _write(self, batch: Batch) -> None:
@@ -131,7 +132,7 @@ class MemoryState:
 
     async def flush(self) -> None:
         """See :class:`~.protocol.BlobStorage`."""
-        await trio.lowlevel.checkpoint()
+        await run_under_trio(trio.lowlevel.checkpoint)
         self._flusher.flush()
 
     def crash(self) -> None:
@@ -195,7 +196,7 @@ class MemoryDirectory:
 
     async def rewrap(self, unlock_key: UnlockKey | None, version: int) -> bool:
         """Do nothing: nothing is on disk, so nothing is wrapped."""
-        await trio.lowlevel.checkpoint()
+        await run_under_trio(trio.lowlevel.checkpoint)
         return False
 
     async def aclose(self) -> None:

@@ -29,6 +29,7 @@ from typing import Any, Protocol
 import trio
 
 from pyswarm.errors import Cancelled
+from pyswarm.ioutil.loops import run_under_trio
 from pyswarm.storage.protocol import Done, SyncTimes
 
 SCHEDSTAT = "/proc/thread-self/schedstat"
@@ -137,6 +138,7 @@ class DiskThread:
 
     def __init__(self, deliver: Deliver | None = None, name: str = "pyswarm disk") -> None:
         self._deliver = deliver
+        self._follows_loop = deliver is None  # under asyncio, each `run_raft` has a new loop
         self._name = name
         self._queue: SimpleQueue[tuple[Writer, Any, Done | None] | None] = SimpleQueue()
         self._background: list[tuple[Generator[object, None, None], Done]] = []
@@ -182,6 +184,8 @@ class DiskThread:
     def submit(self, writer: Writer, item: Any, done: Done | None = None) -> None:
         """Have ``writer`` write ``item``, after all that was submitted to it before."""
         assert not self._closed, "the disk is closed"
+        if self._follows_loop and trio.lowlevel.in_trio_task():
+            self._deliver = trio.lowlevel.current_trio_token().run_sync_soon
         if self._thread is None:
             self._start()
         self._submitted += 1
@@ -214,6 +218,9 @@ class DiskThread:
 
     async def aclose(self) -> None:
         """Close as :meth:`close` does, without blocking the loop; pending answers are delivered."""
+        await run_under_trio(self._aclose)
+
+    async def _aclose(self) -> None:
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(self.close)
             await trio.lowlevel.checkpoint()

@@ -1,0 +1,202 @@
+"""One suite for every way of calling the API: trio, asyncio, uvloop and blocking code, each with a
+node of its own and through ``Cluster.connect``.
+
+A behaviour is written once, as a coroutine. ``done(x)`` awaits ``x`` if the API made it awaitable.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import io
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import ExitStack, asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import attrs
+import pytest
+import trio
+
+import pyswarm
+from pyswarm import CallableExecutor, Converged, MemoryNetwork, blocking
+from pyswarm.daemon import HostConfig, control, open_host
+from pyswarm.errors import AlreadyExists, DeadlineExceeded, NotFound, OutOfSequence
+from swarms import WAIT_S
+
+
+def greeter(task) -> None:
+    task.log(f"hello from {task.slot}")
+    task.wait_stop(None)
+
+
+def executor() -> CallableExecutor:
+    return CallableExecutor({"greeter": greeter})
+
+
+@asynccontextmanager
+async def daemon(directory: Path) -> AsyncIterator[None]:
+    config = HostConfig(state_dir=directory, executor=executor, network=MemoryNetwork())
+    socket = directory / "control.sock"
+    async with open_host(config) as host, control.serving(host, socket, pyswarm.Cluster):
+        async with pyswarm.Daemon.connect(socket) as client:
+            await client.init()
+        yield
+
+
+async def done(value: Any) -> Any:
+    return await value if inspect.isawaitable(value) else value
+
+
+async def first(stream: Any) -> Any:
+    return await anext(stream, None) if hasattr(stream, "__anext__") else next(stream, None)
+
+
+@asynccontextmanager
+async def entered(block: Any) -> AsyncIterator[Any]:
+    if hasattr(type(block), "__aenter__"):
+        async with block as value:
+            yield value
+    else:
+        with block as value:
+            yield value
+
+
+@attrs.frozen
+class Caller:
+    """One way of calling the API."""
+
+    style: str
+    start: Callable[[], Any]
+
+    def run(self, behaviour: Callable[[Any], Awaitable[None]]) -> None:
+        async def main() -> None:
+            async with entered(self.start()) as cluster:
+                await behaviour(cluster)
+
+        self.drive(main)
+
+    def drive(self, main: Callable[[], Any]) -> None:
+        if self.style == "trio":
+            trio.run(main)
+        elif self.style == "asyncio":
+            asyncio.run(main())
+        elif self.style == "uvloop":
+            pytest.importorskip("uvloop").run(main())
+        else:
+            with pytest.raises(StopIteration):
+                main().send(None)  # no event loop: nothing may suspend
+
+    async def sleep(self, seconds: float) -> None:
+        sleep = {"trio": trio.sleep, "blocking": threading.Event().wait}.get(self.style)
+        await done((sleep or asyncio.sleep)(seconds))
+
+
+@pytest.fixture(
+    params=[
+        *("trio", "asyncio", "blocking", "asyncio-connect"),
+        *(
+            pytest.param(one, marks=pytest.mark.long)
+            for one in ("uvloop", "trio-connect", "blocking-connect", "trio-thread")
+        ),
+    ]
+)
+def caller(request: pytest.FixtureRequest, tmp_path: Path):
+    style, _, place = request.param.partition("-")
+    cls = blocking.Cluster if style == "blocking" else pyswarm.Cluster
+    with ExitStack() as stack:
+        if place == "connect":
+            stack.enter_context(blocking.Block(daemon(tmp_path)))
+            yield Caller(style, lambda: cls.connect(tmp_path / "control.sock"))
+        else:
+            yield Caller(style, lambda: cls.init(executor=executor(), own_thread=bool(place)))
+
+
+def test_a_service_from_creation_to_removal(caller: Caller) -> None:
+    async def behaviour(cluster) -> None:
+        web = await done(cluster.services.create("web", image="greeter"))
+        await done(web.scale(2))
+        assert web.spec.mode.replicas == 2
+        assert isinstance(await done(web.wait_converged(timeout=WAIT_S)), Converged)
+        assert await done(cluster.services.list()) == [web]
+        task, _ = await done(web.running())
+        assert task.node_id == cluster.node.id == cluster.node_id
+        assert (await done(cluster.explain(task))).task_id == task.id
+        async with entered(task.logs(follow=True)) as lines:
+            assert (await first(lines)).text == f"hello from {task.slot}"
+        assert await first(lines) is None
+        await done(web.remove())
+        assert await done(cluster.services.list()) == []
+
+    caller.run(behaviour)
+
+
+def test_errors_keep_their_classes(caller: Caller) -> None:
+    async def behaviour(cluster) -> None:
+        with pytest.raises(NotFound):
+            await done(cluster.services.get("web"))
+        web = await done(cluster.services.create("web", image="missing"))
+        with pytest.raises(AlreadyExists):
+            await done(cluster.services.create("web", image="greeter"))
+        with pytest.raises(DeadlineExceeded):
+            await done(web.wait_converged(timeout=0))
+        outdated = await done(cluster.services.get("web"))
+        await done(web.update(image="greeter"))
+        with pytest.raises(OutOfSequence):
+            await done(outdated.update(outdated.spec))
+        with pytest.raises(TypeError, match="becuase"):
+            await done(web.scale(1, becuase=""))
+        raise KeyError("the application's own")
+
+    with pytest.raises(KeyError, match="the application's own"):
+        caller.run(behaviour)
+
+
+def test_events_and_payloads(caller: Caller, tmp_path: Path) -> None:
+    (tmp_path / "file").write_text("from a file")
+
+    async def behaviour(cluster) -> None:
+        async with entered(cluster.events(kinds=["config"])) as events:
+            a = await done(cluster.configs.create("a", tmp_path / "file"))
+            b = await done(cluster.configs.create("b", io.BytesIO(b"from a reader")))
+            assert [(await first(events)).name for _ in "ab"] == ["a", "b"]
+        assert (await done(a.data()), await done(b.data())) == (b"from a file", b"from a reader")
+
+    caller.run(behaviour)
+
+
+def test_a_rule_runs_where_the_application_does(caller: Caller) -> None:
+    async def behaviour(cluster) -> None:
+        web = await done(cluster.services.create("web", image="greeter"))
+        home = threading.current_thread()
+
+        async def async_rule(load) -> int:
+            assert threading.current_thread() is home
+            await caller.sleep(0)
+            return len(await cluster.services.list()) + 2
+
+        def plain_rule(load) -> int:
+            return len(cluster.services.list()) + 2
+
+        rule = plain_rule if caller.style == "blocking" else async_rule
+        async with entered(cluster.autoscale(web, rule, max=5, every=0.01)) as scaler:
+            while scaler.last == "nothing has changed yet":
+                await caller.sleep(0.01)
+            assert scaler.last.startswith("scaled from 1 to 3 replicas")
+
+    caller.run(behaviour)
+
+
+def test_start_and_close_without_a_block(caller: Caller) -> None:
+    async def main() -> None:
+        before = {one for one in threading.enumerate() if one.name == "pyswarm node"}
+        cluster = await done(caller.start().start())
+        assert (await done(cluster.status())).is_leader
+        for _ in range(2):
+            await done(cluster.close() if caller.style == "blocking" else cluster.aclose())
+        assert {one for one in threading.enumerate() if one.name == "pyswarm node"} == before
+        with pytest.raises(pyswarm.SwarmError, match=r"has stopped|is not running"):
+            await done(cluster.services.list())
+
+    caller.drive(main)
