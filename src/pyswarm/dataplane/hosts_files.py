@@ -19,7 +19,7 @@ import os
 import re
 import socket
 import tempfile
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import lru_cache, partial
 from pathlib import Path
@@ -186,7 +186,6 @@ class _Given:
     env: dict[str, str] = attrs.field(factory=dict)
     tells_ports: bool = False
     serving: trio.CancelScope = attrs.field(factory=trio.CancelScope)
-    telling: trio.CancelScope = attrs.field(factory=trio.CancelScope)
 
 
 class TaskNames:
@@ -281,15 +280,14 @@ class TaskNames:
             shared = given.task.host_env if given.asker.on_loopback else {}
             env = {**given.task.env, **shared, **given.env}
             task = attrs.evolve(given.task, env=env)
-            follow = partial(self._ports.follow, executor, task, tell)
-            self._nursery.start_soon(self._tell, given, follow)
+            self._ports.add(executor, task, tell)
 
     def forget(self, task_id: str) -> None:
         """Stop serving a removed task."""
         given = self._given.pop(task_id, None)
         if given is not None:
             given.serving.cancel()
-            given.telling.cancel()
+            self._ports.remove(task_id)
             self._hosts.remove(task_id)
 
     # -- internals
@@ -314,10 +312,6 @@ class TaskNames:
         given = _Given(task, asker, _forwarder(task), self._hosts.add(task, asker))
         self._given[task.id] = given
         return given
-
-    async def _tell(self, given: _Given, follow: Callable[[], Awaitable[None]]) -> None:
-        with given.telling:
-            await follow()
 
     async def _serve(self, given: _Given, sockets: Sequence[socket.socket]) -> None:
         with given.serving:

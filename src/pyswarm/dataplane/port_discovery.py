@@ -2,7 +2,8 @@
 there by name.
 
 A program opens its port some time after it has started, and nothing reports when. So the node polls
-a new task at growing intervals, and after that polls all tasks together every few seconds.
+each task at growing intervals. Polls fall on multiples of their interval, so that many tasks share
+one query of the kernel.
 """
 
 from __future__ import annotations
@@ -10,7 +11,8 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
+from math import inf
 
 import attrs
 import trio
@@ -25,7 +27,9 @@ from pyswarm.model import PortConfig, PublishMode, Task
 from pyswarm.model.session import WIDE
 from pyswarm.model.states import Protocol
 
-FIRST_S, LAST_S = 0.05, 5.0  # between two polls, at first and at last
+TICK_S = 0.05  # between a task's first two polls
+TICKS_MAX = 100  # between two polls of a task that has run for a while
+FILTERED_MAX = 8  # for more addresses, one query for all sockets is cheaper than one for each
 EPHEMERAL = 32_768  # from here on, the kernel gives UDP ports to clients
 EVERYWHERE = ("0.0.0.0", "::")
 PROTOCOLS = (Protocol.TCP, Protocol.UDP)
@@ -77,6 +81,7 @@ class _Watch:
     executor: ListsProcesses | None
     report: Callable[[tuple[PortConfig, ...]], None]
     pids: Collection[int] | None = None
+    ticks: int = 1
     sockets: Sequence[Socket] = ()
     ports: tuple[PortConfig, ...] = ()
 
@@ -85,56 +90,55 @@ class PortWatcher:
     """Polls the ports of a node's tasks. :meth:`run` must be running."""
 
     def __init__(self) -> None:
-        self._settled: dict[_Watch, None] = {}
-        self._has_settled = trio.Event()
+        self._watches: dict[str, _Watch] = {}
+        self._due: dict[int, list[str]] = {}  # the ids of tasks, by the tick of their next poll
+        self._added = trio.Event()
 
-    async def follow(
+    def add(
         self, executor: object, task: TaskContext, report: Callable[[tuple[PortConfig, ...]], None]
     ) -> None:
-        """Call ``report`` whenever the task's ports change, until this call is cancelled."""
-        watch = _Watch(task, executor if isinstance(executor, ListsProcesses) else None, report)
-        pause = FIRST_S
-        while pause < LAST_S:
-            if not await _poll([watch]):
-                return
-            await trio.sleep(pause)
-            pause *= 2
-        self._settled[watch] = None
-        self._has_settled.set()
-        try:
-            await trio.sleep_forever()
-        finally:
-            watch.report = lambda _: None  # a poll may be in progress
-            del self._settled[watch]
+        """Call ``report`` whenever the task's ports change."""
+        if task.id not in self._watches:
+            lists = executor if isinstance(executor, ListsProcesses) else None
+            self._watches[task.id] = _Watch(task, lists, report)
+            self._due.setdefault(int(trio.current_time() / TICK_S) - 1, []).append(task.id)
+            self._added.set()
+
+    def remove(self, task_id: str) -> None:
+        """Stop polling a task."""
+        self._watches.pop(task_id, None)
 
     async def run(self) -> None:
-        """Poll the tasks that are no longer new, until this call is cancelled."""
+        """Poll the tasks until this call is cancelled."""
         while True:
-            await self._has_settled.wait()
-            await _poll(list(self._settled))
-            if not self._settled:
-                self._has_settled = trio.Event()
-            await trio.sleep(LAST_S)
+            with trio.move_on_at(min(self._due, default=inf) * TICK_S):
+                await self._added.wait()
+            self._added = trio.Event()
+            now = round(trio.current_time() / TICK_S)
+            ids = [id for tick in list(self._due) if tick <= now for id in self._due.pop(tick)]
+            for watch in await self._poll(ids):
+                tick = (now // watch.ticks + 1) * watch.ticks
+                self._due.setdefault(tick, []).append(watch.task.id)
+                watch.ticks = min(2 * watch.ticks, TICKS_MAX)
+            await trio.sleep(TICK_S / 2)  # tasks that start meanwhile share the next poll
 
-
-async def _poll(watches: Sequence[_Watch]) -> bool:
-    """Report the ports that have changed. Return whether any of the tasks still exists."""
-    live = []
-    for watch in watches:
-        try:
-            if watch.executor is not None:
-                watch.pids = await watch.executor.processes(watch.task.id)
-        except SwarmError:
-            continue
-        live.append(watch)
-    for watch, sockets in zip(live, await trio.to_thread.run_sync(_sockets, live), strict=True):
-        if sockets != watch.sockets:
-            watch.sockets = sockets
-            ports = own_ports(sockets, watch.task)
-            if ports != watch.ports:
-                watch.ports = ports
-                watch.report(ports)
-    return bool(live)
+    async def _poll(self, ids: Iterable[str]) -> list[_Watch]:
+        """Report the ports that have changed, and return the tasks that still exist."""
+        live = []
+        for watch in filter(None, map(self._watches.get, ids)):
+            with suppress(SwarmError):
+                if watch.executor is not None:
+                    watch.pids = await watch.executor.processes(watch.task.id)
+                live.append(watch)
+        found = await trio.to_thread.run_sync(_sockets, live) if live else []
+        for watch, sockets in zip(live, found, strict=True):
+            if sockets != watch.sockets and watch.task.id in self._watches:
+                watch.sockets = sockets
+                ports = own_ports(sockets, watch.task)
+                if ports != watch.ports:
+                    watch.ports = ports
+                    watch.report(ports)
+        return live
 
 
 def _sockets(watches: Sequence[_Watch]) -> list[Sequence[Socket]]:
@@ -143,7 +147,8 @@ def _sockets(watches: Sequence[_Watch]) -> list[Sequence[Socket]]:
     at: dict[str, list[Socket]] = {}
     for protocol in PROTOCOLS if addresses else ():
         try:
-            found = listeners(str(protocol), addresses[0] if len(addresses) == 1 else "")
+            wanted = addresses if len(addresses) <= FILTERED_MAX else [""]
+            found = [end for one in wanted for end in listeners(str(protocol), one)]
         except OSError:
             found = listening((os.getpid(),), str(protocol))
         for host, port in found:
