@@ -49,6 +49,7 @@ from pyswarm.agent.health import healthcheck_of
 from pyswarm.dataplane.host_ports import reached_at
 from pyswarm.executors.field_support import FUNCTIONS, Support, refuse
 from pyswarm.executors.images import find_image
+from pyswarm.executors.process.logwriter import split_line
 from pyswarm.ioutil.loops import (
     AsyncioLoop,
     Loop,
@@ -91,10 +92,11 @@ class TaskLog:
         """Append ``text``, line by line."""
         now = time.time()
         with self._lock:
-            for line in text.splitlines() or [""]:
-                data = line.encode("utf-8", "replace")
-                self._lines.append(LogLine(stream, now, data))
-                self._bytes += len(data)
+            # Only a newline ends a line, as in the output of a process.
+            for line in text.removesuffix("\n").split("\n"):
+                for data in split_line(line.encode("utf-8", "replace")):
+                    self._lines.append(LogLine(stream, now, data))
+                    self._bytes += len(data)
             while len(self._lines) > LOG_LINES_MAX or self._bytes > LOG_BYTES_MAX:
                 self._bytes -= len(self._lines.popleft().data)
                 self._dropped += 1

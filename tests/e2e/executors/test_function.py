@@ -13,7 +13,7 @@ import trio.lowlevel
 
 from pyswarm.agent import Exited, TaskContext, TaskFailed
 from pyswarm.executors import CallableExecutor
-from pyswarm.executors.function import LOG_LINES_MAX, TaskFunction
+from pyswarm.executors.function import LOG_LINES_MAX, TaskFunction, TaskLog
 from pyswarm.model.specs import ContainerSpec
 from pyswarm.testing.executors import Bench, CallableBehaviours
 
@@ -200,3 +200,11 @@ async def test_killing_cancels_everything() -> None:
         assert isinstance(bench.executor, CallableExecutor)
         bench.executor.kill()
         assert (await bench.executor.wait(id)).code == 143
+
+
+def test_only_a_newline_ends_a_log_line() -> None:
+    log = TaskLog()
+    log.write("10%\r20%\x0c\u2028done\n\nnext\n")
+    assert [line.data.decode() for line in log.read(0)[0]] == ["10%\r20%\x0c\u2028done", "", "next"]
+    log.write("€" * 400_000)  # more than the whole log holds: its end stays
+    assert set(log.read(0)[0][-1].data.decode()) == {"€"}
