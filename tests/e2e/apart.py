@@ -17,7 +17,7 @@ from pathlib import Path
 
 from pyswarm.executors.directories import MEMORY_PLACE
 from pyswarm.executors.process import sandbox
-from pyswarm.executors.process.cgroups import PARENT, ROOT
+from pyswarm.executors.process.cgroups import PREFIX, ROOT
 from pyswarm.ioutil.capabilities import can_make_namespaces
 
 MS_SHARED = 1 << 20
@@ -55,4 +55,4 @@ def mounted(before: Sequence[str] = ()) -> list[str]:
 def groups_of(pid: int) -> list[str]:
     """The control groups that a node made for its tasks. Others come and go while this looks, which
     :mod:`glob` does not mind, and :class:`Path` does."""
-    return glob(f"{ROOT}/**/{PARENT}/{pid}.*", recursive=True)
+    return glob(f"{ROOT}/**/{PREFIX}{pid}-*/*/", recursive=True)

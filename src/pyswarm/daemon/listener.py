@@ -21,6 +21,7 @@ import attrs
 import trio
 
 from pyswarm.errors import AlreadyExists, InvalidArgument, Unavailable
+from pyswarm.ioutil.private_paths import private
 from pyswarm.model.strings import trimmed
 
 SOCKET_MODE = 0o660
@@ -159,6 +160,8 @@ async def listening(addresses: Sequence[Address]) -> AsyncIterator[list[socket.s
                     raise AlreadyExists(why) from None
                 raise Unavailable(why) from None
             stack.callback(_close, sock, address.path)
+            if address.path:
+                stack.enter_context(private(address.path))
             sockets.append(sock)
         yield sockets
 

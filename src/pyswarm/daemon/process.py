@@ -11,6 +11,7 @@ import os
 import signal
 import socket
 from collections.abc import Sequence
+from contextlib import ExitStack
 from pathlib import Path
 
 import attrs
@@ -19,6 +20,7 @@ import trio
 from pyswarm.daemon.control import MakeCluster, serving
 from pyswarm.daemon.host import Host, HostConfig, open_host
 from pyswarm.daemon.listener import parse_address
+from pyswarm.ioutil import private_paths
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.observe import log_event
 
@@ -58,7 +60,8 @@ async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
         parse_address(address)
     control = config.control or config.host.state_dir / CONTROL
     name = config.host.name or socket.gethostname()
-    with trio.open_signal_receiver(*SIGNALS) as signals, plain_errors():
+    with trio.open_signal_receiver(*SIGNALS) as signals, plain_errors(), ExitStack() as startup:
+        startup.enter_context(private_paths.expecting())
         async with (
             open_host(config.host) as host,
             serving(host, control, make_cluster),
@@ -66,6 +69,7 @@ async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
         ):
             if config.addresses:
                 await nursery.start(_serve_engine, host, config.addresses, config.beside)
+            startup.close()
             page = await nursery.start(_serve_page, host, config, make_cluster)
             log_event(
                 name,

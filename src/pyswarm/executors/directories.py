@@ -22,7 +22,7 @@ from pathlib import Path
 
 from pyswarm.agent.executor import TaskFile
 from pyswarm.executors.credentials import User, find_gid, find_uid
-from pyswarm.executors.temporary import Lock, TemporaryDirectory, remove_tree, sweep
+from pyswarm.executors.temporary import PREFIX, Lock, TemporaryDirectory, remove_tree, sweep
 from pyswarm.executors.volumes import Volumes
 from pyswarm.ioutil.paths import make_directory
 from pyswarm.model.references import SECRETS_ROOT
@@ -43,7 +43,9 @@ class Directories:
         self._temporary = TemporaryDirectory(temporary)
         self._memory: TemporaryDirectory | None = None
         self._locks = ExitStack()
-        for place in (MEMORY_PLACE, temporary):
+        self._places = [MEMORY_PLACE]
+        self._is_on_disk = False
+        for place in (MEMORY_PLACE, temporary, *_private_places()):
             sweep(place)
         if state_dir is not None and state_dir.is_dir():
             self._open(state_dir)
@@ -136,6 +138,27 @@ class Directories:
         path = self._files_path(task_id)
         return str(path) if path and path.exists() else ""
 
+    def avoid_shared_memory(self) -> None:
+        """Keep secrets outside ``/dev/shm`` if there is another tmpfs. Landlock can hide them there
+        only by denying all new files in it, which breaks POSIX semaphores."""
+        self._places = [*_private_places(), MEMORY_PLACE]
+
+    def secret_roots(self) -> list[Path]:
+        """Return the directories with the secrets of this node and of others in the same place."""
+        own = self._memory_root()  # a directory must exist before it can be hidden
+        found = [own]
+        for path in own.parent.glob(PREFIX + "*"):
+            with suppress(OSError):
+                info = path.lstat()
+                if stat.S_ISDIR(info.st_mode) and os.geteuid() in (0, info.st_uid):
+                    found.append(path)
+        return found
+
+    def data_roots(self) -> list[Path]:
+        """Return the directories with the files, logs and volumes of all tasks."""
+        make_directory(self.root / "volumes", 0o711)
+        return [self.root / "tasks", self.root / "volumes"]
+
     def remove(self, task_id: str) -> None:
         """Remove all files of this task."""
         self.remove_files(task_id)
@@ -162,22 +185,30 @@ class Directories:
 
     def _memory_root(self) -> Path:
         if self._memory is None:
-            place = MEMORY_PLACE if is_memory(MEMORY_PLACE) else None
-            if place is None:
-                logger.warning(
-                    "there is no tmpfs at %s: secrets of tasks are kept on disk, in a directory "
-                    "that only their user may enter, under %s",
-                    MEMORY_PLACE,
-                    self.root,
-                )
+            place = next(filter(is_memory, self._places), None)
+            self._is_on_disk = place is None
             self._memory = TemporaryDirectory(place or self.root)
         return self._memory.ensure()
 
     def _files_of(self, task_id: str, user: User) -> Path:
         path = self._memory_root() / task_id
+        if self._is_on_disk:
+            self._is_on_disk = False  # warn only once
+            logger.warning(
+                "there is no tmpfs at %s: secrets of tasks are kept on disk, in a directory "
+                "that only their user may enter, under %s",
+                MEMORY_PLACE,
+                self.root,
+            )
         make_directory(path)
         _give(path, user)
         return path
+
+
+def _private_places() -> list[Path]:
+    """Return directories that are often a tmpfs, and in which tasks rarely create files. Root in a
+    container has only ``/dev``."""
+    return [Path(f"/run/user/{os.geteuid()}"), *([Path("/dev")] if os.geteuid() == 0 else [])]
 
 
 def is_memory(place: Path, mounts: Path = Path("/proc/self/mounts")) -> bool:
@@ -190,10 +221,15 @@ def is_memory(place: Path, mounts: Path = Path("/proc/self/mounts")) -> bool:
     return kinds[-1:] in (["tmpfs"], ["ramfs"]) and os.access(place, os.W_OK)
 
 
-def relative(file: TaskFile) -> str:
-    """Return a file's path below ``/run/secrets`` or the root. On disk the name is in UTF-8,
+def native_path(text: str) -> str:
+    """Return the string that names a spec's path in this process. On disk such a name is in UTF-8,
     whatever the node's locale."""
-    path = os.fsdecode(file.path.encode("utf-8", "surrogateescape"))
+    return os.fsdecode(text.encode("utf-8", "surrogateescape"))
+
+
+def relative(file: TaskFile) -> str:
+    """Return a file's path below ``/run/secrets`` or the root."""
+    path = native_path(file.path)
     if file.kind == "secret" and path.startswith(SECRETS_ROOT + "/"):
         return path[len(SECRETS_ROOT) + 1 :]
     return path.lstrip("/")

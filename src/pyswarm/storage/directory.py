@@ -16,6 +16,7 @@ import contextlib
 import fcntl
 import os
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Protocol
 
@@ -24,6 +25,7 @@ import trio
 from pyswarm.env import Entropy, system_entropy
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.paths import checked_path
+from pyswarm.ioutil.private_paths import private
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage.errors import DirectoryInUse, disk_errors, read_errors
 from pyswarm.storage.files import Files, SystemFiles, remove_file
@@ -97,6 +99,8 @@ class FileDirectory:
         self._files = files
         self._log: FileStorage | None = None
         self._state = StateFile(path / "state", ring, self.disk, files=files)
+        self._hidden = ExitStack()
+        self._hidden.enter_context(private(path))
 
     @classmethod
     def open(
@@ -276,6 +280,7 @@ class FileDirectory:
             if self._log is not None:
                 self._log.close_blocking()
             self._state.close_blocking()
+            self._hidden.close()
             lock, self._lock = self._lock, -1
             release(lock)
 

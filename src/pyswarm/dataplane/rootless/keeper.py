@@ -43,7 +43,8 @@ def call(result: int) -> None:
 
 
 def run(script: str, given: "list[int]") -> None:
-    env = {**os.environ, "NAMESPACE": "".join(f"/proc/self/fd/{one}" for one in given)}
+    namespace = "".join(f"/proc/self/fd/{one}" for one in given)
+    env = {**os.environ, "LC_ALL": "C", "NAMESPACE": namespace}
     done = subprocess.run(
         ["sh", "-e"], input=script, env=env, pass_fds=given, capture_output=True, text=True
     )
@@ -102,4 +103,9 @@ def serve(line: socket.socket) -> None:
 
 
 if __name__ == "__main__":
+    # The node's program may ignore or block SIGCHLD, which would hide the failure of a script.
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):  # meant for the daemon
+        signal.signal(number, signal.SIG_IGN)
     serve(socket.socket(fileno=0 if os.fork() else 1))

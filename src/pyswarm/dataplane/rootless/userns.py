@@ -26,6 +26,7 @@ from threading import Lock
 from pyswarm.executors.process.launcher import source
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.open_files import restore_limit
+from pyswarm.ioutil.programs import run_program
 from pyswarm.ipam import Subnet
 
 ENTER = ("unshare", "--user", "--map-current-user", "--keep-caps", "--net")
@@ -156,7 +157,7 @@ def missing() -> str:
     if not os.access(TUN, os.R_OK | os.W_OK):
         return f"networks of tasks need root, or the right to read and write {TUN}"
     command = [*ENTER, "sh", "-ec", PROBE]
-    done = subprocess.run(command, capture_output=True, text=True, check=False, env=_env())
+    done = run_program(command, env=_env())
     if done.returncode == 0:
         return ""
     return f"networks of tasks need root, or user namespaces: {_refusal(done.stderr)}"

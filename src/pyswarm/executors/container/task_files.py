@@ -15,7 +15,6 @@ from __future__ import annotations
 import os
 import shutil
 import stat
-import subprocess
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -27,6 +26,7 @@ from pyswarm.docker.client.engine import items
 from pyswarm.executors.directories import MEMORY_PLACE, is_memory, relative
 from pyswarm.executors.temporary import TemporaryDirectory, is_temporary, sweep
 from pyswarm.ioutil.paths import make_directory
+from pyswarm.ioutil.programs import run_program
 
 
 class TaskFiles:
@@ -137,8 +137,9 @@ def _give_within(user: tuple[int, int], is_root: bool, file: TaskFile, path: Pat
     try:
         if not user[0]:
             raise OSError("only a node that runs as root can")
-        subprocess.run(command, check=True, capture_output=True, text=True, **identity)
-    except (OSError, subprocess.CalledProcessError) as error:
-        reason = str(getattr(error, "stderr", "") or error).strip()
+        done = run_program(command, **identity)
+        if done.returncode:
+            raise OSError(done.stderr.strip() or f"exit code {done.returncode}")
+    except OSError as reason:
         what = f"{file.kind} {file.name} cannot be given to user {file.uid}"
         raise TaskRejected(f"{what}: {reason}") from None

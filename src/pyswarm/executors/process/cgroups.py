@@ -1,65 +1,70 @@
 """Limits a task's CPU time, memory and number of processes with control groups.
 
-Version 2 is used where its controllers are available, else version 1, under ``pyswarm/`` in the
-hierarchy of each controller. A task's groups are created before it starts and named by its node's
-process id and its own id. The task's supervisor removes them after the task has ended, even if the
-node was killed. If the supervisor was killed too, the next node removes them.
+Version 2 is used where its controllers are available, else version 1. All groups are below the
+node's own group, so that the limits of its systemd unit or container also cover its tasks:
+``OWN/pyswarm-PID-RANDOM/TASK``. The node locks its directory with ``flock``, and a node that starts
+removes the directories that nobody has locked. A process id could not tell whether a node in
+another pid namespace is alive.
+
+In version 2, a group with limited children must have no processes itself. While tasks need limits,
+the processes of the node's own group are therefore moved to its child ``pyswarm.host``.
+
+A task's groups are created before it starts. Its supervisor removes them after it has ended, even
+if the node was killed.
 """
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-import attrs
-
 from pyswarm.agent.executor import TaskRejected
+from pyswarm.executors.temporary import Lock
+from pyswarm.ioutil.paths import make_directory
 from pyswarm.model.resources import NANO, ResourceRequirements
 
 ROOT = Path("/sys/fs/cgroup")
-PARENT = "pyswarm"
+MEMBERSHIP = Path("/proc/self/cgroup")
+PREFIX = "pyswarm-"
+LEAF = "pyswarm.host"
 PERIOD_US = 100_000  # the kernel's default period of CPU time
 QUOTA_MIN_US = 1_000  # the least that the kernel accepts
-ATTEMPTS = 100  # to create a group: an attempt fails only if another node ends at that moment
+ATTEMPTS = 100  # of a step that fails only if another process interferes at that moment
 CONTROLLERS = ("cpu", "memory", "pids")
 
 
-@attrs.frozen
 class Cgroups:
-    """The host's control groups: ``version`` 1 or 2, or 0 if none are usable."""
+    """The control groups of one node: ``version`` 1 or 2, or 0 if none are usable.
 
-    version: int
-    root: Path = ROOT
+    ``own`` has the node's own group for each controller.
+    """
+
+    def __init__(self, version: int, own: dict[str, Path] | None = None) -> None:
+        self.version = version
+        self._own = own or {}
+        self._parents: dict[Path, tuple[Path, Lock]] = {}  # of the tasks' groups, by own group
 
     @classmethod
-    def find(cls, root: Path = ROOT) -> Cgroups:
-        """Find the control groups that this process may use."""
+    def find(cls, root: Path = ROOT, membership: Path = MEMBERSHIP) -> Cgroups:
+        """Find the control groups that this process may use. This changes nothing."""
         with suppress(OSError):
-            controllers = (root / "cgroup.controllers").read_text(encoding="ascii").split()
-            if all(name in controllers for name in CONTROLLERS) and cls._delegate(root):
-                return cls(2, root)
-        if all((root / name / "cgroup.procs").exists() for name in CONTROLLERS):
-            try:
-                for name in CONTROLLERS:
-                    (root / name / PARENT).mkdir(exist_ok=True)
-                return cls(1, root)
-            except OSError:
-                pass
-        return cls(0, root)
-
-    @staticmethod
-    def _delegate(root: Path) -> bool:
-        """Enable the controllers for our child groups; False if other processes prevent it."""
-        wanted = " ".join(f"+{name}" for name in CONTROLLERS)
-        try:
-            (root / "cgroup.subtree_control").write_text(wanted, encoding="ascii")
-            (root / PARENT).mkdir(exist_ok=True)
-            (root / PARENT / "cgroup.subtree_control").write_text(wanted, encoding="ascii")
-        except OSError:
-            return False
-        return True
+            lines = (os.fsdecode(line) for line in membership.read_bytes().splitlines())
+            rows = (line.split(":", 2) for line in lines)
+            paths = {name: path for _, names, path in rows for name in names.split(",")}
+            if (root / "cgroup.controllers").exists():
+                version, there = 2, _words(root, "controllers")
+                own = dict.fromkeys(CONTROLLERS, _own_group(root, paths.get("", "/")))
+            else:
+                version, there = 1, list(paths)
+                own = {name: _own_group(root / name, paths.get(name, "/")) for name in CONTROLLERS}
+            if all(
+                name in there and os.access(own[name] / "cgroup.procs", os.W_OK) for name in own
+            ):
+                return cls(version, own)
+        return cls(0)
 
     def make(self, task_id: str, wanted: ResourceRequirements) -> tuple[str, ...]:
         """Create the groups for a task with these limits. Return their directories, none without a
@@ -67,12 +72,11 @@ class Cgroups:
 
         Raises :class:`TaskRejected` for a limit that the kernel refuses.
         """
-        values = self._values(wanted)
         made: list[str] = []
-        name = f"{os.getpid()}.{task_id}"
         try:
-            for controller, files in values.items():
-                directory = self._make(controller, name)
+            for controller, files in self._values(wanted).items():
+                directory = self._parent(self._own[controller]) / task_id
+                make_directory(directory, 0o755)
                 made.append(str(directory))
                 for file, value in files.items():
                     _write(directory / file, value)
@@ -81,17 +85,42 @@ class Cgroups:
             raise TaskRejected(f"a limit cannot be set: {error}") from error
         return tuple(dict.fromkeys(made))
 
-    def _make(self, controller: str, name: str) -> Path:
-        """Create a group, whose parent another node on this host may be removing."""
-        top = self.root / PARENT if self.version == 2 else self.root / controller / PARENT
-        directory = top / name
+    def _parent(self, own: Path) -> Path:
+        """Return this node's locked directory in its own group, which is created if necessary."""
         for _ in range(ATTEMPTS):
-            with suppress(FileNotFoundError):
-                directory.mkdir(parents=True, exist_ok=True)
+            if own in self._parents:
+                parent, lock = self._parents[own]
+                if lock.is_at(parent):
+                    if self.version == 2:
+                        self._delegate(own, parent)
+                    return parent
+                self._parents.pop(own)[1].close()
+            parent = own / f"{PREFIX}{os.getpid()}-{os.urandom(4).hex()}"
+            make_directory(parent, 0o755)
+            with suppress(FileNotFoundError, BlockingIOError):  # another node is sweeping
+                self._parents[own] = parent, Lock(parent)
+        raise OSError(f"another program keeps removing the groups in {own}")
+
+    def _delegate(self, own: Path, parent: Path) -> None:
+        """Enable the controllers for the tasks' groups."""
+        wanted = " ".join(f"+{name}" for name in self._own)
+        if not set(self._own) <= set(_words(own, "controllers")):  # a unit without Delegate=yes
+            for above in reversed(own.parents):
+                if (above / "cgroup.controllers").exists():
+                    _write(above / "cgroup.subtree_control", wanted)
+        for _ in range(ATTEMPTS):
+            # The root may have processes. Elsewhere the kernel would accept "cpu" and "pids" in a
+            # group with processes, but make it a threaded one, whose children cannot take any.
+            if (own / "cgroup.type").exists() and _words(own, "procs"):
+                make_directory(own / LEAF, 0o755)
+                _move_processes(own, own / LEAF)
+            try:
+                _write(own / "cgroup.subtree_control", wanted)
                 break
-        if self.version == 2:
-            self._delegate(self.root)  # only now: a parent with a group in it is not removed
-        return directory
+            except OSError as error:
+                if error.errno != errno.EBUSY:  # else a process has forked meanwhile
+                    raise
+        _write(parent / "cgroup.subtree_control", wanted)
 
     def _values(self, wanted: ResourceRequirements) -> dict[str, dict[str, str]]:
         limits = wanted.limits
@@ -130,24 +159,52 @@ class Cgroups:
             with suppress(OSError):
                 os.rmdir(directory)
 
-    def _tops(self) -> list[Path]:
-        if self.version == 1:
-            return [self.root / name / PARENT for name in CONTROLLERS]
-        return [self.root / PARENT] if self.version else []
-
     def close(self) -> None:
-        """Remove the parent groups, unless other nodes here have tasks in them."""
-        self.remove([str(top) for top in self._tops()])
+        """Remove this node's groups. The last node also moves the processes back."""
+        while self._parents:
+            own, (parent, lock) = self._parents.popitem()
+            _remove_group(parent)
+            lock.close()
+            with suppress(OSError):
+                if [path.name for path in own.iterdir() if path.is_dir()] == [LEAF]:
+                    disabled = " ".join(f"-{name}" for name in self._own)
+                    _write(own / "cgroup.subtree_control", disabled)
+                    _move_processes(own / LEAF, own)
+                    (own / LEAF).rmdir()
 
     def sweep(self) -> None:
-        """Remove the groups of nodes whose process no longer exists."""
-        for top in self._tops():
-            # Another node on this host may remove the parent at any moment.
-            with suppress(OSError), os.scandir(top) as entries:
-                for entry in entries:
-                    pid = entry.name.partition(".")[0]
-                    if pid.isdecimal() and not os.path.exists(f"/proc/{pid}"):
-                        self.remove([entry.path])
+        """Remove the empty groups of nodes that have ended."""
+        for own in set(self._own.values()):
+            for parent in own.glob(f"{PREFIX}*-*"):
+                with suppress(OSError):
+                    lock = Lock(parent)
+                    _remove_group(parent)
+                    lock.close()
+
+
+def _own_group(mount: Path, path: str) -> Path:
+    """Return the directory of a group. A container may have its own group mounted as the top."""
+    group = mount / path.lstrip("/")
+    if ".." in group.parts or not group.is_dir():
+        return mount
+    return group.parent if group.name == LEAF else group
+
+
+def _words(group: Path, name: str) -> list[str]:
+    return (group / f"cgroup.{name}").read_text(encoding="ascii").split()
+
+
+def _move_processes(source: Path, target: Path) -> None:
+    for pid in _words(source, "procs"):
+        if pid != "0":  # a process of another pid namespace
+            with suppress(ProcessLookupError):
+                _write(target / "cgroup.procs", pid)
+
+
+def _remove_group(parent: Path) -> None:
+    """Remove a node's directory with those of its tasks, unless they have processes."""
+    with suppress(OSError):
+        Cgroups.remove([str(path) for path in (*parent.iterdir(), parent) if path.is_dir()])
 
 
 def _write(path: Path, value: str) -> None:

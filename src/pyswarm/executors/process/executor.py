@@ -14,11 +14,11 @@ from __future__ import annotations
 
 import os
 import platform
-import resource
 import shutil
 import socket
 import sys
 from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import attrs
@@ -49,19 +49,22 @@ from pyswarm.executors.field_support import (
 from pyswarm.executors.images import HOST_IMAGES, command_line, find_image
 from pyswarm.executors.process.cgroups import Cgroups
 from pyswarm.executors.process.execution import CommandFailed, Execution, Start, failed
+from pyswarm.executors.process.isolation import Method, find_method, is_above_private_path, isolated
 from pyswarm.executors.process.launcher import Launcher
+from pyswarm.executors.process.limits import address_limits, host_resources, limits_of
 from pyswarm.executors.process.logfiles import LogReader, log_limits
 from pyswarm.executors.process.sandbox_plan import WORK, SandboxPlan, TaskDirectories, surround
-from pyswarm.executors.process.supervised import MARK, Launch, Supervised
+from pyswarm.executors.process.supervised import MARK, Launch, Supervised, exhaustion_is_temporary
 from pyswarm.executors.process.volume_mounts import Hold, VolumeMounts, VolumeUse
 from pyswarm.executors.volume_options import needs_mount, problem_of
-from pyswarm.ioutil.capabilities import can_make_namespaces
+from pyswarm.ioutil import private_paths
+from pyswarm.ioutil.capabilities import can_make_namespaces, numbers
 from pyswarm.ioutil.paths import absolute_path, checked_path
 from pyswarm.ioutil.process_table import below, usage_below
 from pyswarm.ioutil.thread import OwnThread
 from pyswarm.model.engine import Command, Image, Volume
 from pyswarm.model.objects import NodeDescription, Plugin
-from pyswarm.model.resources import NANO, GenericResource, Platform, ResourceRequirements, Resources
+from pyswarm.model.resources import GenericResource, Platform
 from pyswarm.model.specs import Healthcheck, VolumeOptions
 from pyswarm.version import version
 
@@ -92,6 +95,7 @@ class _Task:
     stop_signal: int
     volumes: tuple[str, ...] = ()
     uses: tuple[VolumeUse, ...] = ()
+    paths: tuple[str, ...] = ()  # of the host, which the task must see
     process: Supervised | None = None
     address: str = ""  # where the host reaches a task with a network namespace of its own
     begun: trio.Event = attrs.field(factory=trio.Event)
@@ -104,6 +108,9 @@ class ProcessExecutor:
     temporary directory that is removed with the executor. ``images`` adds to the names that
     services may use (see :class:`Image`). The other arguments describe the node; by default they
     are the host's own values.
+
+    Tasks cannot see the node's keys and sockets or the files of other tasks, unless they mount
+    them. ``isolate=False`` turns this off, for example for tasks that call ``sudo``.
     """
 
     def __init__(
@@ -117,6 +124,7 @@ class ProcessExecutor:
         memory_bytes: int | None = None,
         generic: Sequence[GenericResource] = (),
         python: str | None = None,
+        isolate: bool = True,
     ) -> None:
         place = checked_path(state_dir, "state_dir") if state_dir else None
         self._directories = Directories(place)
@@ -130,7 +138,9 @@ class ProcessExecutor:
         self._tasks: dict[str, _Task] = {}
         if python and os.sep in os.fspath(python):  # a bare name is looked up in PATH
             python = str(absolute_path(python, "python"))
-        self._launcher = Launcher(python or sys.executable or shutil.which("python3") or "python3")
+        self._python = python or sys.executable or shutil.which("python3") or "python3"
+        self._isolate = isolate
+        self._launcher = Launcher(self._python)
         self._files = OwnThread("pyswarm files")
         self._mounts = VolumeMounts()
         self._closed = False
@@ -369,6 +379,9 @@ class ProcessExecutor:
     async def _launch(self, task: _Task) -> None:
         """Start a supervisor, with the mounts for its task."""
         self._check_may_start(task)
+        await private_paths.wait_complete()
+        with exhaustion_is_temporary():
+            launch = await self._files.run(self._final_launch, task)
         own: tuple[int, ...] = ()
         if task.context.attach is not None:
             attachment = await task.context.attach()
@@ -377,7 +390,7 @@ class ProcessExecutor:
         hold = await self._mounts.hold(task.uses)
         try:
             self._check_may_start(task)  # a file server may have been slow
-            task.process = await self._supervised(task.launch, hold, own)
+            task.process = await self._supervised(launch, hold, own)
         finally:
             hold.close()
             if task.process is None:
@@ -425,6 +438,11 @@ class ProcessExecutor:
         limits = rlimits(container.ulimits)
         number = stop_signal(container.stop_signal or image.stop_signal)
         size_max, files_max = log_limits(task.task.log_driver or task.task.spec.log_driver)
+        uses_landlock = False
+        with suppress(OSError, TaskFailed):  # a broken interpreter is reported at the start
+            uses_landlock = self._method() is Method.LANDLOCK
+        if uses_landlock:
+            self._directories.avoid_shared_memory()
         cgroups: tuple[str, ...] = ()
         try:
             work = self._directories.make(task.id, user)
@@ -438,6 +456,10 @@ class ProcessExecutor:
         except BaseException:
             self._remove(task.id, cgroups)
             raise
+        paths = [str(work), self._directories.secrets_dir(task.id)]
+        paths += () if self._confined else around.env.values()
+        if uses_landlock and is_above_private_path("/tmp"):
+            named["TMPDIR"] = str(work)
         privileges = container.privileges
         check = container.healthcheck or image.healthcheck
         check = healthcheck_of(attrs.evolve(container, healthcheck=check))
@@ -461,7 +483,31 @@ class ProcessExecutor:
             tty=container.tty,
         )
         launch.frame()  # refuses here what cannot be encoded for a supervisor
-        return _Task(task, launch, number, around.volumes, around.uses)
+        return _Task(task, launch, number, around.volumes, around.uses, tuple(filter(None, paths)))
+
+    def _method(self) -> Method:
+        if not self._isolate:
+            return Method.NONE
+        return find_method(self._python, os.geteuid(), self._confined)
+
+    def _final_launch(self, task: _Task) -> Launch:
+        """Return the launch with the paths to hide at this moment. Runs in the files thread."""
+        context = task.context
+        if not task.begun.is_set() and not all(map(os.path.exists, task.paths)):
+            # A cleaner of temporary files has removed them since the task was prepared.
+            made = self._make(
+                context, find_image(self._images, context.container.image), task.launch.argv
+            )
+            task.launch, task.paths = made.launch, made.paths
+        if (method := self._method()) is Method.NONE:
+            return task.launch
+        hidden = self._directories.secret_roots()
+        if method is not Method.LANDLOCK:
+            hidden += self._directories.data_roots()
+        own = [*task.paths, *filter(None, [context.env.get("PYSWARM_HOSTS")])]
+        may_trace = numbers(["SYS_PTRACE"]) <= numbers(context.container.capability_add, "CapAdd")
+        plan = isolated(task.launch.plan, method, hidden, own, may_trace=may_trace)
+        return attrs.evolve(task.launch, plan=plan)
 
     def _resolve(self, task: _Task, command: Command) -> Start:
         """Resolve the user and environment of a command beside a task. Runs in the files thread."""
@@ -525,30 +571,3 @@ def check_directory(path: str) -> None:
         raise TaskRejected(
             f"the working directory '{path}' is invalid, it needs to be an absolute path"
         )
-
-
-def limits_of(task: TaskContext) -> ResourceRequirements:
-    """Return the task's limits; the older of the two fields for processes counts too."""
-    wanted = task.task.spec.resources
-    pids = wanted.limits.pids or task.container.pids_limit
-    return attrs.evolve(wanted, limits=attrs.evolve(wanted.limits, pids=max(pids, 0)))
-
-
-def address_limits(wanted: ResourceRequirements) -> tuple[tuple[int, int, int], ...]:
-    """Return limits without control groups: memory per process, processes per user."""
-    pids = wanted.limits.pids
-    memory = wanted.limits.memory_bytes if sys.platform == "linux" else 0
-    found = ((resource.RLIMIT_AS, memory, memory), (resource.RLIMIT_NPROC, pids, pids))
-    return tuple(limit for limit in found if limit[1])
-
-
-def host_resources(
-    cpus: float | None, memory_bytes: int | None, generic: Sequence[GenericResource]
-) -> Resources:
-    """Return the resources for the scheduler: the given ones, or the host's."""
-    if cpus is None:
-        affinity = getattr(os, "sched_getaffinity", None)
-        cpus = float(len(affinity(0)) if affinity else os.cpu_count() or 1)
-    if memory_bytes is None:
-        memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    return Resources(round(cpus * NANO), memory_bytes, tuple(generic))

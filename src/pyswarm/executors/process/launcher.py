@@ -27,6 +27,7 @@ PROGRAMS = (
     "pyswarm.executors.process.logwriter",
     "pyswarm.executors.process.supervisor",
     "pyswarm.executors.process.sandbox",
+    "pyswarm.executors.process.landlock",
 )
 """The programs that a zygote receives, in this order."""
 

@@ -17,6 +17,9 @@ The plan is JSON:
 - ``user``: if present, that of the user namespace to enter first;
 - ``read_only``; ``writable``: directories that stay so; ``staging``: an empty directory;
 - ``drop``: capabilities by number;
+- ``isolation``: if present, the method (:mod:`.isolation`) by which the paths ``hide`` are hidden,
+  except for ``keep`` inside them; ``may_trace``: whether other processes stay open to inspection;
+- ``follows_host``: if present, the task sees what the host mounts later;
 - ``mounts``, each with ``kind`` (bind, file or tmpfs), ``source`` or ``given`` (the number of a
   descriptor), ``target``, ``read_only``, ``options``, and for a source:
 
@@ -35,7 +38,7 @@ import struct
 
 CLONE_NEWNS, CLONE_NEWUTS, CLONE_NEWIPC = 0x00020000, 0x04000000, 0x08000000
 CLONE_NEWNET, CLONE_NEWUSER = 0x40000000, 0x10000000
-MS_NOSUID, MS_NODEV, MS_NOEXEC = 2, 4, 8
+MS_RDONLY, MS_NOSUID, MS_NODEV, MS_NOEXEC, MS_REMOUNT = 1, 2, 4, 8, 32
 MS_BIND, MS_MOVE, MS_REC, MS_PRIVATE, MS_SLAVE = 4096, 8192, 16384, 1 << 18, 1 << 19
 MNT_DETACH = 2
 # The same numbers on all machines.
@@ -50,6 +53,9 @@ ENTRIES_MAX = 4096  # of a directory that is covered: a mount each
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
+
+    # The zygote defines these here.
+    from pyswarm.executors.process.landlock import deny, hide_other_processes
 
 libc: ctypes.CDLL = ctypes.CDLL(None, use_errno=True)
 
@@ -178,8 +184,39 @@ class _Tree:
 def enter(text: str, given: "list[int]") -> None:
     """Apply the plan to this process."""
     plan = json.loads(text)
+    if not is_landlock_only(plan):
+        enter_namespaces(plan, given)
+    if plan.get("isolation") == "landlock":
+        deny(plan["hide"], plan["keep"])
+    elif plan.get("isolation") and not plan["may_trace"] and not has_own_users(plan):
+        hide_other_processes()
+    drop(plan)
+
+
+def is_landlock_only(plan: "dict[str, Any]") -> bool:
+    return plan.get("isolation") == "landlock" and "follows_host" in plan
+
+
+def has_own_users(plan: "dict[str, Any]") -> bool:
+    """Return whether the task gets a new user namespace, which also hides other processes."""
+    return plan.get("isolation") == "userns" and "user" not in plan
+
+
+def enter_user_namespace() -> None:
+    """Create a user namespace in which this process keeps its user and group. It has all
+    capabilities there until it runs its program."""
+    uid, gid = os.geteuid(), os.getegid()
+    call("unshare", libc.unshare(CLONE_NEWUSER))
+    maps = {"setgroups": "deny", "uid_map": f"{uid} {uid} 1", "gid_map": f"{gid} {gid} 1"}
+    for name, value in maps.items():
+        set_sysctl(f"/proc/self/{name}", value)
+
+
+def enter_namespaces(plan: "dict[str, Any]", given: "list[int]") -> None:
     if "user" in plan:
         call("setns", libc.setns(given[plan["user"]], CLONE_NEWUSER))
+    elif has_own_users(plan):
+        enter_user_namespace()
     if plan["network"] >= 0:
         call("setns", libc.setns(given[plan["network"]], CLONE_NEWNET))
     flags = CLONE_NEWNS
@@ -189,7 +226,8 @@ def enter(text: str, given: "list[int]") -> None:
     following = follow(plan["mounts"], ("shared", "rshared"))
     mount("", "/", "", MS_REC | MS_SLAVE)
     following.update(follow(plan["mounts"], ("slave", "rslave")))
-    mount("", "/", "", MS_REC | MS_PRIVATE)
+    if "follows_host" not in plan:
+        mount("", "/", "", MS_REC | MS_PRIVATE)
     if plan["hostname"]:
         name = os.fsencode(plan["hostname"])
         call("sethostname", libc.sethostname(name, len(name)))
@@ -207,15 +245,89 @@ def enter(text: str, given: "list[int]") -> None:
         for path in plan["writable"]:
             set_read_only(path, recursive=True, on=False)
         tree.own += plan["writable"]
+    covers = hide(plan) if plan.get("isolation") in ("mounts", "userns") else {}
+    tree.own += covers
     for one, source in zip(plan["mounts"], sources, strict=True):
         put(tree, one, source)
+    for path, device in covers.items():
+        if os.path.isdir(path) and os.stat(path).st_dev == device:  # no other mount is on top
+            mount("", path, "", MS_REMOUNT | MS_RDONLY | MS_NOSUID | MS_NODEV)
     if plan["read_only"]:
         for path in tree.covers:
             set_read_only(path, recursive=False)
     for source in sources:
         if source >= 0:
             os.close(source)
-    drop(plan)
+
+
+def hide(plan: "dict[str, Any]") -> "dict[str, int]":
+    """Cover the hidden paths, and mount the kept ones again. Return the devices of the directories
+    that now cover others, by path. They are still writable."""
+    kept = {path: keep(path) for path in plan["keep"] if os.path.lexists(path)}
+    covers: dict[str, int] = {}
+    files = []
+    for path in sorted({*plan["hide"], *kept}):  # a directory comes before its entries
+        try:
+            if path in kept:
+                restore(path, kept[path])
+            elif os.path.isdir(path):
+                info = os.stat(path)
+                owner = f",uid={info.st_uid},gid={info.st_gid}" if os.geteuid() == 0 else ""
+                options = f"mode={stat.S_IMODE(info.st_mode):o},size=64k{owner}"
+                mount("tmpfs", path, "tmpfs", MS_NOSUID | MS_NODEV, options)
+                covers[path] = os.stat(path).st_dev
+            elif os.path.exists(path):
+                files.append(path)
+        except FileNotFoundError:
+            pass  # another node has removed its directory meanwhile
+    empty = f"{next(iter(covers))}/.empty" if covers else os.devnull
+    for path in files:
+        os.close(os.open(empty, os.O_CREAT | os.O_RDONLY, 0))
+        mount(empty, path, "", MS_BIND)
+    if plan["staging"]:
+        os.makedirs(plan["staging"], exist_ok=True)
+    return covers
+
+
+def keep(path: str) -> "int | str":
+    """Return a copy of the mount at a path, or the target of a symbolic link."""
+    return os.readlink(path) if os.path.islink(path) else clone(path)
+
+
+def restore(path: str, kept: "int | str") -> None:
+    """Put what :func:`keep` has returned at its path again."""
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    if isinstance(kept, str):
+        os.symlink(kept, path)
+        return
+    if stat.S_ISDIR(os.fstat(kept).st_mode):
+        os.makedirs(path, exist_ok=True)
+    elif not os.path.exists(path):
+        os.close(os.open(path, os.O_CREAT | os.O_WRONLY, 0o600))
+    attach(kept, path)
+    os.close(kept)
+
+
+def attach(source: int, path: str) -> None:
+    """Mount what :func:`clone` has returned."""
+    target = os.fsencode(path)
+    done = libc.syscall(SYS_MOVE_MOUNT, source, b"", AT_FDCWD, target, MOVE_FROM_DESCRIPTOR)
+    call(f"mount {path}", done)
+
+
+def probe(method: str) -> None:
+    """Print whether paths can be hidden with this method. It changes this process."""
+    plan = {"hide": ["/dev"], "keep": [os.devnull], "staging": ""}
+    try:
+        if method == "userns":
+            enter_user_namespace()
+        call("unshare", libc.unshare(CLONE_NEWNS))
+        mount("", "/", "", MS_REC | MS_SLAVE)
+        hide(plan)
+    except OSError:
+        print("no")
+    else:
+        print("yes")
 
 
 def drop(plan: "dict[str, Any]") -> None:
@@ -328,10 +440,7 @@ def put(tree: _Tree, one: "dict[str, object]", source: int) -> None:
     else:
         is_directory = stat.S_ISDIR(os.fstat(source).st_mode)
         path = tree.place(target, is_directory)
-        done = libc.syscall(
-            SYS_MOVE_MOUNT, source, b"", AT_FDCWD, os.fsencode(path), MOVE_FROM_DESCRIPTOR
-        )
-        call(f"mount {path}", done)
+        attach(source, path)
         if one["follows"] in ("slave", "shared"):
             for point in {place for place, _ in mounted() if inside(place, path)} - {path}:
                 mount("", point, "", MS_PRIVATE)
@@ -348,11 +457,14 @@ def put(tree: _Tree, one: "dict[str, object]", source: int) -> None:
 
 def join(pid: int, text: str) -> None:
     """Enter the namespaces of another process of the task, with no more rights than it has."""
+    plan = json.loads(text)
     kinds = {"mnt": CLONE_NEWNS, "uts": CLONE_NEWUTS, "ipc": CLONE_NEWIPC, "net": CLONE_NEWNET}
-    for name, kind in {"user": CLONE_NEWUSER, **kinds}.items():
+    for name, kind in () if is_landlock_only(plan) else {"user": CLONE_NEWUSER, **kinds}.items():
         if os.path.samefile(f"/proc/{pid}/ns/{name}", f"/proc/self/ns/{name}"):
             continue  # that of the host
         descriptor = os.open(f"/proc/{pid}/ns/{name}", os.O_RDONLY | os.O_CLOEXEC)
         call("setns", libc.setns(descriptor, kind))
         os.close(descriptor)
-    drop(json.loads(text))
+    if plan.get("isolation") == "landlock":
+        deny(plan["hide"], plan["keep"])
+    drop(plan)

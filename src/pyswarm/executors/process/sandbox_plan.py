@@ -17,11 +17,13 @@ from typing import TypeAlias
 import attrs
 
 from pyswarm.agent.executor import TaskContext, TaskRejected
+from pyswarm.executors.directories import native_path
 from pyswarm.executors.field_support import NEEDS_ROOT, UNKNOWN_MOUNTS
 from pyswarm.executors.process.volume_mounts import VolumeUse
 from pyswarm.executors.volume_options import needs_mount
 from pyswarm.executors.volumes import Volumes, anonymous
 from pyswarm.ioutil.capabilities import dropped, numbers
+from pyswarm.ioutil.paths import make_directory
 from pyswarm.model.parse import tmpfs_options
 from pyswarm.model.specs import ContainerSpec, DNSConfig, Mount
 from pyswarm.model.states import MountType
@@ -106,7 +108,7 @@ def surround(task: TaskContext, place: TaskDirectories, *, confined: bool) -> Sa
     if not any(asked):
         return SandboxPlan()
     staging = place.directory / "stage"
-    staging.mkdir(mode=0o700, exist_ok=True)
+    make_directory(staging)
     plan = {
         "hostname": container.hostname,
         "ipc": any(name.startswith(IPC_SYSCTLS) for name in sysctls),
@@ -159,7 +161,7 @@ def _uses(mounts: list[Planned], volumes: Volumes) -> tuple[VolumeUse, ...]:
 def _bind(source: str, target: str, *, read_only: bool = False) -> Planned:
     return {
         "kind": "bind",
-        "source": source,
+        "source": os.fsencode(source).decode("utf-8", "surrogateescape"),  # the sandbox uses UTF-8
         "subpath": "",
         "given": -1,
         "target": target,
@@ -174,7 +176,7 @@ def _bind(source: str, target: str, *, read_only: bool = False) -> Planned:
 
 def _hidden_work(mounts: list[Planned], work: Path) -> list[Planned]:
     """Mount the task's own directory again if another mount covers it."""
-    targets = (Path(os.path.realpath(str(one["target"]))) for one in mounts)
+    targets = (Path(os.path.realpath(native_path(str(one["target"])))) for one in mounts)
     return [_bind(str(work), str(work))] if any(map(work.is_relative_to, targets)) else []
 
 
@@ -183,6 +185,7 @@ def _mount(task: TaskContext, place: TaskDirectories, number: int, mount: Mount)
     if what := _misplaced(mount) or _unfit(mount):
         raise TaskRejected(what)
     target = os.path.normpath(mount.target)
+    mount = attrs.evolve(mount, source=native_path(mount.source))
     made = _bind(mount.source, "/" + target.lstrip("/"), read_only=mount.read_only)
     match mount.type:
         case MountType.VOLUME:
@@ -247,7 +250,7 @@ def _bound(mount: Mount) -> Planned:
     if not os.path.exists(mount.source):
         if options is None or not options.create_mountpoint:
             raise TaskRejected(f"{problem}: bind source path does not exist: {mount.source}")
-        os.makedirs(mount.source, exist_ok=True)
+        make_directory(Path(mount.source), 0o755)
     if options is None:
         return {}
     recursive = "must" if options.read_only_force_recursive else "try"
@@ -350,6 +353,6 @@ def _mapped(mounts: list[Planned], place: TaskDirectories) -> dict[str, str]:
         path = Path(str(one["source"])) / str(one["subpath"]).lstrip("/")
         if one["kind"] == "tmpfs":
             path = place.memory() / f"tmpfs-{number}"
-            path.mkdir(mode=0o700, exist_ok=True)
+            make_directory(path)
         env[f"PYSWARM_MOUNT_{number}"] = str(path)
     return env

@@ -10,8 +10,8 @@ import os
 import re
 import socket
 import sys
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 
 import attrs
 import trio
@@ -45,6 +45,17 @@ it."""
 OUT_OF_MEMORY = "out of memory"
 EXHAUSTED = (errno.EAGAIN, errno.ENOMEM, errno.EMFILE, errno.ENFILE)
 """Errors that may pass when other processes release resources."""
+
+
+@contextmanager
+def exhaustion_is_temporary() -> Iterator[None]:
+    """Turn a lack of processes, memory or descriptors into :class:`TemporaryFailure`."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno in EXHAUSTED:
+            raise TemporaryFailure(f"no process could be started: {error.strerror}") from error
+        raise
 
 
 @attrs.frozen
@@ -87,7 +98,7 @@ class Launch:
             str(self.oom_score),
             "1" if self.tty else "0",
             self.plan,
-            ":".join(self.cgroups),
+            "\n".join(self.cgroups),
             str(len(self.argv)),
             *self.argv,
             str(len(self.check)),
@@ -145,12 +156,8 @@ class Supervised:
         ``given`` are the descriptors of the plan's mounts. ``at_end`` is called when no process of
         the task is left.
         """
-        try:
+        with exhaustion_is_temporary():
             zygote, pid, line = await launcher.start(launch.frame(), given)
-        except OSError as error:
-            if error.errno in EXHAUSTED:
-                raise TemporaryFailure(f"no process could be started: {error.strerror}") from error
-            raise
         one = cls(zygote, pid, line, at_end)
         one._program = launch.argv[0]
         one._check = "".join(launch.check[:1])

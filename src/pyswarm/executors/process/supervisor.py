@@ -81,7 +81,7 @@ class Supervisor:
         self.tty = next(take) == "1"
         self.log = Log(*log, self.tty)
         self.plan = next(take)
-        self.cgroups = [path for path in next(take).split(":") if path]
+        self.cgroups = [path for path in next(take).split("\n") if path]
         self.argv = [next(take) for _ in range(int(next(take)))]
         self.check = [next(take) for _ in range(int(next(take)))]
         self.env = dict(x.split("=", 1) for x in take)

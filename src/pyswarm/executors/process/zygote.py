@@ -9,7 +9,7 @@ node: when the node closes the socket, or on Linux when the thread that started 
 supervisors then receive a parent-death signal, and end too.
 
 Descriptor 0 is the socket to the node. The node first sends a frame: four bytes of length, and the
-text of the three programs, with a NUL between. Then it sends requests, each after the answer to the
+text of the four programs, with a NUL between. Then it sends requests, each after the answer to the
 last: ``start``, with the descriptors of the new supervisor's own socket and of mounts for its task
 (``pid N`` or ``error ERRNO``); ``kill N``; ``bury N``, which waits for its end, so that the number
 stays reserved until then (both: ``done``).
@@ -37,8 +37,9 @@ class Zygote:
         self.supervisors: dict[int, None] = {}
         size = int.from_bytes(line.recv(4, socket.MSG_WAITALL), "big")
         programs = line.recv(size, socket.MSG_WAITALL).split(b"\0")
-        log, self.supervisor, self.sandbox = map(loaded, programs)
+        log, self.supervisor, self.sandbox, landlock = map(loaded, programs)
         self.supervisor["Log"] = log["Log"]  # programs that are text cannot import each other
+        self.sandbox.update({name: landlock[name] for name in ("deny", "hide_other_processes")})
 
     def serve(self) -> None:
         """Serve requests until the node closes the socket."""

@@ -6,7 +6,6 @@ hierarchy of version 2, often with a controller that nobody took: the rules are 
 
 from __future__ import annotations
 
-import errno
 import os
 import subprocess
 from collections.abc import Iterator
@@ -42,89 +41,93 @@ V2 = pytest.mark.skipif(hierarchy() is None, reason="no hierarchy of version 2 t
 
 
 @pytest.fixture
-def real(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cgroups]:
-    """Groups in the real hierarchy, with one controller if it has any."""
+def unit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Path, Cgroups, int]]:
+    """A group with one process, as systemd makes for a service, and a node that it is home to."""
     root = hierarchy()
     assert root is not None
     there = (root / "cgroup.controllers").read_text(encoding="ascii").split()
     used = tuple(name for name in SPARE if name in there)[:1]
-    monkeypatch.setattr(cgroups, "CONTROLLERS", used)
-    monkeypatch.setattr(cgroups, "PARENT", f"pyswarm-{os.getpid()}")  # tests beside have theirs
-    groups = Cgroups.find(root)
-    if groups.version != 2:
+    if not used:
+        pytest.skip("version 2 has no controller here")
+    try:
+        (root / "cgroup.subtree_control").write_text(f"+{used[0]}", encoding="ascii")
+    except OSError:
         pytest.skip("this process is not at the top of the hierarchy")
-    yield groups
-    groups.close()
-    assert not (root / cgroups.PARENT).exists()
-
-
-@V2
-def test_processes_belong_to_the_leaves(real: Cgroups) -> None:
-    parent = real.root / cgroups.PARENT
-    given = (parent / "cgroup.subtree_control").read_text(encoding="ascii").split()
-    assert given == list(cgroups.CONTROLLERS)
-    if given:
-        process = subprocess.Popen(["sleep", "1000"])
+    monkeypatch.setattr(cgroups, "CONTROLLERS", used)
+    monkeypatch.setattr(Cgroups, "_values", lambda *_: {used[0]: {}})
+    own = root / f"test:{os.urandom(4).hex()}.service"
+    own.mkdir()
+    (tmp_path / "cgroup").write_text(f"0::/{own.name}\n", encoding="ascii")
+    with subprocess.Popen(["sleep", "1000"]) as process:
         try:
-            with pytest.raises(OSError) as caught:
-                (parent / "cgroup.procs").write_text(str(process.pid), encoding="ascii")
-            assert caught.value.errno == errno.EBUSY
+            (own / "cgroup.procs").write_text(str(process.pid), encoding="ascii")
+            groups = Cgroups.find(root, tmp_path / "cgroup")
+            yield own, groups, process.pid
+            groups.close()
         finally:
             process.kill()
-            process.wait()
+    own.rmdir()
+
+
+def members(group: Path) -> list[int]:
+    return [int(pid) for pid in (group / "cgroup.procs").read_text(encoding="ascii").split()]
 
 
 @V2
-async def test_a_task_lives_in_its_group(real: Cgroups, monkeypatch: pytest.MonkeyPatch) -> None:
-    controller = next(iter(cgroups.CONTROLLERS), "none")
-    monkeypatch.setattr(Cgroups, "_values", lambda *_: {controller: {}})
-    script = "setsid sleep 1000 & cat /proc/$!/cgroup /proc/self/cgroup; echo $(ls $0 | wc -l)"
-    name = f"{os.getpid()}.t1"
-    directory = real.root / cgroups.PARENT / name
-    container = ContainerSpec("host", command=("sh", "-c", script, str(directory)))
+async def test_a_task_lives_below_the_group_of_its_node(unit: tuple[Path, Cgroups, int]) -> None:
+    own, groups, pid = unit
+    script = "setsid sleep 1000 & cat /proc/$!/cgroup /proc/self/cgroup"
+    container = ContainerSpec("host", command=("sh", "-c", script))
     limits = ResourceRequirements(Limits(pids=9))
     task = task_context(Task("t1", "s1", TaskSpec(container, resources=limits)), hostname="")
     async with ProcessExecutor() as executor:
-        executor._limits = real
+        executor._limits = groups
         await executor.prepare(task)
-        own = [path.name for path in directory.iterdir() if path.name.startswith(f"{controller}.")]
-        assert bool(own) == bool(cgroups.CONTROLLERS)  # its limits are there to be set
-        events = (directory / "cgroup.events").read_text(encoding="ascii")
-        assert "populated 0" in events
+        [directory] = own.glob("pyswarm-*/t1")
+        assert list(directory.glob(f"{cgroups.CONTROLLERS[0]}.*"))  # its limits can be set
+        assert members(own / cgroups.LEAF) == [pid]
         await executor.start("t1")
         assert (await executor.wait("t1")).code == 0
         assert not directory.exists()
         lines = [line.data.decode() async for line in executor.logs("t1")]
-    places = [line.partition("::")[2] for line in lines if line.startswith("0::")]
-    assert [place.rpartition(f"/{cgroups.PARENT}/")[2] for place in places] == [name, name]
+    places = [line.removeprefix("0::/") for line in lines if line.startswith("0::")]
+    assert [own.parent / place for place in places] == [directory, directory]
+    assert members(own) == [pid] and not list(own.glob("pyswarm*"))
 
 
 @V2
-def test_what_a_killed_supervisor_left_is_removed_when_it_is_empty(real: Cgroups) -> None:
-    left = real.root / cgroups.PARENT / "4194305.t1"  # beyond the largest process id
-    left.mkdir()
-    process = subprocess.Popen(["sleep", "1000"])
-    try:
-        (left / "cgroup.procs").write_text(str(process.pid), encoding="ascii")
-        real.sweep()
-        assert left.exists()
-    finally:
-        process.kill()
-        process.wait()
-    real.sweep()
-    assert not left.exists()
+def test_only_the_groups_of_ended_nodes_are_swept(
+    unit: tuple[Path, Cgroups, int], tmp_path: Path
+) -> None:
+    own, groups, _ = unit
+    [living] = groups.make("t1", ResourceRequirements())
+    ended = own / f"pyswarm-{os.getpid()}-0"  # a process id says nothing in another namespace
+    (ended / "t2").mkdir(parents=True)
+    Cgroups.find(own.parent, tmp_path / "cgroup").sweep()
+    assert Path(living).exists() and not ended.exists()
 
 
-@V2
-def test_a_parent_that_another_node_takes_away_is_made_again(real: Cgroups) -> None:
-    real.close()
-    assert not (real.root / cgroups.PARENT).exists()
-    directory = real._make("none", "4194305.t2")
-    try:
-        given = (real.root / cgroups.PARENT / "cgroup.subtree_control").read_text(encoding="ascii")
-        assert given.split() == list(cgroups.CONTROLLERS)
-    finally:
-        directory.rmdir()
+@pytest.mark.parametrize("version", [1, 2])
+def test_limits_are_written_below_the_own_group(tmp_path: Path, version: int) -> None:
+    mounts = [tmp_path] if version == 2 else [tmp_path / name for name in CONTROLLERS]
+    for mount in mounts:
+        (mount / "app").mkdir(parents=True)
+        (mount / "app" / "cgroup.procs").touch()
+    for group in (tmp_path, tmp_path / "app") if version == 2 else ():
+        (group / "cgroup.controllers").write_text("cpu io memory pids", encoding="ascii")
+    rows = "3:cpu,cpuacct:/app\n2:memory:/app\n1:pids:/app\n0::/app\n"
+    (tmp_path / "cgroup").write_text(rows, encoding="ascii")
+    groups = Cgroups.find(tmp_path, tmp_path / "cgroup")
+    limits = Limits(memory_bytes=64 << 20, nano_cpus=10**9, pids=5)
+    made = [Path(one) for one in groups.make("t1", ResourceRequirements(limits))]
+    assert [path.parents[2] for path in made] == mounts
+    written = {file.name: file.read_text() for path in made for file in path.iterdir()}
+    wanted = {
+        1: {"memory.limit_in_bytes": "67108864", "cpu.cfs_quota_us": "100000", "pids.max": "5"},
+        2: {"memory.max": "67108864", "cpu.max": "100000 100000", "pids.max": "5"},
+    }
+    assert wanted[version].items() <= written.items()
+    groups.close()
 
 
 @pytest.mark.parametrize(("kills", "told"), [(0, False), (1, True)])
@@ -133,15 +136,3 @@ def test_the_kernel_tells_of_kills_for_memory(tmp_path: Path, kills: int, told: 
     (tmp_path / "memory.events").write_text(text, encoding="ascii")
     supervisor = cast(Any, SimpleNamespace(cgroups=[str(tmp_path)]))
     assert Supervisor.was_out_of_memory(supervisor) is told
-
-
-def test_another_node_may_remove_the_parent_group_during_a_sweep(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    parent = tmp_path / cgroups.PARENT
-    parent.mkdir()
-    scandir = os.scandir
-    with monkeypatch.context() as patch:
-        patch.setattr(os, "scandir", lambda path: parent.rmdir() or scandir(path))
-        Cgroups(2, tmp_path).sweep()
-    assert not parent.exists()

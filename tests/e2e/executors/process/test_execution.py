@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -81,7 +82,7 @@ async def test_it_is_where_the_task_is() -> None:
         caps = int(out.splitlines()[3].split()[1], 16)
         assert not caps >> 13 & 1 and caps >> 12 & 1  # NET_RAW was taken, NET_ADMIN was not
         if Cgroups.find().version:
-            assert f"{os.getpid()}.t1" in out
+            assert re.search(rf"/pyswarm-{os.getpid()}-\w+/t1", out)
         assert await executor.probe("t1") == 0  # a health check runs that way, too
         as_nobody = sh("id -u; pwd; cd /tmp; pwd", user="65534", env=("A",))
         assert (await heard(await executor.execute("t1", as_nobody)))[1] == "65534\n/\n/tmp\n"

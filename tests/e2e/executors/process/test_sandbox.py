@@ -27,7 +27,7 @@ from pyswarm.errors import FailedPrecondition, NotFound
 from pyswarm.executors import Image, ProcessExecutor
 from pyswarm.executors.health import HealthWatch
 from pyswarm.executors.process import sandbox
-from pyswarm.executors.process.cgroups import PARENT, Cgroups
+from pyswarm.executors.process.cgroups import Cgroups
 from pyswarm.executors.process.execution import CommandFailed
 from pyswarm.ioutil.capabilities import can_make_namespaces
 from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
@@ -521,31 +521,6 @@ async def test_cpu_time() -> None:
         path = "/sys/fs/cgroup$(cut -d: -f3 /proc/self/cgroup)/cpu.max"
     exited, found = await run(sh(f"cat {path}"), limits=limited(nano_cpus=500_000_000))
     assert exited.code == 0 and found[0].split()[0] == "50000"
-
-
-def test_groups_of_nodes_that_are_gone_are_swept(tmp_path: Path) -> None:
-    """On a tree like that of version 2."""
-    (tmp_path / "cgroup.controllers").write_text("cpuset cpu io memory pids", encoding="ascii")
-    (tmp_path / "cgroup.subtree_control").write_text("", encoding="ascii")
-    groups = Cgroups.find(tmp_path)
-    assert groups.version == 2
-    (own,) = groups.make("t1", limited(memory_bytes=64 << 20, nano_cpus=10**9, pids=5))
-    wanted = {"memory.max": "67108864", "cpu.max": "100000 100000", "pids.max": "5"}
-    for name, value in wanted.items():
-        assert Path(own, name).read_text(encoding="ascii") == value
-    gone = tmp_path / PARENT / "4194305.t2"  # beyond the largest process id
-    gone.mkdir()
-    groups.sweep()
-    assert not gone.exists() and Path(own).exists()
-
-
-def test_another_node_may_have_taken_the_parent_away(tmp_path: Path) -> None:
-    (tmp_path / "cgroup.controllers").write_text("cpu memory pids", encoding="ascii")
-    groups = Cgroups.find(tmp_path)
-    shutil.rmtree(tmp_path / PARENT)
-    groups.make("t1", limited(pids=5))
-    control = (tmp_path / PARENT / "cgroup.subtree_control").read_text(encoding="ascii")
-    assert control == "+cpu +memory +pids"
 
 
 # -- an end by force

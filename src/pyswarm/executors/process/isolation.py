@@ -1,0 +1,140 @@
+"""Decides how a task is kept from its node's keys and sockets and from other tasks' secrets.
+
+A node that runs as root covers these paths in the task's mount namespace. Any other node does the
+same inside a user namespace, or else denies access with Landlock. This module chooses the method
+and adds the paths to the task's plan; :mod:`.sandbox` applies the plan in the task's process.
+"""
+
+from __future__ import annotations
+
+import enum
+import json
+import logging
+import os
+import subprocess
+import sys
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+
+from pyswarm.agent.executor import TaskFailed
+from pyswarm.executors.process.launcher import source
+from pyswarm.ioutil import private_paths
+from pyswarm.ioutil.capabilities import effective
+
+logger = logging.getLogger("pyswarm.executor")
+
+NODE_FILES = frozenset(
+    {"keys", "state", "raft", "certificates", "lock", "host", "page-address", "control"}
+    | {"backup", "tasks", "volumes"}
+)
+"""The names, up to the first dot, of what a node keeps in its state directory. Anything else there
+belongs to the user, and tasks still see it."""
+
+USER_FILES_MAX = 256  # that stay visible in one state directory; each takes a mount
+
+NO_MOUNTS = {
+    "hostname": "",
+    "ipc": False,
+    "sysctls": {},
+    "network": -1,
+    "drop": (),
+    "mounts": (),
+    "read_only": False,
+    "writable": (),
+    "staging": "",
+    "follows_host": True,
+}
+"""The plan of a task that asks for nothing. It still sees what the host mounts later."""
+
+
+class Method(enum.StrEnum):
+    """How paths are hidden from tasks."""
+
+    MOUNTS = "mounts"
+    USER_NAMESPACE = "userns"
+    LANDLOCK = "landlock"
+    NONE = ""
+
+
+@cache
+def find_method(python: str, uid: int, is_privileged: bool) -> Method:
+    """Return the best method that works for this user, and warn once if it falls short. Blocks.
+
+    ``is_privileged`` says whether the node may create namespaces.
+    """
+    method = Method.MOUNTS if is_privileged else Method.USER_NAMESPACE
+    # In a user namespace, tasks would lose the node's capabilities and could not change users.
+    suits = is_privileged or (uid != 0 and not effective())
+    version = 0
+    if sys.platform == "linux":
+        from pyswarm.executors.process import landlock
+
+        if suits and _works(python, method):
+            return method
+        if (version := landlock.abi()) >= landlock.ABI_RESOLVE_UNIX:
+            return Method.LANDLOCK
+        if version >= landlock.ABI_REFER:
+            logger.warning(
+                "tasks can connect to this node's control socket, because user namespaces are not "
+                "available and version %d of Landlock cannot protect sockets",
+                version,
+            )
+            return Method.LANDLOCK
+    logger.warning(
+        "tasks can read this node's keys and the secrets of other tasks, and can connect to its "
+        "control socket, because neither user namespaces nor Landlock are available; run only "
+        "programs that you trust, or use ContainerExecutor"
+    )
+    return Method.NONE
+
+
+def _works(python: str, method: Method) -> bool:
+    """Try a method in a new process: a security module may allow a namespace but no mount in it."""
+    program = f"{source('pyswarm.executors.process.sandbox')}\nprobe({method.value!r})"
+    done = subprocess.run(
+        [python, "-I", "-S", "-"], input=program.encode(), capture_output=True, cwd="/", env={}
+    )
+    if done.stdout not in (b"yes\n", b"no\n"):  # an exit code is lost if SIGCHLD is ignored
+        raise TaskFailed(f"starting container failed: the interpreter {python} does not run")
+    return done.stdout == b"yes\n"
+
+
+def isolated(
+    plan: str, method: Method, hidden: Iterable[Path], own: Sequence[str], *, may_trace: bool
+) -> str:
+    """Return the plan with the paths to hide: ``hidden``, and those of this process's nodes.
+
+    ``own`` are the paths that the task must still see. With ``may_trace`` the task may inspect
+    other processes. Blocks on the disk.
+    """
+    kept = [os.path.realpath(path) for path in own]
+    hide = {os.path.realpath(path) for path in hidden}
+    for path in private_paths.registered():
+        hide.add(path)
+        kept += _user_files(path)
+    mounted = [os.path.realpath(path) for path in own]
+    hide = {path for path in hide if not any(_is_inside(path, top) for top in mounted)}
+    kept = [path for path in kept if path not in hide and any(_is_inside(path, x) for x in hide)]
+    if method is Method.LANDLOCK:  # its rules cannot deny anything below an allowed directory
+        kept = [path for path in kept if not any(_is_inside(one, path) for one in hide)]
+    more = {"isolation": method, "hide": sorted(hide), "keep": kept, "may_trace": may_trace}
+    return json.dumps({**(json.loads(plan) if plan else NO_MOUNTS), **more})
+
+
+def is_above_private_path(directory: str) -> bool:
+    """Return whether Landlock would keep a task from reading new files in ``directory``."""
+    real = os.path.realpath(directory)
+    return any(_is_inside(path, real) for path in private_paths.registered())
+
+
+def _user_files(state_dir: str) -> list[str]:
+    with suppress(OSError), os.scandir(state_dir) as entries:
+        found = [one.path for one in entries if one.name.partition(".")[0] not in NODE_FILES]
+        return sorted(found)[:USER_FILES_MAX]
+    return []
+
+
+def _is_inside(path: str, top: str) -> bool:
+    return path == top or path.startswith(top.rstrip("/") + "/")

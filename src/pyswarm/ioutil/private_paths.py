@@ -1,0 +1,53 @@
+"""The state directories and sockets of this process, which tasks must not see.
+
+The registry belongs to the process and not to a node, because a task of one node must not read the
+keys of another node in the same program, and because a daemon's sockets outlive its nodes.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import trio
+
+WAIT_S = 0.01
+
+_paths: list[str] = []
+_expected: list[object] = []
+
+
+@contextmanager
+def private(path: str | os.PathLike[str]) -> Iterator[None]:
+    """Hide a state directory or a socket from the tasks that start during the block."""
+    real = os.path.realpath(path)
+    _paths.append(real)
+    try:
+        yield
+    finally:
+        _paths.remove(real)
+
+
+@contextmanager
+def expecting() -> Iterator[None]:
+    """Delay the start of tasks while sockets are opened: only what exists can be hidden."""
+    _expected.append(token := object())
+    try:
+        yield
+    finally:
+        _expected.remove(token)
+
+
+async def wait_complete() -> None:
+    """Wait until no :func:`expecting` block is open, in any thread."""
+    while _expected:  # noqa: ASYNC110
+        await trio.sleep(WAIT_S)
+
+
+def registered() -> list[str]:
+    """Return the private paths, without symbolic links."""
+    return list(_paths)
+
+
+os.register_at_fork(after_in_child=_expected.clear)

@@ -1,0 +1,131 @@
+"""The executor inside another program: inherited settings, and cleaners of temporary files."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from e2e.executors.process.test_sandbox import AS_ROOT, NOBODY, file, lines, run, sh
+from pyswarm.agent import task_context
+from pyswarm.dataplane.dns import ResolvFile
+from pyswarm.executors import ProcessExecutor
+from pyswarm.executors.process.sandbox_plan import resolver_file
+from pyswarm.executors.temporary import TemporaryDirectory, remove_tree, sweep
+from pyswarm.model import Task, TaskSpec
+
+HOST_PROGRAM = r"""
+import os, signal, socket, trio
+from pyswarm.agent import TaskFile, task_context
+from pyswarm.executors import ProcessExecutor
+from pyswarm.ioutil.programs import run_program
+from pyswarm.model import ContainerSpec, Task, TaskSpec
+
+for number in (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT):
+    signal.signal(number, signal.SIG_IGN)
+signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+socket.setdefaulttimeout(0.001)
+os.umask(0o777)
+
+async def start(executor, id, *command):
+    files = {"/run/secrets/\u20ac": TaskFile("secret", "s", "/run/secrets/\u20ac", b"x")}
+    spec = TaskSpec(ContainerSpec("host", command=command))
+    await executor.prepare(task_context(Task(id, "s", spec), hostname="", files=files))
+    await executor.start(id)
+
+async def main():
+    async with ProcessExecutor() as executor:
+        await start(executor, "long", "sleep", "600")
+        await start(executor, "short", "sh", "-c", "umask; cat $PYSWARM_SECRETS_DIR/\u20ac; exit 3")
+        print((await executor.wait("short")).code, [x.data async for x in executor.logs("short")])
+        await executor.shutdown("long")
+        print((await executor.wait("long")).code, run_program(["sh", "-c", "exit 4"]).returncode)
+
+trio.run(main)
+"""
+
+
+def test_inherited_settings_have_no_effect() -> None:
+    env = {**os.environ, "LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
+    done = subprocess.run(
+        [sys.executable, "-c", HOST_PROGRAM], env=env, capture_output=True, text=True, timeout=120
+    )
+    assert done.stdout.splitlines() == ["3 [b'0022', b'x']", f"{128 + signal.SIGTERM} 4"], done
+
+
+@AS_ROOT
+async def test_another_user_can_open_its_standard_streams_by_name() -> None:
+    script = "echo one >/dev/stdout; echo two >/dev/stderr"
+    assert sorted(await lines(sh(script, user=str(NOBODY)))) == ["one", "two"]
+
+
+async def test_tasks_start_after_a_cleaner_has_removed_everything(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    secret = file("/run/secrets/s", b"made up")
+    reads = sh("cat $PYSWARM_SECRETS_DIR/s")
+    async with ProcessExecutor() as executor:
+        waiting = Task("t0", "s1", TaskSpec(reads))
+        await executor.prepare(task_context(waiting, hostname="", files={secret.path: secret}))
+        for path in (*tmp_path.iterdir(), executor._directories.secret_roots()[0]):
+            shutil.rmtree(path)
+        await executor.start("t0")
+        assert (await executor.wait("t0")).code == 0
+        assert (await run(reads, secret, executor=executor))[1] == ["made up"]
+    assert not list(tmp_path.iterdir())
+
+
+def test_a_missing_lock_file_does_not_mean_that_a_node_has_ended(tmp_path: Path) -> None:
+    directory = TemporaryDirectory(tmp_path)
+    (directory.ensure() / "file").touch()
+    (directory.ensure() / "lock").unlink()
+    sweep(tmp_path)
+    assert (directory.ensure() / "file").exists()
+    directory.close()
+
+
+@AS_ROOT
+def test_a_name_that_another_user_has_taken_is_not_used_again(tmp_path: Path) -> None:
+    directory = TemporaryDirectory(tmp_path)
+    first = directory.ensure()
+    shutil.rmtree(first)
+    first.mkdir()
+    os.chown(first, NOBODY, NOBODY)
+    assert directory.ensure() != first
+    directory.close()
+
+
+def test_read_only_and_deep_directories_are_removed() -> None:
+    if (child := os.fork()) == 0:
+        try:
+            if os.geteuid() == 0:
+                os.setuid(NOBODY)
+            top = Path(tempfile.mkdtemp(dir="/tmp"))
+            os.chdir(top)
+            for _ in range(sys.getrecursionlimit() + 10):
+                os.mkdir("d")
+                os.chdir("d")
+                os.chmod("..", 0o500)
+            Path("file").touch()
+            os.chmod(".", 0)
+            remove_tree(top)
+            os._exit(top.exists())
+        finally:
+            os._exit(2)
+    assert os.waitpid(child, 0)[1] == 0
+
+
+def test_the_resolver_file_of_the_host_is_parsed_as_the_c_library_does(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / "resolv.conf"
+    path.write_bytes(b"# caf\xe9\nnameserver\t192.0.2.1\ndomain example.test\n")
+    monkeypatch.setattr("pyswarm.dataplane.dns.ResolvFile", lambda: ResolvFile(path))
+    assert resolver_file(sh("")) == "nameserver 192.0.2.1\nsearch example.test\n"
