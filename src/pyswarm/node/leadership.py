@@ -27,7 +27,7 @@ from pyswarm.model import Identity, ManagerStatus, Node, NodeSpec, NodeState, Re
 from pyswarm.model.defaults import heartbeat_period
 from pyswarm.model.formats import check_within
 from pyswarm.model.requests import RecordStatuses, RegisterNode, SetNodeStates, Together
-from pyswarm.node import control
+from pyswarm.node import control, replacement
 from pyswarm.node.clock import ClusterClock, Times, earlier
 from pyswarm.node.config import NodeConfig
 from pyswarm.node.context import Context
@@ -155,12 +155,15 @@ class Leadership:
         body = request.body
         try:
             check_demotion(self._store, body, self._replica)
+            replaced = replacement.predecessors(self._store, request, self._replica, self._config)
             if self._store.has_swarm:  # a manager of an older version forwards what it cannot check
                 check_within(body, self._store.swarm.format)
         except SwarmError as error:
             done(None, error)
             return
         run: Any = control.in_slices if isinstance(body, Together) else control.run
+        if replaced:
+            run = partial(self._run_replacing, replaced)
         self._queue.append(
             Work(
                 lambda tx: run(tx, body, self._context),
@@ -169,6 +172,16 @@ class Leadership:
                 control.payload_size(body),
             )
         )
+
+    def _run_replacing(
+        self, replaced: list[Node], tx: Transaction, body: Any, context: Context
+    ) -> Any:
+        """Run a request that makes a node a manager, and demote the managers that it replaces."""
+        node = control.run(tx, body, context)
+        for old in replaced:
+            replacement.demote(tx, old.id)
+            self._out.observe("manager.replaced", "warning", old=old.id, new=node.id)
+        return node
 
     def do(self, body: Any, done: Callable[[Any, SwarmError | None], None] | None = None) -> None:
         """Queue the leader's own work; it leaves no record."""

@@ -51,7 +51,7 @@ TOKEN_ERROR = "A valid join token is necessary to join this cluster"
 
 def join_node(tx: Transaction, request: JoinNode, context: Context) -> Node:
     """Create a node. Its role depends only on the token."""
-    role = _role_of(tx, request.token)
+    role = role_of(tx, request.token)
     if role is Role.MANAGER:
         _check_reads(tx, request.description)
     node = Node(
@@ -64,7 +64,8 @@ def join_node(tx: Transaction, request: JoinNode, context: Context) -> Node:
     return written
 
 
-def _role_of(reader: Reader, token: str) -> Role:
+def role_of(reader: Reader, token: str) -> Role:
+    """Return the role that a join token grants. Raises ``InvalidArgument``."""
     root = reader.swarm.root_ca
     given = token.encode()
     for role, wanted in ((Role.MANAGER, root.manager_token), (Role.WORKER, root.worker_token)):

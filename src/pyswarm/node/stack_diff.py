@@ -26,6 +26,7 @@ from pyswarm.model.requests import (
     UpdateSecret,
     UpdateService,
 )
+from pyswarm.model.strings import printable_lines
 from pyswarm.node.batch import about
 from pyswarm.node.whatif import WhatIf, what_if
 from pyswarm.orchestrator.task import Outdated, is_wanted
@@ -91,7 +92,7 @@ class StackDiff:
 
     def __str__(self) -> str:
         lines = [line for change in self.changes for line in change.lines(self.stack)]
-        return "\n".join(lines) or f"{self.stack}: nothing would change"
+        return printable_lines(lines) or f"{self.stack}: nothing would change"
 
 
 def changes_of(

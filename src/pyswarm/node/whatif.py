@@ -34,6 +34,7 @@ from pyswarm.model.requests import (
     UpdateNode,
     UpdateService,
 )
+from pyswarm.model.strings import printable_lines
 from pyswarm.node import control
 from pyswarm.node.context import Context
 from pyswarm.node.explain import service_note
@@ -183,7 +184,7 @@ class WhatIf:
                 lines.append(f"  {change.new.spec.name}: {note}")
         if self.warning:
             lines.insert(0, self.warning)
-        return "\n".join(lines)
+        return printable_lines(lines)
 
 
 def what_if(

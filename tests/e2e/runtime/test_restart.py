@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
+import trio
 
-from pyswarm import Cluster, MemoryNetwork
+from pyswarm import Cluster, MemoryNetwork, Unavailable
+from pyswarm.model import NodeDescription, Role
+from pyswarm.model.requests import JoinNode
 from pyswarm.runtime import location
-from swarms import WAIT_S, executor, free_ports
+from swarms import WAIT_S, executor, free_ports, until
 
 
 async def check_joinable(manager: Cluster, addr: str) -> None:
@@ -58,3 +62,64 @@ async def test_a_network_that_is_given_wins(tmp_path: Path) -> None:
     network = MemoryNetwork()
     async with Cluster.open(tmp_path, network=network, executor=executor()):
         assert network.addrs == (addr,)
+
+
+class Managers:
+    """Three managers, named n1 to n3, at the addresses a1 to a3."""
+
+    def __init__(self, stack: AsyncExitStack) -> None:
+        self.stack, self.network = stack, MemoryNetwork()
+
+    def options(self, name: str, addr: str) -> dict:
+        return {
+            "name": name,
+            "advertise_addr": addr,
+            "network": self.network,
+            "executor": executor(),
+        }
+
+    async def start(self) -> list[Cluster]:
+        self.leader = await self.stack.enter_async_context(Cluster.init(**self.options("n1", "a1")))
+        return [self.leader, await self.join("n2", "a2"), await self.join("n3", "a3")]
+
+    async def join(self, name: str, addr: str, role: str = "manager") -> Cluster:
+        token = await self.leader.join_token(role)
+        joining = Cluster.join("a1", token, **self.options(name, addr))
+        return await self.stack.enter_async_context(joining)
+
+    async def voters(self) -> set[str]:
+        return {node.id for node in await self.leader.nodes.list() if node.role is Role.MANAGER}
+
+
+@pytest.mark.parametrize(
+    ("name", "addr", "role"),
+    [("other", "a3", "manager"), ("n3", "other", "manager"), ("n3", "a3", "worker")],
+)
+async def test_a_manager_that_lost_its_disk_replaces_its_old_membership(name, addr, role) -> None:
+    async with AsyncExitStack() as stack:
+        managers = Managers(stack)
+        first, second, lost = await managers.start()
+        await lost.crash()
+        await trio.sleep(0.25)  # it has missed a heartbeat, but is not known to be lost yet
+        new = await managers.join(name, addr, role)
+        if role == "worker":
+            assert lost.node_id in await managers.voters(), "a worker's token demotes nobody"
+            await (await first.nodes.get(new.node_id)).promote()
+            await until(
+                lambda: first._member.node.machine.manager.replica.configuration.voters == (1, 2, 4)
+            )
+        assert await managers.voters() == {first.node_id, second.node_id, new.node_id}
+        assert (await first.status()).counters["events.manager.replaced"] == 1
+        await second.crash()
+        await first.configs.create("still", "works")
+
+
+async def test_a_manager_that_answers_is_not_replaced() -> None:
+    async with AsyncExitStack() as stack:
+        managers = Managers(stack)
+        first, *_ = await managers.start()
+        twin = JoinNode(await first.join_token("manager"), addr="a3", description=NodeDescription())
+        with pytest.raises(Unavailable, match="has the same address and may still be running"):
+            await first._member.request(twin, timeout=0.01)
+        await managers.join("n3", "a4")
+        assert len(await managers.voters()) == 4

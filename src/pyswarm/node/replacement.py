@@ -1,0 +1,80 @@
+"""Replaces the Raft membership of a manager that lost its disk and joins again.
+
+Such a manager returns as a new node. If its old membership stayed, three managers would count as
+four voters, and the next failure would cost the quorum. So when a node is about to become a
+manager, by joining or by promotion, the leader looks for its *predecessor*: a manager at the same
+address, or the only manager with the same host name. If the predecessor is unreachable, it is
+demoted in the same commit, and :mod:`pyswarm.node.membership` then removes its vote.
+
+A manager that answers is never replaced. A wrong guess destroys nothing either: the demoted node
+returns as a worker, and can be promoted again.
+"""
+
+from __future__ import annotations
+
+from pyswarm.errors import Unavailable
+from pyswarm.machine import Reason
+from pyswarm.model import Node, Request, Role, replace
+from pyswarm.model.requests import JoinNode, UpdateNode
+from pyswarm.node.config import NodeConfig
+from pyswarm.node.membership import holder
+from pyswarm.node.nodes import role_of
+from pyswarm.raft import RaftConfig, Replica
+from pyswarm.store import Reader, Transaction
+
+
+def predecessors(
+    view: Reader, request: Request, replica: Replica, config: NodeConfig
+) -> list[Node]:
+    """Return the unreachable managers that ``request`` replaces.
+
+    Raises ``Unavailable``, which callers retry, if a manager at the same address still answers, or
+    while it is unknown whether a predecessor does. Only the leader's replica knows that, so this
+    runs before the request is queued, and leaves no record.
+    """
+    newcomer = _newcomer(view, request)
+    if newcomer is None:
+        return []
+    managers = [
+        (member.id, holder(member).addr, node)
+        for member in replica.configuration.members
+        if (node := view.node(holder(member).node_id)) is not None and node.wants_seat
+    ]
+    namesakes = [node.id for _, _, node in managers if node.hostname == newcomer.hostname]
+    silence = {one.id: one.heard_ticks_ago for one in replica.status().followers}
+    heartbeat_ticks = (config.raft or RaftConfig(id=1)).heartbeat_ticks
+    found = []
+    for member_id, addr, node in managers:
+        if addr != newcomer.addr and not (newcomer.hostname and namesakes == [node.id]):
+            continue
+        ticks = silence.get(member_id, 0)  # the leader is not among the followers
+        if member_id not in replica.active_members():
+            found.append(node)
+        elif addr == newcomer.addr or ticks is None or ticks > heartbeat_ticks:
+            raise Unavailable(
+                f"manager {node.id} ({node.hostname} at {addr}) has the same "
+                f"{'address' if addr == newcomer.addr else 'name'} and may still be running",
+                hint="stop that manager to replace it, or give this node its own address and name",
+            )
+    return found
+
+
+def demote(tx: Transaction, node_id: str) -> None:
+    """Demote a manager that was replaced. It stays listed as a worker until it is removed."""
+    node = tx.node(node_id)
+    if node is not None and node.wants_seat:
+        spec = replace(node.spec, desired_role=Role.WORKER)
+        tx.update(replace(node, spec=spec), Reason("replaced", (node.hostname,)))
+
+
+def _newcomer(view: Reader, request: Request) -> Node | None:
+    """Return the node that ``request`` would make a manager, or None."""
+    body = request.body
+    if not isinstance(body, JoinNode | UpdateNode) or view.get("request", request.id) is not None:
+        return None  # a repeated request gets its recorded answer
+    if isinstance(body, JoinNode):
+        is_manager = view.has_swarm and role_of(view, body.token) is Role.MANAGER
+        return Node("", description=body.description, addr=body.addr) if is_manager else None
+    node = view.node(body.node_id)
+    is_promoted = body.spec.desired_role is Role.MANAGER
+    return node if node is not None and is_promoted and not node.wants_seat else None
