@@ -64,7 +64,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "invariants": VOCABULARY | RING_0 | RING_1 | {"node"},
     "sim": VOCABULARY | PURE,
     "docker": set(),
-    "ioutil": VOCABULARY | {"agent", "docker.api", "trio", "h11", "psutil"},
+    "ioutil": VOCABULARY | {"model", "agent", "docker.api", "trio", "h11", "psutil"},
     "storage": IO | {"cryptography"},
     "raftnode": IO | {"storage"},
     "docker.client": IO,

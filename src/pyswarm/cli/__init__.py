@@ -7,6 +7,7 @@ names the missing packages.
 
 from __future__ import annotations
 
+import io
 import os
 import signal
 import sys
@@ -23,6 +24,8 @@ def main() -> None:
     """Run the command line in ``sys.argv``; never returns."""
     if os.getpid() == 1:  # in a container: the kernel drops signals without a handler
         signal.signal(signal.SIGTERM, lambda *_: sys.exit(EXIT_TERMINATED))
+    if isinstance(sys.stdout, io.TextIOWrapper):  # the locale may not have every character
+        sys.stdout.reconfigure(errors="backslashreplace")
     try:
         from pyswarm.cli.commands import pyswarm
 

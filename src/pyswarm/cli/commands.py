@@ -6,7 +6,7 @@ Exit codes: 0 done, 1 the answer is no (a broken invariant, a refused request), 
 
 from __future__ import annotations
 
-import json
+import signal
 import time
 from functools import partial
 from pathlib import Path
@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from pyswarm.cli.address import ON
+from pyswarm.cli.output import print_error, print_json, print_line, print_report
 from pyswarm.cli.queries import COMMANDS as ASKING
 from pyswarm.cli.simulation import simulate
 from pyswarm.cli.stack_commands import stack
@@ -33,9 +34,9 @@ class SwarmGroup(click.Group):
         try:
             return super().invoke(ctx)
         except SwarmError as error:
-            click.echo(f"Error: {error}", err=True)
+            print_error(f"Error: {error}")
             if error.hint:
-                click.echo(f"Hint: {error.hint}", err=True)
+                print_error(f"Hint: {error.hint}")
             ctx.exit(EXIT_REFUSED)
 
 
@@ -121,6 +122,11 @@ def daemon(**options: Any) -> None:
     It goes on where its state directory left off. `docker -H unix:///path.sock swarm init` (or
     join, or unlock), or pyswarm.Daemon from Python, does the rest. Ends by SIGTERM.
     """
+    # The daemon must survive these while it starts and stops, too. Unlike SIG_IGN, a handler is not
+    # inherited by the programs that it runs.
+    for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
+        signal.signal(number, lambda *_: None)
+
     from pyswarm.cli import daemon as process
 
     process.run(options)
@@ -143,11 +149,11 @@ def plan(file: str, as_json: bool) -> None:
     name = "<stdin>" if file == "-" else file
     made = parse_plan(read_document(text, name), name).run()
     if as_json:
-        click.echo(json.dumps(plan_to_dict(made)))
+        print_json(plan_to_dict(made))
         return
-    click.echo(str(made))
+    print_report(made)
     for service in dict.fromkeys(pending.service for pending in made.pending):
-        click.echo(f"{service}: {made.explain(service)}", err=True)
+        print_report(f"{service}: {made.explain(service)}", err=True)
 
 
 @pyswarm.command()
@@ -164,11 +170,11 @@ def backup(source: Path, target: Path, as_json: bool) -> None:
     made = _backed_up(source, target)
     if as_json:
         form = {"path": str(made.path), "files": len(made.files), "bytes": made.size}
-        click.echo(json.dumps({**form, "locked": made.locked}))
+        print_json({**form, "locked": made.locked})
         return
-    click.echo(f"{made.path}: {len(made.files)} files, {made.size} bytes")
+    print_line(f"{made.path}: {len(made.files)} files, {made.size} bytes")
     if made.locked:
-        click.echo("It is locked: keep the swarm's unlock key too, in another place.")
+        print_line("It is locked: keep the swarm's unlock key too, in another place.")
 
 
 def _backed_up(source: Path, target: Path) -> Backup:
@@ -213,4 +219,4 @@ def restore(
     node_id = trio.run(
         partial(restored, source, state_dir, unlock_key=key, advertise_addr=advertise_addr)
     )
-    click.echo(f"{state_dir}: manager {node_id} of a new cluster; start it with Cluster.open")
+    print_line(f"{state_dir}: manager {node_id} of a new cluster; start it with Cluster.open")

@@ -15,9 +15,10 @@ import trio
 from pyswarm.agent import Executor
 from pyswarm.cluster import Cluster
 from pyswarm.daemon import HostConfig
-from pyswarm.daemon.process import DaemonConfig, run_daemon
+from pyswarm.daemon.process import CONTROL, DaemonConfig, run_daemon
 from pyswarm.executors import Image
 from pyswarm.ioutil.observe import JsonFormatter
+from pyswarm.ioutil.paths import absolute_socket_path, checked_path
 from pyswarm.model import GenericResource
 from pyswarm.model.strings import trimmed
 
@@ -101,7 +102,7 @@ def run(options: dict[str, Any]) -> None:
     handler = logging.StreamHandler()
     handler.setFormatter(JsonFormatter() if options["log_json"] else logging.Formatter(LOG_FORMAT))
     logging.basicConfig(level=level, handlers=[handler])
-    state_dir: Path = options["state_dir"].absolute()
+    state_dir = checked_path(options["state_dir"], "--state-dir")
     generic = resources(options["generic_resource"])
     name = trimmed(options["hostname"])
     if name == "":
@@ -117,11 +118,11 @@ def run(options: dict[str, Any]) -> None:
     cert, key = options["web_cert"], options["web_key"]
     if (cert is None) != (key is None):
         raise click.UsageError("--web-cert and --web-key belong together")
-    control = options["control"]
+    control = options["control"] or options["state_dir"] / CONTROL  # a link may keep it short
     config = DaemonConfig(
         host=host,
         addresses=options["host"],
-        control=control.absolute() if control is not None else None,
+        control=Path(absolute_socket_path(control, "--control")),
         beside=engine,
         web=options["web"] or "",
         web_certificate=(cert, key) if cert is not None else None,

@@ -1,4 +1,8 @@
-"""Output of the commands: columns for people and pipes, JSON for programs."""
+"""The output of all commands: columns for people and pipes, JSON for programs.
+
+Text from specs, tasks and logs is not trusted. Commands print only through this module, which
+escapes control characters, so that such text cannot control the terminal or forge a row.
+"""
 
 from __future__ import annotations
 
@@ -11,15 +15,38 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from pyswarm.model.strings import printable, printable_document, printable_lines
+
 if TYPE_CHECKING:
     from pyswarm.model import Task
 
 JSON = click.option("--json", "as_json", is_flag=True, help="Print one JSON value.")
 
 
+def print_line(line: str, *, err: bool = False) -> None:
+    """Print exactly one line."""
+    click.echo(printable(line), err=err)
+
+
+def print_report(report: object, *, err: bool = False) -> None:
+    """Print an object whose ``str()`` has several lines, joined by ``printable_lines``."""
+    click.echo(printable_lines(str(report).split("\n")), err=err)
+
+
+def print_error(message: str) -> None:
+    """Print a message on standard error. Lines after the first are indented, since they may come
+    from a quoted value."""
+    print_report(message.replace("\n", "\n  "), err=True)
+
+
+def print_document(text: str) -> None:
+    """Print JSON or YAML, as UTF-8 in any locale."""
+    click.echo(printable_document(text).removesuffix("\n").encode())
+
+
 def print_json(value: Any) -> None:
     """Print a value on one line."""
-    click.echo(json.dumps(value, default=str))
+    print_document(json.dumps(value, default=str))
 
 
 def write_files(folder: Path, files: Mapping[str, bytes]) -> None:
@@ -31,10 +58,11 @@ def write_files(folder: Path, files: Mapping[str, bytes]) -> None:
 
 def table(heads: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     """Print columns that are as wide as their content."""
+    rows = [[printable(cell).replace("\t", " ") for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(heads, *rows, strict=True)]
     for row in (heads, *rows):
         cells = [cell.ljust(width) for cell, width in zip(row, widths, strict=True)]
-        click.echo("  ".join(cells).rstrip())
+        print_line("  ".join(cells).rstrip())
 
 
 def print_tasks(

@@ -15,7 +15,15 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from pyswarm.cli.address import CONTROL, connected
-from pyswarm.cli.output import JSON, print_json, print_tasks, table, write_files
+from pyswarm.cli.output import (
+    JSON,
+    print_json,
+    print_line,
+    print_report,
+    print_tasks,
+    table,
+    write_files,
+)
 from pyswarm.cli.stack import yaml_of
 from pyswarm.model.specs import MODE_WORDS
 
@@ -62,13 +70,13 @@ def status(control: str, as_json: bool) -> None:
         )
         return
     leader = next((one.hostname for one in found.managers if one.is_leader), "")
-    click.echo(f"managers  {len(found.managers)}, {f'{leader} leads' if leader else 'no leader'}")
-    click.echo(f"nodes     {_counts(found.nodes)}")
-    click.echo(f"services  {len(services)}, {len(behind) or 'none'} behind")
-    click.echo(f"tasks     {_counts(found.tasks)}")
+    print_line(f"managers  {len(found.managers)}, {f'{leader} leads' if leader else 'no leader'}")
+    print_line(f"nodes     {_counts(found.nodes)}")
+    print_line(f"services  {len(services)}, {len(behind) or 'none'} behind")
+    print_line(f"tasks     {_counts(found.tasks)}")
     for one in behind:
         error = f": {one['error']}" if one["error"] else ""
-        click.echo(f"  {one['service']}: {one['running']} of {one['wanted']} tasks run{error}")
+        print_line(f"  {one['service']}: {one['running']} of {one['wanted']} tasks run{error}")
 
 
 def _counts(found: Mapping[str, int]) -> str:
@@ -210,7 +218,8 @@ def logs(
                     form = {"task": line.task_name, "stream": line.stream, "time": line.time}
                     print_json({**form, "text": line.text})
                 else:
-                    click.echo(f"{line.task_name.rpartition('.')[0]} | {line}")
+                    text = str(line).removesuffix("\r")  # a task with a terminal ends lines so
+                    print_line(f"{line.task_name.rpartition('.')[0]} | {text}")
 
 
 # -- why, and what if
@@ -234,17 +243,17 @@ def explain(reference: str, control: str, as_json: bool) -> None:
         print_json([explanation_form(one, names.get(one.task_id, "")) for one in explanations])
         return
     if service is not None and (note := service_note(service)):
-        click.echo(_plainly(note))
+        print_line(_plainly(note))
     for one in explanations:
         head = one.reason or (f"placed on {one.node}" if one.node else "unknown")
-        click.echo(f"{names.get(one.task_id, one.task_id).rpartition('.')[0]}: {head}")
+        print_line(f"{names.get(one.task_id, one.task_id).rpartition('.')[0]}: {head}")
         for line in filter(None, (one.note, one.lacks)):
-            click.echo(f"  {line}")
+            print_line(f"  {line}")
         for candidate in one.ranking:
-            click.echo(f"  {str(candidate).strip()}")
+            print_line(f"  {str(candidate).strip()}")
         for kind, nodes in one.rejections.items():
             for line in together(nodes):
-                click.echo(f"  {kind}: {line}")
+                print_line(f"  {kind}: {line}")
 
 
 def explanation_form(one: Any, name: str) -> dict[str, Any]:
@@ -302,10 +311,10 @@ def whatif(
     if as_json:
         print_json(plan_form(plan, nodes))
         return
-    click.echo(str(plan))
+    print_report(plan)
     for task in sorted(plan.stopped, key=lambda task: (task.service_name, task.slot)):
         name, node = task.name.rpartition(".")[0], nodes.get(task.node_id, "no node")
-        click.echo(f"  {name} stops on {node}")
+        print_line(f"  {name} stops on {node}")
 
 
 def _meant(word: str) -> str:
@@ -356,8 +365,8 @@ def check(control: str, as_json: bool) -> None:
         print_json([{"invariant": one.invariant, "message": one.message} for one in broken])
     else:
         for one in broken:
-            click.echo(str(one))
-        click.echo(f"{len(broken) or 'no'} violation{'' if len(broken) == 1 else 's'}")
+            print_line(str(one))
+        print_line(f"{len(broken) or 'no'} violation{'' if len(broken) == 1 else 's'}")
     if broken:
         raise click.exceptions.Exit(EXIT_NO)
 
@@ -383,8 +392,9 @@ def export(folder: Path, name: str, control: str, as_json: bool) -> None:
     if as_json:
         print_json({"files": list(files), "by_hand": list(found.by_hand)})
         return
-    click.echo(f"{folder}: {', '.join(files)}")
-    click.echo(by_hand, nl=False, err=True)
+    print_line(f"{folder}: {', '.join(files)}")
+    for line in found.by_hand:
+        print_line(line, err=True)
 
 
 @click.command()
@@ -417,7 +427,7 @@ def rebalance(
         ]
         print_json({"moves": moves, "failure": found.failure})
     else:
-        click.echo(str(found))
+        print_report(found)
     if found.failure:
         raise click.exceptions.Exit(EXIT_NO)
 

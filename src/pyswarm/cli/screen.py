@@ -14,8 +14,10 @@ from typing import Any
 
 import trio
 
+from pyswarm.cli.output import print_line
 from pyswarm.errors import Compacted, SwarmError
 from pyswarm.model import TaskState
+from pyswarm.model.strings import printable
 from pyswarm.orchestrator.event_messages import told
 
 REFRESH_S = 0.25  # how often the live table is drawn
@@ -51,9 +53,9 @@ class Screen:
 
     def _print(self, line: str) -> None:
         if self._live is None:
-            print(line, flush=True)
+            print_line(line)
         else:
-            self._live.console.print(line, markup=False, highlight=False)
+            self._live.console.print(printable(line), markup=False, highlight=False)
 
     def shown(self) -> AbstractContextManager[Any]:
         """Show the live table, if there is one, for the duration of the block."""

@@ -12,9 +12,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from pyswarm.cli.output import print_document, print_line, print_report
 from pyswarm.document import ScalarNode
 from pyswarm.document.reader import SIZE_MAX
 from pyswarm.errors import InvalidArgument
+from pyswarm.model.strings import CONTROL_CHARACTERS
 
 if TYPE_CHECKING:
     from pyswarm.compose import Stack
@@ -65,11 +67,11 @@ def config(
     sources = _sources(files, env_files)
     found = _load(name, sources)
     if requests:
-        click.echo(json.dumps(requests_of(found), ensure_ascii=False))
+        print_document(json.dumps(requests_of(found), ensure_ascii=False))
     elif as_json:
-        click.echo(json.dumps(merge_files(**sources), ensure_ascii=False))
+        print_document(json.dumps(merge_files(**sources), ensure_ascii=False))
     else:
-        click.echo(yaml_of(merge_files(**sources)), nl=False)
+        print_document(yaml_of(merge_files(**sources)))
 
 
 def read_stack(name: str, files: tuple[str, ...], env_files: tuple[str, ...] = ()) -> Stack:
@@ -104,7 +106,7 @@ def _load(name: str, sources: Mapping[str, Any]) -> Stack:
         found = load_stack(name, **sources)
     except InvalidArgument as error:
         _warn(error.details.get("warnings", ()))
-        click.echo(str(error), err=True)
+        print_report(error, err=True)
         raise click.exceptions.Exit(1) from None
     _warn(found.warnings)
     return found
@@ -128,7 +130,7 @@ def _sources(files: tuple[str, ...], env_files: tuple[str, ...]) -> dict[str, An
 
 def _warn(warnings: Iterable[str]) -> None:
     for warning in warnings:
-        click.echo(f"Warning: {warning}", err=True)
+        print_line(f"Warning: {warning}", err=True)
 
 
 def _read(path: str) -> bytes:
@@ -151,6 +153,8 @@ def yaml_of(data: Mapping[str, Any]) -> str:
         node = ScalarNode(value)
         node.plain = True
         style = "|" if "\n" in value else None if isinstance(node.value, str) else '"'
+        if CONTROL_CHARACTERS.search(value.replace("\n", "")):
+            style = '"'  # the only style that has escapes
         return dumper.represent_scalar("tag:yaml.org,2002:str", value, style=style)
 
     Dumper.add_representer(str, text)

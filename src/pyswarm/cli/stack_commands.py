@@ -6,7 +6,6 @@ codes: 0 done, 1 refused or failed, 2 wrong usage, 3 (``diff``) something would 
 
 from __future__ import annotations
 
-import json
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -17,9 +16,19 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from pyswarm.cli.address import CONTROL, connected
-from pyswarm.cli.output import JSON, print_tasks, table, write_files
+from pyswarm.cli.output import (
+    JSON,
+    print_document,
+    print_json,
+    print_line,
+    print_report,
+    print_tasks,
+    table,
+    write_files,
+)
 from pyswarm.cli.stack import ENV_FILES, FILES, read_stack, stack as stack, yaml_of
 from pyswarm.errors import SwarmError
+from pyswarm.model.strings import printable
 
 if TYPE_CHECKING:
     from pyswarm.node.stack_diff import StackDiff
@@ -88,8 +97,11 @@ def diff(
     with connected(control) as cluster:
         changes: StackDiff = cluster.stacks.diff(name, found, **options)
     for warning in changes.warnings[len(found.warnings) :]:
-        click.echo(f"Warning: {warning}", err=True)
-    click.echo(json.dumps(diff_to_dict(changes)) if as_json else str(changes))
+        print_line(f"Warning: {warning}", err=True)
+    if as_json:
+        print_json(diff_to_dict(changes))
+    else:
+        print_report(changes)
     if changes:
         raise click.exceptions.Exit(EXIT_CHANGES)
 
@@ -136,18 +148,21 @@ def deploy(
     with connected(control, write=True) as cluster:
         deployed = cluster.stacks.deploy(name, found, **options)
         for warning in deployed.warnings[len(found.warnings) :]:
-            click.echo(f"Warning: {warning}", err=True)
+            print_line(f"Warning: {warning}", err=True)
         if detach:
-            click.echo(json.dumps({"stack": name}) if as_json else f"{name}: deployed")
+            if as_json:
+                print_json({"stack": name})
+            else:
+                print_line(f"{name}: deployed")
             return
         problem, outcome = _waited(deployed, timeout, monitored=rollback_on_failure)
         went_back = bool(problem) and rollback_on_failure and _went_back(deployed)
     took = round(time.monotonic() - started, 3)
     if as_json:
         form = {"stack": name, "converged": not problem, "problem": problem, "seconds": took}
-        click.echo(json.dumps({**form, "rolled_back": went_back, "services": _states(outcome)}))
+        print_json({**form, "rolled_back": went_back, "services": _states(outcome)})
     else:
-        click.echo(problem or f"{outcome} in {took:.1f} s")
+        print_report(problem or f"{outcome} in {took:.1f} s")
     if problem:
         raise click.exceptions.Exit(EXIT_FAILED)
 
@@ -160,7 +175,7 @@ def _waited(
         with telling_errors(deployed):
             outcome: StackOutcome = deployed.wait_converged(timeout=timeout, monitored=monitored)
     except SwarmError as error:
-        return str(error), None
+        return printable(str(error)), None
     return "" if outcome.is_converged else str(outcome), outcome
 
 
@@ -177,7 +192,7 @@ def telling_errors(deployed: Any) -> Iterator[None]:
                     said = (task.service_name, task.err)
                     if task.err and said not in told:
                         told.add(said)
-                        click.echo(": ".join(said), err=True)
+                        print_line(": ".join(said), err=True)
 
     thread = threading.Thread(target=tell, daemon=True)
     thread.start()
@@ -192,9 +207,9 @@ def _went_back(deployed: Any) -> bool:
     try:
         deployed.rollback()
     except SwarmError as error:
-        click.echo(f"Not rolled back: {error}", err=True)
+        print_line(f"Not rolled back: {error}", err=True)
         return False
-    click.echo("Rolled back to the stack before.", err=True)
+    print_line("Rolled back to the stack before.", err=True)
     return True
 
 
@@ -223,13 +238,13 @@ def export(name: str, everything: bool, output: Path | None, control: str) -> No
         found = cluster.stacks.export(name, everything=everything)
     text = yaml_of(found.data)
     if output is None:
-        click.echo(text, nl=False)
+        print_document(text)
     else:
         write_files(output, {f"{name}.yml": text.encode(), **found.files})
     for line in found.by_hand:
-        click.echo(f"By hand: {line}", err=True)
+        print_line(f"By hand: {line}", err=True)
     for path in found.files if output is None else ():
-        click.echo(f"By hand: {path} is not text, and not printed: use --output", err=True)
+        print_line(f"By hand: {path} is not text, and not printed: use --output", err=True)
 
 
 @stack.command()
@@ -240,7 +255,7 @@ def ls(control: str, as_json: bool) -> None:
     with connected(control) as cluster:
         found = {one.name: len(one.value.services) for one in cluster.stacks.list()}
     if as_json:
-        click.echo(json.dumps([{"name": name, "services": n} for name, n in found.items()]))
+        print_json([{"name": name, "services": n} for name, n in found.items()])
         return
     table(("NAME", "SERVICES"), [(name, str(number)) for name, number in found.items()])
 
@@ -271,6 +286,6 @@ def rm(names: tuple[str, ...], control: str, as_json: bool, timeout: float | Non
         for name in names:
             cluster.stacks.get(name).remove(timeout=timeout)
             if not as_json:
-                click.echo(f"{name}: removed")
+                print_line(f"{name}: removed")
     if as_json:
-        click.echo(json.dumps({"removed": names}))
+        print_json({"removed": names})

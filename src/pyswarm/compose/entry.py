@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 from pyswarm.compose.variables import Variables
 from pyswarm.document import MappingNode, Place, ScalarNode, SequenceNode
 from pyswarm.errors import InvalidArgument
+from pyswarm.model.strings import printable_lines
 
 T = TypeVar("T")
 
@@ -62,7 +63,7 @@ class Notes:
             lines.append(f"… and {len(errors) - MISTAKES_MAX} more")
         found = [{**e.details, "message": e.message, "hint": e.hint} for e in errors]
         details = {"mistakes": found[:MISTAKES_MAX], "warnings": list(self.warnings)}
-        raise InvalidArgument("\n".join(lines), details=details)
+        raise InvalidArgument(printable_lines(lines), details=details)
 
 
 def _place(error: InvalidArgument) -> tuple[Any, ...]:

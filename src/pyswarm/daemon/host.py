@@ -54,6 +54,7 @@ from pyswarm.ioutil import addresses
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.observe import Observer, log_event
+from pyswarm.ioutil.paths import checked_path, make_directory
 from pyswarm.model import NodeDescription
 from pyswarm.model.defaults import DATA_PATH_PORT
 from pyswarm.model.strings import trimmed
@@ -67,9 +68,9 @@ from pyswarm.runtime.tls.endpoint import TlsEndpoint
 from pyswarm.sdk.departure import LEAVING_STOPPED_MANAGER, ManagerLeaves
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import DirectoryInUse, FileDirectory, WrongUnlockKey
-from pyswarm.storage.directory import hold
+from pyswarm.storage.directory import hold, release
 from pyswarm.storage.errors import disk_errors
-from pyswarm.storage.files import SystemFiles, checked_path
+from pyswarm.storage.files import SystemFiles
 
 W = TypeVar("W", InitSwarm, JoinSwarm)
 
@@ -78,11 +79,15 @@ RESUME_S = 5.0  # between two tries to start a node whose address could not be t
 LOCK = "host.lock"
 
 
+def _resolved(state_dir: str | os.PathLike[str]) -> Path:
+    return checked_path(state_dir, "state_dir")
+
+
 @attrs.frozen(kw_only=True)
 class HostConfig:
     """The settings of a host, which apply to every node that it runs."""
 
-    state_dir: Path
+    state_dir: Path = attrs.field(converter=_resolved)
     executor: Callable[[], Executor] | None = None
     """Makes the executor of each node; None: processes on Linux."""
     network: Network = attrs.field(factory=TlsNetwork)
@@ -524,9 +529,9 @@ async def open_host(config: HostConfig) -> AsyncIterator[Host]:
     At its end the node stops, and its tasks end within their grace periods. Raises
     ``DirectoryInUse``, ``InvalidArgument``, ``DiskFull`` and ``WriteFailed``.
     """
-    state_dir = checked_path(config.state_dir, "state_dir")
+    state_dir = config.state_dir
     with disk_errors(f"the state directory {state_dir}"):
-        state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_directory(state_dir)
         lock = hold(state_dir / LOCK)
     try:
         with plain_errors():
@@ -539,4 +544,4 @@ async def open_host(config: HostConfig) -> AsyncIterator[Host]:
                     nursery.cancel_scope.cancel()
                     await host.close_idle()
     finally:
-        os.close(lock)
+        release(lock)

@@ -14,6 +14,8 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any, Protocol
 
+from pyswarm.model.strings import printable, printable_document
+
 logger: logging.Logger = logging.getLogger("pyswarm.node")
 
 _LEVELS = {
@@ -105,7 +107,7 @@ class JsonFormatter(logging.Formatter):
             told["message"] = record.getMessage()
         if record.exc_info:
             told["exception"] = self.formatException(record.exc_info)
-        return json.dumps(told, default=str, ensure_ascii=False)
+        return printable_document(json.dumps(told, default=str, ensure_ascii=False))
 
 
 def log_event(node: str, event: str, level: str, fields: Mapping[str, Any]) -> None:
@@ -118,8 +120,8 @@ def log_event(node: str, event: str, level: str, fields: Mapping[str, Any]) -> N
             number,
             "%s node=%s %s",
             event,
-            node,
-            text,
+            printable(node),
+            printable(text),
             exc_info=fields.get("exc"),
             extra={"event": event, "node": node, "fields": plain},
         )

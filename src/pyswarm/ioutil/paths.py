@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from pyswarm.errors import InvalidArgument
+from pyswarm.model.strings import trimmed
 
 SOCKET_PATH_BYTES_MAX = 103  # `sun_path` holds 104 bytes on macOS and 108 on Linux, with a NUL
 PARENT_MODE = 0o755
@@ -56,12 +57,32 @@ def absolute_socket_path(path: str | os.PathLike[str], what: str) -> str:
     return absolute if len(os.fsencode(absolute)) <= SOCKET_PATH_BYTES_MAX else os.fspath(path)
 
 
+def absolute_url(url: str | os.PathLike[str]) -> str | os.PathLike[str]:
+    """Return the address of a daemon or engine, with an absolute path if it names a Unix socket.
+    Anything else, such as ``tcp://host`` or the name of a docker context, is returned unchanged."""
+    if isinstance(url, os.PathLike):
+        return Path(absolute_socket_path(url, "the socket"))
+    text = trimmed(url) if isinstance(url, str) else ""
+    path = text.removeprefix("unix://")
+    if not path or "://" in path or not ("/" in text or _is_socket(path)):
+        return url
+    return text.removesuffix(path) + absolute_socket_path(path, "the socket")
+
+
+def _is_socket(path: str) -> bool:
+    try:
+        return Path(path).is_socket()
+    except OSError:
+        return False
+
+
 def make_directory(path: Path, mode: int = 0o700) -> None:
     """Create ``path`` with exactly this mode, and its missing parents with mode 0755. Existing
     directories are left as they are. Raises ``OSError``."""
     if path.is_dir():
         return
-    make_directory(path.parent, PARENT_MODE)
+    if not path.parent.exists():
+        make_directory(path.parent, PARENT_MODE)
     try:
         path.mkdir(mode)
     except FileExistsError:

@@ -1,15 +1,26 @@
-"""Removes white space around values from files and command output.
+"""Cleans the text that users give, and escapes the text that is shown to them.
 
-A token, key, address or name from such a source often ends with a newline. So :func:`trimmed` is
-applied wherever a user's text becomes one of these. Payloads, arguments, environments and paths
-stay as they are, since white space can be part of them.
+A token, key, address or name from a file or from command output often ends with a newline. So
+:func:`trimmed` is applied wherever a user's text becomes one of these. Payloads, arguments,
+environments and paths stay as they are, since white space can be part of them.
+
+Specs, task errors and logs may contain any character. :func:`printable` is applied wherever they
+become a line for a terminal or a log file.
 """
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterable
 from typing import Any, TypeVar
 
 T = TypeVar("T")
+
+CONTROL_CHARACTERS = re.compile(
+    r"[\x00-\x08\x0a-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
+)
+"""Characters that control a terminal, begin a new line or reorder one, or cannot be encoded. The
+tab is not among them."""
 
 
 def trimmed(given: T) -> T:
@@ -20,3 +31,21 @@ def trimmed(given: T) -> T:
     elif type(given) in (list, tuple):
         result = type(given)(trimmed(one) for one in given)  # type: ignore[call-arg, attr-defined]
     return result  # type: ignore[no-any-return]
+
+
+def printable(text: str) -> str:
+    """Return ``text`` as one line, with control characters written as Python escapes."""
+    return CONTROL_CHARACTERS.sub(lambda found: ascii(found[0])[1:-1], text)
+
+
+def printable_lines(lines: Iterable[str]) -> str:
+    """Join lines, so that the only line breaks are those between them."""
+    return "\n".join(map(printable, lines))
+
+
+def printable_document(text: str) -> str:
+    """Return JSON or YAML with control characters as ``\\uXXXX``, which keeps their meaning. Apart
+    from line breaks, they must occur in double-quoted strings only."""
+    return CONTROL_CHARACTERS.sub(
+        lambda found: found[0] if found[0] == "\n" else f"\\u{ord(found[0]):04x}", text
+    )

@@ -16,6 +16,7 @@ import attrs
 
 from pyswarm.model.objects import Task
 from pyswarm.model.states import TaskState
+from pyswarm.model.strings import printable_lines
 from pyswarm.notebook import table
 from pyswarm.scheduler.filters import FILTERS, Filter
 from pyswarm.scheduler.group import GroupKey, TaskGroup
@@ -91,7 +92,7 @@ class Explanation:
         lines = [self.reason or f"placed on {self.node}" if self.node or self.reason else "unknown"]
         lines += [one for one in (self.note, self.lacks) if one]
         lines += [str(candidate) for candidate in self.ranking]
-        return "\n".join([*lines, *show_rejections(self.rejections)])
+        return printable_lines([*lines, *show_rejections(self.rejections)])
 
 
 class Explanations(tuple[Explanation, ...]):

@@ -17,6 +17,7 @@ from pyswarm.errors import InvalidArgument, NotFound
 from pyswarm.model.objects import Endpoint, Network, NetworkAttachment, Node, Service, Task
 from pyswarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob, ServiceSpec
 from pyswarm.model.states import Availability, NodeState, TaskState
+from pyswarm.model.strings import printable_lines
 from pyswarm.notebook import table
 from pyswarm.scheduler.constraint import Constraint
 from pyswarm.scheduler.explain import Rejected, rejections_of, show_rejections
@@ -187,7 +188,7 @@ class Plan:
         for pending in self.pending:
             if pending.service == service_name and pending.reason not in lines:
                 lines += [pending.reason, *show_rejections(pending.rejections)]
-        return "\n".join(lines)
+        return printable_lines(lines)
 
     def __str__(self) -> str:
         rows = [("SERVICE", "NODE", "TASKS")]
@@ -207,7 +208,7 @@ class Plan:
             f"{service:<{widths[0]}}  {name:<{widths[1]}}  {text}"
             for service, name, text in rows[: ROWS_MAX + 1]
         ]
-        return "\n".join([*lines, f"… and {more} more rows"] if more > 0 else lines)
+        return printable_lines([*lines, f"… and {more} more rows"] if more > 0 else lines)
 
     def pending_counts(self) -> list[tuple[str, int, str]]:
         """Return the pending tasks as (service, number, reason)."""

@@ -33,6 +33,7 @@ from pyswarm.errors import InvalidArgument, SwarmError, Unimplemented
 from pyswarm.ioutil.addresses import Address as Place, advertise_address, split
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.httpserver import HttpServer, Streaming
+from pyswarm.ioutil.paths import absolute_path
 from pyswarm.web.certificate import server_context
 from pyswarm.web.details import about_service, about_task, what_if
 from pyswarm.web.feed import Feed, FindCluster
@@ -219,7 +220,13 @@ def options(
         raise InvalidArgument(
             f"a token of {len(token)} characters can be guessed", hint=f"{TOKEN_BYTES} or more"
         )
-    files = None if certificate is None else (str(certificate[0]), str(certificate[1]))
+    files = None
+    if certificate is not None:
+        cert, key = (
+            absolute_path(certificate[0], "the certificate"),
+            absolute_path(certificate[1], "the key"),
+        )
+        files = str(cert), str(key)
     return WebOptions(address=place, token=token, certificate=files)
 
 
