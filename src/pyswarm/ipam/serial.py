@@ -23,7 +23,7 @@ _FULL = (1 << CHUNK) - 1
 class Serial:
     """Allocates the numbers of a window ``[low, high)`` serially, and any number on request."""
 
-    __slots__ = ("_count", "_cursor", "_journal", "_open", "_taken", "high", "low")
+    __slots__ = ("_count", "available", "_cursor", "_journal", "_open", "_taken", "high", "low")
 
     def __init__(self, low: int, high: int, journal: Journal | None = None) -> None:
         assert 0 <= low <= high
@@ -31,6 +31,7 @@ class Serial:
         self.high: int = high
         self._cursor = low
         self._count = 0
+        self.available: int = high - low  # the free numbers in the window
         self._taken: dict[int, int] = {}
         self._open = Ranges()  # the chunks of the window with free numbers
         self._open.add(low // CHUNK, -(-high // CHUNK))
@@ -101,6 +102,7 @@ class Serial:
         bits = self._taken.get(chunk, 0) | 1 << offset
         self._taken[chunk] = bits
         self._count += 1
+        self.available -= self.low <= number < self.high
         if bits == _FULL:
             self._open.remove(chunk, chunk + 1)
 
@@ -113,6 +115,7 @@ class Serial:
         else:
             del self._taken[chunk]
         self._count -= 1
+        self.available += self.low <= number < self.high
         if before == _FULL and self.low // CHUNK <= chunk < -(-self.high // CHUNK):
             self._open.add(chunk, chunk + 1)
 

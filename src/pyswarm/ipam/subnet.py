@@ -133,6 +133,11 @@ class Subnet:
         """The number of addresses that can be leased in all, serially or by request."""
         return self._size - len(self._fixed)
 
+    @property
+    def available(self) -> int:
+        """The number of free addresses in the allocation range."""
+        return self._serial.available
+
     def with_prefix(self, address: str) -> str:
         """Return the address as objects store it: ``10.0.1.2/24``."""
         return f"{address}/{self._prefix}"

@@ -14,6 +14,7 @@ from contextlib import suppress
 from pyswarm.errors import InvalidArgument
 from pyswarm.ipam import AddressesExhausted, AddressInUse, Subnet
 from pyswarm.model.objects import VXLAN_OPTION as VXLAN_OPTION, Network
+from pyswarm.model.specs import NetworkAttachmentConfig
 from pyswarm.orchestrator.recent import Age, Recent
 
 LOCAL_DRIVERS = ("bridge", "host", "macvlan", "ipvlan", "null", "none")
@@ -28,7 +29,7 @@ def is_managed(network: Network) -> bool:
 class NetworkLeases:
     """The leases of one network. A holder is named by the kind and id of its object."""
 
-    __slots__ = ("_families", "_held", "_recent", "_reserved", "id")
+    __slots__ = ("_families", "_first", "_held", "_nodes", "_recent", "_reserved", "id", "unplaced")
 
     def __init__(self, network: Network) -> None:
         self.id: str = network.id
@@ -42,6 +43,10 @@ class NetworkLeases:
                 with suppress(AddressInUse, InvalidArgument):
                     self._reserved[subnet.with_prefix(subnet.allocate(address))] = None
         self._held: dict[str, tuple[str, ...]] = {}
+        self._first = network.ipam[0]
+        self._nodes: dict[str, None] = {}  # the holders that are nodes
+        self.unplaced: dict[str, None] = {}
+        """The holders that are tasks which the scheduler has not placed yet."""
         self._recent: Recent[tuple[str, ...]] = Recent()
 
     def restore(self, holder: str, age: Age, addresses: Sequence[str], *, leased: bool) -> None:
@@ -53,7 +58,7 @@ class NetworkLeases:
             for address in addresses:
                 if address not in self._reserved:  # older versions gave these out
                     self._subnet_of(address).allocate(address)
-            self._held[holder] = tuple(addresses)
+            self._hold(holder, addresses)
 
     @property
     def used(self) -> int:
@@ -62,6 +67,22 @@ class NetworkLeases:
 
     def holds(self, holder: str) -> bool:
         return holder in self._held
+
+    def allocate_to_task(
+        self, holder: str, age: Age, config: NetworkAttachmentConfig, nodes: int
+    ) -> tuple[str, ...]:
+        """Lease a task's addresses as :meth:`allocate` does, but keep enough free for nodes.
+
+        On each of the ``nodes`` with overlay networking, a task cannot start before the node has an
+        address too. Every unplaced task may go to another node that has none yet.
+        """
+        reserve = 0 if config.addresses else min(len(self.unplaced), nodes - len(self._nodes))
+        for subnets in self._families.values() if reserve > 0 else ():
+            if sum(subnet.available for subnet in subnets) <= reserve:
+                raise AddressesExhausted(self._first.subnet, self._first.range)
+        addresses = self.allocate(holder, age, config.addresses)
+        self.unplaced[holder] = None
+        return addresses
 
     def allocate(
         self, holder: str, age: Age, wanted: Sequence[str] = (), *, first_only: bool = False
@@ -85,13 +106,15 @@ class NetworkLeases:
             for address in found:
                 self._subnet_of(address).release(address)
             raise
-        self._held[holder] = tuple(found)
+        self._hold(holder, found)
         self._recent.set(holder, age, self._held[holder])
         return self._held[holder]
 
     def release(self, holder: str) -> bool:
         """Free the holder's addresses, while its object still exists. True if it had any."""
         addresses = self._held.pop(holder, ())
+        self._nodes.pop(holder, None)
+        self.unplaced.pop(holder, None)
         for address in addresses:
             if address not in self._reserved:
                 self._subnet_of(address).release(address)
@@ -101,6 +124,11 @@ class NetworkLeases:
         """Free the holder's addresses and forget the holder. True if it had any."""
         self._recent.drop(holder)
         return self.release(holder)
+
+    def _hold(self, holder: str, addresses: Sequence[str]) -> None:
+        self._held[holder] = tuple(addresses)
+        if holder.startswith("node "):
+            self._nodes[holder] = None
 
     def _allocate_one(self, subnets: list[Subnet], names: Sequence[str]) -> str:
         if names:

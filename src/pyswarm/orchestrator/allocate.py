@@ -30,6 +30,7 @@ from pyswarm.model.objects import (
     VirtualIP,
 )
 from pyswarm.model.replace import replace
+from pyswarm.model.session import OVERLAY_LABEL
 from pyswarm.model.specs import EndpointSpec, NetworkAttachmentConfig, TaskSpec
 from pyswarm.model.states import EndpointMode, TaskState
 from pyswarm.orchestrator.address_usage import NetworkLeases, is_managed
@@ -60,6 +61,7 @@ class Allocator:
         "_dirty",
         "_ingress",
         "_nodes_on",
+        "_overlays",
         "_ports",
         "_stuck",
         "_tasks",
@@ -72,6 +74,7 @@ class Allocator:
         self._networks: dict[str, NetworkLeases] = {}  # by network
         self._ingress: str = ""  # the ingress network's id
         self._ports = IngressPorts()
+        self._overlays: dict[str, None] = {}  # the nodes with overlay networking
         self._users: dict[str, dict[str, int]] = {}  # node -> network -> tasks that use it there
         self._nodes_on: dict[str, dict[str, None]] = {}  # network -> nodes where tasks use it
         self.leases = Leases()
@@ -166,7 +169,7 @@ class Allocator:
             for config in self._networks_of(task, task.endpoint):
                 leases = self._leases_of(view, config.target)
                 if leases is not None and not leases.holds(holder):
-                    leases.allocate(holder, _age(task), config.addresses)
+                    leases.allocate_to_task(holder, _age(task), config, len(self._overlays))
         except SwarmError as error:
             return error
         return None
@@ -228,7 +231,17 @@ class Allocator:
         for vip in _vips(change.old):
             self._forget(vip.network_id, f"service {change.id}")
 
+    def _note_overlay(self, node_id: str, node: Node | None) -> None:
+        """Track whether a node has overlay networking, so that addresses are kept for it."""
+        if node and node.description and OVERLAY_LABEL in node.description.engine_labels:
+            self._overlays[node_id] = None
+        elif node_id in self._overlays:
+            del self._overlays[node_id]
+            for network_id in self._networks:
+                self._wake(("network", network_id))
+
     def _on_node(self, change: Change) -> None:
+        self._note_overlay(change.id, change.new)
         if change.new is not None:
             self._users.setdefault(change.id, {})
             self._dirty["node"][change.id] = None
@@ -248,6 +261,8 @@ class Allocator:
                 self._dirty["task"][new.id] = None
         if self._stuck and old is not None and new is None and old.state is TaskState.NEW:
             self._stop_waiting("task", old.id, old.spec, ("service", old.service_id))
+        if new is not None and new.networks and new.state > TaskState.PENDING:
+            self._on_placed(new)
         if old is None or not old.networks:
             return
         for attachment in old.networks:
@@ -257,6 +272,14 @@ class Allocator:
                 leases = self._networks.get(attachment.network_id)
                 if leases is not None and leases.release(f"task {old.id}"):
                     self._wake(("network", attachment.network_id))
+
+    def _on_placed(self, task: Task) -> None:
+        """Stop keeping an address for the task's node, which now asks for its own."""
+        for attachment in task.networks:
+            leases = self._networks.get(attachment.network_id)
+            if leases is not None and f"task {task.id}" in leases.unplaced:
+                del leases.unplaced[f"task {task.id}"]
+                self._wake(("network", attachment.network_id))
 
     def _forget(self, network_id: str, holder: str) -> None:
         leases = self._networks.get(network_id)
@@ -312,6 +335,7 @@ class Allocator:
                 leases.restore(holder, _age(service), (vip.address,), leased=True)
 
     def _restore_node(self, node: Node) -> None:
+        self._note_overlay(node.id, node)
         self._users.setdefault(node.id, {})
         for attachment in node.attachments:
             leases = self._networks.get(attachment.network_id)
@@ -324,6 +348,8 @@ class Allocator:
             if leases is not None:
                 leased = task.state <= TaskState.RUNNING
                 leases.restore(f"task {task.id}", _age(task), attachment.addresses, leased=leased)
+                if task.state is TaskState.PENDING:
+                    leases.unplaced[f"task {task.id}"] = None
 
     # -- what is missing
 
@@ -517,7 +543,7 @@ class Allocator:
             try:
                 leases = self._leases_of(tx, config.target)
                 if leases is not None and config.target not in added:
-                    addresses = leases.allocate(holder, age, config.addresses)
+                    addresses = leases.allocate_to_task(holder, age, config, len(self._overlays))
                     added[config.target] = leases
             except SwarmError:
                 for taken in added.values():
