@@ -71,6 +71,9 @@ class Moves:
             elif change.kind == "node" and _may_drain(change):
                 for task in tx.tasks_of_node(change.id):
                     self._note(task)
+            elif change.kind == "node" and self._leaving and _was_drained(change):
+                ids = (task.service_id for task in tx.tasks_of_node(change.id))
+                self._due.update(id for id in ids if id in self._leaving)
         while self._due and tx.room > 0 and (service_id := self._due.pop()) is not None:
             self._check(tx, service_id, now, rng)
 
@@ -130,7 +133,7 @@ class Moves:
         self._leaving.setdefault(task.service_id, {})[task.id] = None
 
     def _take_over(self, tx: Transaction, service: Service, task: Task) -> None:
-        """Shut the old task down if its successor runs, or the successor if it has no node and the
+        """Shut the old task down if its successor runs, or the successor if it has no place and the
         old task need not move any more."""
         old = tx.task(task.takes_over)
         if task.state < TaskState.RUNNING:
@@ -140,7 +143,7 @@ class Moves:
                 or bool(old.move_to)
                 or waits_for_successor(tx, service, old, tx.node(old.node_id))
             )
-            if is_needed or _has_place(tx, task):
+            if is_needed or (task.state is not TaskState.NEW and _has_place(tx, task)):
                 self._keep(task)
             else:
                 reason = because("move-failed", task.service_name, task.slot)
@@ -154,6 +157,11 @@ def _may_drain(change: Change) -> bool:
     old: Node | None = change.old
     new: Node | None = change.new
     return new is not None and is_invalid_node(new) and (old is None or old.spec != new.spec)
+
+
+def _was_drained(change: Change) -> bool:
+    """Return whether a node takes tasks again, so that those which waited to leave may stay."""
+    return change.old is not None and is_invalid_node(change.old)
 
 
 def successors(tx: Reader, task: Task) -> list[Task]:

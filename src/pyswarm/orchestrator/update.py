@@ -31,6 +31,7 @@ from pyswarm.orchestrator.task import (
     has_ended,
     is_global,
     is_job,
+    is_unplaced,
     is_wanted,
     missing_file,
     new_task,
@@ -370,8 +371,8 @@ def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: R
         replaces="" if start_first else predecessor(tasks, tx),
     )
     tx.create(new, reason)
-    if not start_first:
-        _stop(tx, found, new)
+    # An old task without a place serves nobody, and would compete with the new one for room.
+    _stop(tx, list(filter(is_unplaced, found)) if start_first else found, new)
 
 
 def _replace_unplaced(tx: Transaction, service: Service, key: Key, rng: Rng) -> None:
