@@ -197,6 +197,16 @@ def _service_steps(
             yield UpdateService(current.id, current.version, wanted)
 
 
+def keeping_force_count(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
+    """Return a whole new spec with the service's count of forced updates, unless it sets one.
+
+    The count is part of the task spec, so resetting it would replace every task.
+    """
+    if spec.task.force_update or not current.task.force_update:
+        return spec
+    return attrs.evolve(spec, task=attrs.evolve(spec.task, force_update=current.task.force_update))
+
+
 def says_same(wanted: ServiceSpec, present: ServiceSpec) -> bool:
     """Return whether two specs have the same meaning, even if written differently: the docker CLI
     sends some parts that are empty."""

@@ -35,6 +35,7 @@ from pyswarm.node.stacks import (
     SERVICE_STEPS,
     Chosen,
     Payload,
+    keeping_force_count,
     kept_networks,
     next_name,
     referring,
@@ -140,6 +141,7 @@ async def drafted(
         raise InvalidArgument(f"resolve_image must be always, changed or never: {resolve_image!r}")
     chosen = await _choose(member, stack)
     warnings = [*stack.warnings, *_unordered(member, stack)]
+    warnings += [text for one in stack.networks.values() for text in member.ignored_settings(one)]
 
     def look(view: Reader) -> list[tuple[ServiceSpec, ServiceSpec | None]]:
         _check_external(view, stack)
@@ -148,7 +150,7 @@ async def drafted(
             current = view.by_name("service", name)
             wanted = referring(view, spec, chosen)
             if current is not None:
-                wanted = _keeping_auth(wanted, current.spec)
+                wanted = keeping_force_count(_keeping_auth(wanted, current.spec), current.spec)
             found.append((wanted, current.spec if current else None))
         return found
 

@@ -14,10 +14,12 @@ import trio
 
 from pyswarm.docker.registry.resolver import ImageResolver
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError, Unavailable
+from pyswarm.executors.field_support import ignored_limits
 from pyswarm.ioutil.loops import TrioLoop
 from pyswarm.ioutil.waiter import checked_timeout
-from pyswarm.model import Config, Node, Sealed, Secret
+from pyswarm.model import Config, NetworkSpec, Node, Sealed, Secret, ServiceSpec
 from pyswarm.model.strings import trimmed
+from pyswarm.node.ignored import ignored_in_network, ignored_in_service
 from pyswarm.node.lookup import find, list_objects
 from pyswarm.node.machine import NOT_A_MANAGER
 from pyswarm.runtime.log_broker import LogBroker, LogSource
@@ -97,6 +99,17 @@ class Member:
     def tells_all(self) -> bool:
         """Whether the store has all that the swarm's managers know."""
         return True
+
+    def ignored_settings(self, spec: ServiceSpec | NetworkSpec) -> tuple[str, ...]:
+        """Return a warning for each setting in ``spec`` that will have no effect."""
+        if not self.tells_all:
+            return ()  # Docker decides what it supports
+        if isinstance(spec, NetworkSpec):
+            return tuple(ignored_in_network(spec))
+        return (
+            *ignored_in_service(spec, has_mesh=self.node.mesh.is_on),
+            *ignored_limits(spec, self.node.bridge.executor),
+        )
 
     async def crash(self) -> None:
         """Stop at once, as if the process had died. For tests of failures."""

@@ -18,6 +18,8 @@ class NetworkHandle(Handle[Network], target="network"):
     """One network. Networks cannot be changed, only removed."""
 
     kind = "network"
+    warnings: tuple[str, ...] = ()
+    """The settings that have no effect, on the handle that ``create`` returned."""
 
     @property
     def subnets(self) -> tuple[str, ...]:
@@ -48,7 +50,8 @@ class Networks(Collection[NetworkHandle], target="networks"):
         """Create a network from a spec, or from a name and fields of ``NetworkSpec``.
 
         Without a ``subnet``, the network gets the next free one of the pools. Raises
-        ``InvalidArgument`` (bad name or CIDR, subnet in use), ``AlreadyExists``, ``PoolExhausted``.
+        ``InvalidArgument`` (bad name or CIDR, subnet in use, unknown IPAM driver),
+        ``AlreadyExists``, ``PoolExhausted``.
         """
         if isinstance(spec, str):
             if subnet or gateway or ip_range:
@@ -59,7 +62,9 @@ class Networks(Collection[NetworkHandle], target="networks"):
         elif fields or subnet or gateway or ip_range:
             raise InvalidArgument("give a spec, or a name and fields, not both")
         spec = attrs.evolve(spec, name=trimmed(spec.name))
-        return self._wrap(await self._member.request(CreateNetwork(spec)))
+        handle = self._wrap(await self._member.request(CreateNetwork(spec)))
+        handle.warnings = self._member.ignored_settings(spec)
+        return handle
 
 
 def network_spec(name: str, fields: dict[str, Any]) -> NetworkSpec:

@@ -21,7 +21,7 @@ async def pin_image(
     anew: bool = False,
     asks: bool = True,
 ) -> tuple[ServiceSpec, tuple[str, ...]]:
-    """Return ``spec`` with its image pinned and credentials sealed, and warnings.
+    """Return ``spec`` with its image pinned and credentials sealed, and all its warnings.
 
     With a ``current`` spec, the registry is asked only if the image differs; with ``anew`` (a user
     set the image, perhaps to the same tag), always; without ``asks``, never.
@@ -39,7 +39,7 @@ async def pin_image(
         spec, warning = await pin(member.images, spec, auth=auth)
     if auth and sealed is None:
         spec = await _sealed(member, spec, current, auth)
-    return spec, (warning,) if warning else ()
+    return spec, (*([warning] if warning else []), *member.ignored_settings(spec))
 
 
 def _image(spec: ServiceSpec) -> str:

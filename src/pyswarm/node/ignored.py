@@ -1,0 +1,49 @@
+"""Warnings about settings that are valid, as in Docker, but have no effect here.
+
+Refusing them would break stack files and programs that work. Each warning names the setting, says
+why nothing follows from it, and says what to do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from pyswarm.model import GlobalJob, NetworkSpec, PublishMode, ReplicatedJob, ServiceSpec
+from pyswarm.scheduler.shape import level_of
+
+
+def ignored_in_service(spec: ServiceSpec, *, has_mesh: bool) -> Iterator[str]:
+    """Yield a warning for each setting of a service that has no effect. ``has_mesh`` is whether
+    the nodes open published ports."""
+    for port in spec.endpoint.ports if spec.endpoint is not None and not has_mesh else ():
+        # A program that shares its host's network opens its target port by itself.
+        if port.publish_mode is PublishMode.INGRESS and port.published_port != port.target_port:
+            number = port.published_port or f"for {port.target_port}"
+            yield (
+                f"service {spec.name}: the published port {number}/{port.protocol} is not opened, "
+                "because this node does not listen on a network; start the node with listen_addr"
+            )
+    for preference in spec.task.placement.preferences:
+        if level_of(preference) is None:
+            yield (
+                f"service {spec.name}: the placement preference {preference.spread!r} is ignored; "
+                "spread over node.labels.KEY or engine.labels.KEY"
+            )
+    if isinstance(spec.mode, ReplicatedJob | GlobalJob) and spec.rollback is not None:
+        yield f"service {spec.name}: rollback settings are ignored for a job"
+    if any(network.driver_options for network in spec.task.networks):
+        yield f"service {spec.name}: driver options of its network attachments are ignored"
+
+
+def ignored_in_network(spec: NetworkSpec) -> Iterator[str]:
+    """Yield a warning for each setting of a network that has no effect."""
+    if spec.ipam.options:
+        names = ", ".join(spec.ipam.options)
+        yield f"network {spec.name}: the default IPAM driver has no options, and ignores {names}"
+    if spec.ipv6 and not any(":" in config.subnet for config in spec.ipam.configs):
+        yield f"network {spec.name} gets no IPv6 addresses; give it an IPv6 subnet"
+    if spec.config_from:
+        yield (
+            f"network {spec.name}: nodes do not read settings from {spec.config_from}, so its "
+            "tasks get no addresses; give the network its own subnet instead"
+        )
