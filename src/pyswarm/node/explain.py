@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 import attrs
 
-from pyswarm.model import Service, Task, TaskState
+from pyswarm.model import Network, Service, Task, TaskState
 from pyswarm.model.backoff import retry_note
 from pyswarm.model.label_settings import pause_after, schedule_of
 from pyswarm.model.session import NO_OVERLAY_LABEL
@@ -20,7 +20,7 @@ from pyswarm.orchestrator.diagnosis import FAILED, failed_before, last_failures,
 from pyswarm.orchestrator.event_messages import hindrance
 from pyswarm.orchestrator.place import Placer
 from pyswarm.orchestrator.schedules import next_run
-from pyswarm.orchestrator.task import is_wanted
+from pyswarm.orchestrator.task import is_wanted, may_hold_node
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.explain import Explainer, Explanation, Explanations
 from pyswarm.scheduler.policy import MakeScheduler
@@ -85,10 +85,22 @@ def explain_service(
 
 def _lacks(view: Reader, task: Task) -> str:
     """Return why a task has no addresses in its service's networks on its node, or ""."""
+    if (network := unattached_network(view, task)) is not None:
+        return f"its node has no address on network {network.spec.name}, whose subnet is full"
     node = view.node(task.node_id) if task.spec.networks and task.node_id else None
     labels = node.description.engine_labels if node is not None and node.description else {}
     reason = labels.get(NO_OVERLAY_LABEL)
     return f"its node does not carry networks between tasks: {reason}" if reason else ""
+
+
+def unattached_network(view: Reader, task: Task) -> Network | None:
+    """Return a network of a placed task on which its node has got no address."""
+    node = view.node(task.node_id) if task.networks and may_hold_node(task) else None
+    attached = [one.network_id for one in node.attachments] if node is not None else []
+    for one in task.networks if node is not None else ():
+        if one.addresses and one.network_id not in attached:
+            return view.network(one.network_id)
+    return None
 
 
 def _is_new(task: Task) -> bool:

@@ -8,20 +8,14 @@ from typing import Any
 import attrs
 
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound
-from pyswarm.model import (
-    Availability,
-    Node,
-    NodeSpec,
-    NodeState,
-    Role,
-    Task,
-    TaskState,
-    UpdateOrder,
-)
+from pyswarm.model import Availability, Node, NodeSpec, NodeState, Role, Task, UpdateOrder
 from pyswarm.model.draining import DRAIN_ORDER
 from pyswarm.model.requests import RemoveNode, UpdateNode
+from pyswarm.node.waiting import lasting_obstacles
 from pyswarm.orchestrator.moves import successors
-from pyswarm.orchestrator.task import is_wanted, may_hold_node, waits_for_successor
+from pyswarm.orchestrator.task import is_unplaced, is_wanted, may_hold_node, waits_for_successor
+from pyswarm.scheduler import Scheduler
+from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.sdk.handles import Collection, Handle
 from pyswarm.sdk.operations import reads, writes
 from pyswarm.sdk.tasks import TaskHandle, Tasks
@@ -86,7 +80,7 @@ class NodeHandle(Handle[Node], target="node"):
             lambda spec: {"availability": Availability.DRAIN, "labels": {**spec.labels, **told}}
         )
         if wait:
-            emptying = DrainWatcher(self.value)
+            emptying = DrainWatcher(self.value, self._member.make_scheduler)
             await self._member.wait_until(
                 emptying.look, timeout=timeout, late=lambda: emptying.late(timeout or 0.0)
             )
@@ -167,7 +161,8 @@ SHOWN_MAX = 5  # tasks that an error names
 class DrainWatcher:
     """Watches one drained node. Call :meth:`look` after each commit until it returns True."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, make_scheduler: MakeScheduler = Scheduler) -> None:
+        self._make_scheduler = make_scheduler
         self._id = node.id
         self._version = node.version
         self._name = node.hostname or node.id
@@ -191,12 +186,12 @@ class DrainWatcher:
         tasks = [task for task in tasks if is_wanted(task) or not is_down]
         if not tasks:
             return True
-        stuck = {task.id: _obstacle(view, node, task) for task in tasks}
+        stuck = _obstacles(view, node, tasks, self._make_scheduler)
         self._left = {
-            f"{task.service_name}.{task.slot or self._name}": stuck[task.id] or "is about to stop"
+            f"{task.service_name}.{task.slot or self._name}": stuck.get(task.id, "is about to stop")
             for task in tasks
         }
-        if all(stuck.values()):
+        if len(stuck) == len(tasks):
             raise FailedPrecondition(
                 f"node {self._name} is not empty: {self._reasons()}",
                 hint="make room for them, or drain the node with order='stop-first'",
@@ -217,12 +212,18 @@ class DrainWatcher:
         return "; ".join([*shown[:SHOWN_MAX], *more])
 
 
-def _obstacle(view: Reader, node: Node, task: Task) -> str:
-    """Return why the task stays until somebody acts; "" if it need not stay."""
-    service = view.service(task.service_id)
-    if service is None or not waits_for_successor(view, service, task, node):
-        return ""
-    last = next((one for one in reversed(successors(view, task)) if is_wanted(one)), None)
-    if last is None or last.state is not TaskState.PENDING or not last.err:
-        return ""
-    return f"stays, as its successor has no place: {last.err}"
+def _obstacles(
+    view: Reader, node: Node, tasks: list[Task], make_scheduler: MakeScheduler
+) -> dict[str, str]:
+    """Return, by task id, why tasks stay on a drained node until somebody acts."""
+    waiting: dict[str, list[Task]] = {}  # successors without a place, by service
+    for task in tasks:
+        service = view.service(task.service_id)
+        if service is not None and waits_for_successor(view, service, task, node):
+            waiting.setdefault(service.id, []).extend(filter(is_unplaced, successors(view, task)))
+    found = {}
+    for unplaced in filter(None, waiting.values()):
+        if reasons := [one.reason for one in lasting_obstacles(view, unplaced, make_scheduler)]:
+            text = f"stays, as its successor has no place: {'; '.join(reasons)}"
+            found.update({one.takes_over: text for one in unplaced})
+    return found

@@ -8,10 +8,13 @@ import attrs
 
 from pyswarm.errors import DeadlineExceeded
 from pyswarm.ioutil.clock import SystemClock
+from pyswarm.model import TaskState
 from pyswarm.model.requests import MoveTasks
 from pyswarm.node.rebalancing import better_places
+from pyswarm.node.waiting import lasting_obstacles
 from pyswarm.orchestrator.moves import successors
 from pyswarm.orchestrator.task import is_wanted
+from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.rebalance import Move
 from pyswarm.sdk.member import Member
 from pyswarm.store import Reader, Store
@@ -51,8 +54,22 @@ class Watch:
         """Return the result once nothing moves any more."""
         if view.version < self._version:
             return None
-        moving = [self._is_moving(view, move) for move in self._moves]
-        return None if any(moving) else Rebalanced(self._moves, tuple(self._made), self._failure)
+        moving = [move for move in self._moves if self._is_moving(view, move)]
+        if moving and not self._lacks_addresses(view, moving):
+            return None
+        return Rebalanced(self._moves, tuple(self._made), self._failure)
+
+    def _lacks_addresses(self, view: Reader, moving: list[Move]) -> bool:
+        """Return whether all successors under way wait for addresses that no task will release."""
+        olds = filter(None, (view.task(move.task_id) for move in moving))
+        coming = [one for old in olds for one in successors(view, old) if is_wanted(one)]
+        if not coming or any(one.state is not TaskState.NEW for one in coming):
+            return False
+        found = [lasting_obstacles(view, [one], Scheduler) for one in coming]
+        if all(found):
+            name = f"{coming[0].service_name}.{coming[0].slot}"
+            self._failure = f"{name} moves once an address is free: {found[0][0].reason}"
+        return all(found)
 
     def _is_moving(self, view: Reader, move: Move) -> bool:
         old = view.task(move.task_id)

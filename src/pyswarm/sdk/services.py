@@ -23,11 +23,13 @@ from pyswarm.model.references import (
 )
 from pyswarm.model.requests import CreateService, RemoveService, UpdateService
 from pyswarm.model.strings import trimmed
+from pyswarm.node.convergence import Outcome, Progress, Watcher, monitor_left
 from pyswarm.node.explain import explain_service
 from pyswarm.node.lookup import find
+from pyswarm.node.stacks import keeping_force_count
 from pyswarm.runtime.usage import TaskUsage
 from pyswarm.scheduler.explain import Explanation
-from pyswarm.sdk.convergence import Outcome, Progress, Watcher, chained
+from pyswarm.sdk.convergence import chained, wait_stable
 from pyswarm.sdk.handles import Collection, Handle, retry_on_conflict
 from pyswarm.sdk.logs import LogOptions, TaskLine, read_logs
 from pyswarm.sdk.member import Member
@@ -110,7 +112,7 @@ class ServiceHandle(Handle[Service], target="service"):
 
     async def _replace(self, spec: ServiceSpec) -> None:
         seen = (self.value.spec_version, self.value.spec_written)
-        spec = await resolved(self._member, spec)
+        spec = await resolved(self._member, keeping_force_count(spec, self.value.spec))
         spec, self.warnings = await pin_image(self._member, spec, current=self.value.spec)
 
         async def once() -> None:
@@ -175,17 +177,23 @@ class ServiceHandle(Handle[Service], target="service"):
     async def wait_converged(
         self, *, timeout: float | None = None, monitored: bool = False
     ) -> Outcome:
-        """Wait until every slot has its task running and clean, or until that cannot happen.
+        """Wait until every slot runs a task of the current spec, or until that cannot happen.
 
-        Returns ``Converged``, ``Failed`` or ``Blocked`` (nothing moves until a node can take the
-        tasks: with the explanations). ``monitored`` waits for the last monitor period of an update
-        as well. Raises ``DeadlineExceeded`` after ``timeout`` seconds, ``NotFound`` if it is gone.
+        Returns ``Converged``, ``Failed``, or ``Blocked`` if only a change can help. With
+        ``monitored``, every task must also have run for the service's monitor period (5 s without
+        one), and three failures in one slot are ``Failed``. Raises ``DeadlineExceeded`` after
+        ``timeout`` seconds, and ``NotFound`` if the service was removed.
         """
-        self._member.check_manager()
-        watcher = Watcher(self.value, self._member.make_scheduler, monitored=monitored)
+        member = self._member
+        member.check_manager()
+        watcher = Watcher(self.value, member.make_scheduler, monitored=monitored)
         await self._refresh_first(timeout)
-        outcome: Outcome = await self._member.wait_until(
-            watcher.look, timeout=timeout, late=lambda: watcher.late(timeout or 0.0)
+        (outcome,) = await wait_stable(
+            member,
+            lambda view: None if (found := watcher.look(view)) is None else (found,),
+            lambda found: monitor_left(found[0], member.now()) if monitored else 0.0,
+            timeout=timeout,
+            late=lambda: watcher.late(timeout or 0.0),
         )
         self.value = outcome.service
         return outcome
@@ -281,7 +289,7 @@ class Services(Collection[ServiceHandle], target="services"):
         current = await self._member.read(lambda store: store.by_name("service", spec.name))
         if current is None:
             return await self.create(spec)
-        wanted = await resolved(self._member, spec)
+        wanted = await resolved(self._member, keeping_force_count(spec, current.spec))
         wanted, warnings = await pin_image(self._member, wanted, current=current.spec)
         if wanted == current.spec:
             return self._made(current, warnings)

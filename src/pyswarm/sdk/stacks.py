@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import attrs
-import trio
 
 from pyswarm.compose import ExportedStack, Stack, export_stack
 from pyswarm.env import Rng, system_entropy
@@ -23,8 +21,7 @@ from pyswarm.errors import (
     SwarmError,
 )
 from pyswarm.ioutil.clock import SystemClock
-from pyswarm.ioutil.waiter import checked_timeout
-from pyswarm.model import Service, Task, TaskState
+from pyswarm.model import Service
 from pyswarm.model.requests import (
     CreateConfig,
     CreateSecret,
@@ -38,13 +35,22 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.model.strings import trimmed
+from pyswarm.node.convergence import (
+    Blocked,
+    Converged,
+    Failed,
+    Outcome,
+    Watcher,
+    keeps_failing,
+    monitor_left,
+    starts_after,
+)
 from pyswarm.node.stack_diff import StackDiff, changes_of
 from pyswarm.node.stack_undo import rest_of, rollback_of
 from pyswarm.node.stacks import DeployedStack, deployed_stack, deployed_stacks
 from pyswarm.orchestrator.depends_on import awaited
-from pyswarm.orchestrator.task import slot_key
 from pyswarm.scheduler.explain import show_rejections
-from pyswarm.sdk.convergence import Blocked, Converged, Failed, Outcome, Watcher
+from pyswarm.sdk.convergence import wait_stable
 from pyswarm.sdk.deployment import (
     Draft,
     Files,
@@ -68,13 +74,6 @@ SHOWN_MAX = 5  # services that a timeout's message names; its ``details`` name a
 PROVEN_S = 1.0
 """Seconds that a task must have run before its service counts as converged. Programs that are set
 up wrongly mostly end at their start."""
-
-FAILURES_MAX = 3
-"""Tasks of one slot that must fail before a service is given up. A slot's history keeps five by
-default."""
-
-MONITORED_S = 5.0
-"""The same with ``monitored``, for services without a monitor period; the docker CLI's value."""
 
 FASTER = (AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence)
 """Errors of a request which may mean that somebody changed the stack after it was read."""
@@ -163,17 +162,14 @@ class StackHandle(Handle[Any], target="stack"):
         self._member.check_manager()
         stack = await self._refresh_first(timeout)
         watch = _Watch(stack.services, self._member, monitored=monitored)
-        ends = trio.current_time() + (math.inf if timeout is None else checked_timeout(timeout))
-        left = timeout
-        while True:
-            outcomes = await self._member.wait_until(
-                watch.look, timeout=left, late=lambda: watch.late(self.name, timeout or 0.0)
-            )
-            rest = watch.unproven_s(outcomes, self._member.now())
-            if rest <= 0 or trio.current_time() + rest >= ends:
-                return StackOutcome(self.name, outcomes)
-            await trio.sleep(rest)
-            left = None if timeout is None else ends - trio.current_time()
+        outcomes = await wait_stable(
+            self._member,
+            watch.look,
+            lambda found: watch.unproven_s(found, self._member.now()),
+            timeout=timeout,
+            late=lambda: watch.late(self.name, timeout or 0.0),
+        )
+        return StackOutcome(self.name, outcomes)
 
     @writes
     async def rollback(self) -> None:
@@ -220,13 +216,13 @@ class _Watch:
     def look(self, view: Store) -> tuple[Outcome, ...] | None:
         """Return the outcomes, once all are decided."""
         found = {
-            name: watcher.look(view) or _given_up(view, name, monitored=self._monitored)
+            name: watcher.look(view)
+            or keeps_failing(view, view.by_name("service", name), only_rejected=not self._monitored)
             for name, watcher in self._watchers.items()
         }
         if any(isinstance(one, Failed | Blocked) for one in found.values()):
-            found = {
-                name: _doubted(view, name, one) or _held(view, name) for name, one in found.items()
-            }
+            for name, one in found.items():  # a service is created after those that it waits for
+                found[name] = _doubted(view, one) or _held(view, name, found)
         self._found = found
         outcomes = tuple(one for one in found.values() if one is not None)
         return outcomes if len(outcomes) == len(found) else None
@@ -236,15 +232,8 @@ class _Watch:
         second is enough for the others, so that their early failures are reported too."""
         running = [one for one in outcomes if isinstance(one, Converged)]
         monitored = self._monitored and len(running) == len(outcomes)
-        return max((self._rest(one, now, monitored) for one in running), default=0.0)
-
-    def _rest(self, outcome: Converged, now: float, monitored: bool) -> float:
-        enough = PROVEN_S
-        if monitored:
-            update = outcome.service.spec.update
-            enough = update.monitor if update and update.monitor else MONITORED_S
-        began = [task.running_at for task in outcome.tasks if task.state is TaskState.RUNNING]
-        return min(enough, max(began, default=0.0) + enough - now)
+        period = None if monitored else PROVEN_S
+        return max((monitor_left(one, now, period) for one in running), default=0.0)
 
     def late(self, stack: str, timeout: float) -> DeadlineExceeded:
         """Return the error for a timeout."""
@@ -260,50 +249,22 @@ class _Watch:
         )
 
 
-def _given_up(
-    view: Reader, name: str, *, monitored: bool, even_running: bool = False
-) -> Failed | None:
-    """Return the outcome of a service whose tasks end the same way again and again.
-
-    A swarm replaces them for ever. A missing image, or whatever else a node rejects, is not cured
-    by waiting for other services. A program that fails may wait for its database, and is only given
-    up if it is ``monitored``.
-    """
-    service: Service = view.by_name("service", name)
-    hopeless = (TaskState.REJECTED, TaskState.FAILED) if monitored else (TaskState.REJECTED,)
-    slots: dict[tuple[int, str], list[Task]] = {}
-    running = set()
-    for task in view.tasks_of_service(service.id):
-        if task.state is TaskState.RUNNING:
-            if not even_running:
-                running.add(slot_key(task))
-        elif task.spec_version == service.spec_version and task.state in hopeless:
-            slots.setdefault(slot_key(task), []).append(task)
-    for tasks in [tasks for slot, tasks in slots.items() if slot not in running]:
-        if len(tasks) >= FAILURES_MAX:
-            last = max(tasks, key=lambda task: task.status_at)
-            return Failed(service, f"{last.err}; {len(tasks)} tasks in a row", (last,))
-    return None
-
-
-def _doubted(view: Store, name: str, outcome: Outcome | None) -> Outcome | None:
+def _doubted(view: Store, outcome: Outcome | None) -> Outcome | None:
     """Return the outcome, unless the service only seems to run: its tasks have failed again and
     again, and have just been started once more."""
     if not isinstance(outcome, Converged):
         return outcome
     if all(task.running_at < view.stamp - PROVEN_S for task in outcome.tasks):
         return outcome
-    return _given_up(view, name, monitored=True, even_running=True) or outcome
+    return keeps_failing(view, outcome.service, even_running=True) or outcome
 
 
-def _held(view: Reader, name: str) -> Blocked | None:
-    """Return the outcome of a service that waits for others to start first, if these do not."""
+def _held(view: Reader, name: str, found: Mapping[str, Outcome | None]) -> Blocked | None:
+    """Return Blocked if the service starts after one that this wait has given up."""
     service: Service = view.by_name("service", name)
-    others = [view.service(id) for id in awaited(view, service)]
-    if not others:
-        return None
-    names = ", ".join(one.spec.name for one in others if one is not None)
-    return Blocked(service, f"it starts after {names}", (), ())
+    others = awaited(view, service)
+    stuck = [one.service for one in found.values() if isinstance(one, Failed | Blocked)]
+    return starts_after(service, [one for one in stuck if one.id in others])
 
 
 async def remove_rest(member: Member, request: Together) -> None:

@@ -13,9 +13,9 @@ import attrs
 import trio
 
 from pyswarm.model import Service, Task, TaskState, UpdateState
+from pyswarm.node.convergence import Blocked, Converged, Failed, Outcome, Watcher, monitor_left
 from pyswarm.orchestrator.rollout import Rollout
 from pyswarm.orchestrator.task import has_ended, is_wanted, slot_key
-from pyswarm.sdk.convergence import Blocked, Converged, Failed, Outcome, Watcher
 from pyswarm.sdk.member import Member
 from pyswarm.store import Reader
 
@@ -103,6 +103,8 @@ class UpdateSource:
         progress = self._watcher.progress
         status = service.update_status
         left = _verify_s(service, view, now)
+        if outcome is not None and (rest := monitor_left(outcome, now)):
+            outcome, left = None, ceil(rest)  # new tasks that no update has monitored
         return UpdateStep(
             done=progress.done,
             total=progress.wanted,

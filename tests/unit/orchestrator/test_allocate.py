@@ -7,6 +7,7 @@ import pytest
 
 from pyswarm.ipam import PoolExhausted, PoolOverlap, PortInUse
 from pyswarm.model.objects import Endpoint, Service
+from pyswarm.model.session import OVERLAY_LABEL
 from pyswarm.model.specs import (
     EndpointSpec,
     Global,
@@ -18,7 +19,8 @@ from pyswarm.model.specs import (
     ServiceSpec,
     UpdateConfig,
 )
-from pyswarm.model.states import EndpointMode, Protocol, PublishMode, TaskState
+from pyswarm.model.states import Availability, EndpointMode, Protocol, PublishMode, TaskState
+from pyswarm.node.convergence import Watcher
 from pyswarm.orchestrator.address_usage import VXLAN_OPTION
 from pyswarm.orchestrator.leases import Leases
 
@@ -357,3 +359,29 @@ def test_an_auxiliary_address_that_an_older_version_gave_out_is_not_given_again(
     world.create(a_spec(replicas=5, networks=on("small")))
     given = [one.addresses[0] for task in world.tasks() for one in task.networks]
     assert len(given) == 3 and "192.168.0.3/29" not in given
+
+
+@pytest.mark.parametrize("ip_range", ["", "192.168.0.0/28"])
+def test_tasks_leave_an_address_for_each_of_their_nodes(ip_range: str) -> None:
+    world = World(0)
+    for name in ("n1", "n2", "n3"):
+        world.node(name, engine={OVERLAY_LABEL: "kernel"})
+    config = IPAMConfig("192.168.0.0/27", range=ip_range)
+    world.network("small", ipam=IPAMOptions(configs=(config,)))
+    world.create(a_spec(replicas=40, networks=on("small")))
+    assert all(len(node.attachments) == 2 for node in world.store.nodes())
+    usable = 14 if ip_range else 29
+    assert sum(bool(task.networks) for task in world.tasks()) == usable - 1 - 3
+
+
+def test_a_node_without_an_address_blocks_its_task() -> None:
+    world = World(2)
+    world.network("small", ipam=IPAMOptions(configs=(IPAMConfig("192.168.0.0/29"),)))
+    world.node("n2", availability=Availability.PAUSE)
+    service_id = world.create(a_spec(replicas=2, networks=on("small")))
+    world.run(2)
+    world.node("n2", availability=Availability.ACTIVE)
+    world.change(service_id, replicas=3)  # the task takes the last address
+    world.report(world.tasks(service_id, slot=3)[0], TaskState.STARTING, "network is not known")
+    outcome = Watcher(world.service(service_id)).look(world.store)
+    assert outcome.reason == "its node has no address on network small, whose subnet is full"

@@ -25,7 +25,7 @@ from pyswarm.model import (
     UpdateState,
     UpdateStatus,
 )
-from pyswarm.sdk.convergence import Blocked, Converged, Failed, Watcher
+from pyswarm.node.convergence import Blocked, Converged, Failed, Watcher
 from pyswarm.store import Store
 
 NEW = TaskSpec(container=ContainerSpec("new"))

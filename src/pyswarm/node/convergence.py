@@ -1,0 +1,401 @@
+"""Decides whether a service has converged, can still converge, or cannot.
+
+*Converged*: every slot has a running task of the current spec; a job has its completions.
+*Failed*: an update was paused or rolled back, or the restart policy does not replace tasks that
+ended. *Blocked*: nothing will happen until somebody changes something, because tasks find no node
+or address, an update waits for approval or for a paused node, or the service starts after another
+one that cannot start. In every other case the service is still making progress.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import attrs
+
+from pyswarm.errors import DeadlineExceeded
+from pyswarm.model import (
+    Availability,
+    NodeState,
+    Replicated,
+    ReplicatedJob,
+    Service,
+    Task,
+    TaskOrigin,
+    TaskState,
+    UpdateOrder,
+)
+from pyswarm.model.backoff import ended_by_itself
+from pyswarm.model.step_notes import split
+from pyswarm.node.waiting import lasting_obstacles, waits_for_place
+from pyswarm.orchestrator.approval import waits_for_person
+from pyswarm.orchestrator.depends_on import awaited
+from pyswarm.orchestrator.global_ import occupants, wants_task_on
+from pyswarm.orchestrator.moves import is_updating
+from pyswarm.orchestrator.rollout import Key, Rollout, settings
+from pyswarm.orchestrator.schedules import has_never_run
+from pyswarm.orchestrator.task import (
+    Outdated,
+    has_ended,
+    has_stopped,
+    is_global,
+    is_job,
+    is_wanted,
+    should_restart,
+    slot_key,
+    updatable,
+)
+from pyswarm.scheduler import Scheduler
+from pyswarm.scheduler.explain import Explanation
+from pyswarm.scheduler.policy import MakeScheduler
+from pyswarm.store import Reader
+
+FAILURES_MAX = 3
+"""Tasks of one slot that must fail before a wait gives up on the service. A slot's history keeps
+five by default."""
+
+MONITOR_S = 5.0
+"""How long new tasks are monitored if their service sets no period; the docker CLI's value."""
+
+START_FIRST_HINT = (
+    "a start-first update needs room beside the old tasks: add some, or use stop-first"
+)
+
+
+@attrs.frozen
+class Converged:
+    """Every slot has its running task, of the current spec; a job has its completions."""
+
+    service: Service
+    tasks: tuple[Task, ...]
+
+
+@attrs.frozen
+class Failed:
+    """The service cannot converge: ``reason`` says why, ``tasks`` names the failed ones."""
+
+    service: Service
+    reason: str
+    tasks: tuple[Task, ...] = ()
+
+
+@attrs.frozen
+class Blocked:
+    """Only a change can help the service, and ``reason`` says what it waits for.
+
+    ``tasks`` are those that find no node or address, with one of ``explanations`` for each distinct
+    cause. Both are empty if the service waits for something else, such as an update's approval.
+    """
+
+    service: Service
+    reason: str
+    tasks: tuple[Task, ...]
+    explanations: tuple[Explanation, ...]
+
+
+Outcome = Converged | Failed | Blocked
+
+
+@attrs.frozen
+class Progress:
+    """A service's progress: slots wanted, slots done, and why the others wait."""
+
+    wanted: int
+    done: int
+    waiting: tuple[str, ...] = ()
+
+    def __str__(self) -> str:
+        more = f": {'; '.join(self.waiting)}" if self.waiting else ""
+        return f"{self.done} of {self.wanted} tasks{more}"
+
+
+class Watcher:
+    """Watches one service. Call :meth:`look` after each commit until it returns the outcome.
+
+    With ``monitored``, an update's last monitor period must be over, and a service whose tasks keep
+    failing is ``Failed``. The caller then waits for :func:`monitor_left`, which needs a clock.
+    """
+
+    def __init__(
+        self, seen: Service, make_scheduler: MakeScheduler = Scheduler, *, monitored: bool = False
+    ) -> None:
+        self._make_scheduler = make_scheduler
+        self._id = seen.id
+        self._monitored = monitored
+        self._rolled_back = ""
+        self._newest = seen.spec_version
+        self.progress: Progress = Progress(0, 0)
+
+    def look(self, view: Reader) -> Outcome | None:
+        """Return the outcome, or None. Raises ``NotFound`` if the service was removed."""
+        service: Service = view.need("service", self._id)
+        if service.set_aside:
+            reason = f"the service is set aside, because reconciling it failed: {service.set_aside}"
+            return Failed(service, reason)
+        if is_job(service):
+            return self._job(view, service)
+        status = service.update_status
+        if status is not None:
+            if status.state.is_paused:
+                reason = status.message or f"the update is {status.state}"
+                if waits_for_person(status):
+                    return Blocked(service, reason, (), ())
+                return Failed(service, reason, _failures(view, service, service.spec_version))
+            if service.spec_version < self._newest:  # only a rollback lowers it
+                self._rolled_back = self._rolled_back or f"the update was undone: {status.message}"
+        self._newest = max(self._newest, service.spec_version)
+        outcome = self._slots(view, service)
+        if outcome is None and self._monitored and not is_updating(service):
+            return keeps_failing(view, service)
+        if not isinstance(outcome, Converged):
+            return outcome
+        if self._monitored and is_updating(service):
+            return None
+        if self._rolled_back:
+            left = _failures(view, service, service.previous_spec_version)
+            return Failed(service, self._rolled_back, left)
+        return outcome
+
+    def late(self, timeout: float) -> DeadlineExceeded:
+        """Return the error for a timeout."""
+        return DeadlineExceeded(
+            f"service did not converge within {timeout:g} s: {self.progress}",
+            details={"wanted": self.progress.wanted, "done": self.progress.done},
+        )
+
+    def _slots(self, view: Reader, service: Service) -> Outcome | None:
+        slots = _by_slot(view.tasks_of_service(service.id))
+        if isinstance(service.spec.mode, Replicated):
+            keys = [key for key, tasks in slots.items() if updatable(tasks, service)]
+            count = service.spec.mode.replicas
+        else:
+            keys = _node_slots(view, service)
+            count = len(keys)
+        outdated = Outdated(service)
+        good: list[Task] = []
+        unfinished: list[list[Task]] = []
+        for key in keys:
+            tasks = slots.get(key, [])
+            live = [task for task in tasks if is_wanted(task)]
+            if len(live) == 1 and _is_seen_running(view, live[0]) and not outdated(live[0], view):
+                good.append(live[0])
+            else:
+                unfinished.append(tasks)
+        self.progress = Progress(count, len(good), _reasons(unfinished))
+        if len(keys) < count or sum(any(map(is_wanted, one)) for one in slots.values()) > count:
+            return None
+        if not unfinished:
+            return Converged(service, tuple(good))
+        return self._stuck(view, service, unfinished)
+
+    def _job(self, view: Reader, service: Service) -> Outcome | None:
+        status, mode = service.job_status, service.spec.mode
+        iteration = status.iteration if status is not None else 0
+        tasks = [t for t in view.tasks_of_service(service.id) if t.job_iteration == iteration]
+        done = [task for task in tasks if task.state is TaskState.COMPLETE]
+        slots = _by_slot(tasks)
+        if isinstance(mode, ReplicatedJob):
+            total = mode.total_completions
+            wanted = mode.max_concurrent if total is None else total
+        else:
+            slots = {key: slots.get(key, []) for key in _node_slots(view, service)}
+            wanted = len(slots)
+        if has_never_run(service):
+            wanted, slots = 0, {}
+        unfinished = [
+            in_slot
+            for in_slot in slots.values()
+            if not any(task.state is TaskState.COMPLETE for task in in_slot)
+        ]
+        self.progress = Progress(wanted, len(done), _reasons(unfinished))
+        if len(done) >= wanted:
+            return Converged(service, tuple(done))
+        if isinstance(mode, ReplicatedJob) and not mode.max_concurrent:
+            return Blocked(service, "the job may run no task, since max_concurrent is 0", (), ())
+        return self._stuck(view, service, unfinished) if unfinished else None
+
+    def _stuck(self, view: Reader, service: Service, slots: list[list[Task]]) -> Outcome | None:
+        """Return Blocked or Failed if none of the unfinished ``slots`` can advance by itself."""
+        others = [view.need("service", id) for id in awaited(view, service)]
+        if held := starts_after(service, [o for o in others if self._will_not_start(view, o)]):
+            return held
+        stuck = _Stuck(view, service)
+        if not all(map(stuck.add, slots)):
+            return None
+        if stuck.queued and not (
+            is_updating(service) and Rollout(service, view).is_waiting_for_tasks
+        ):
+            return None
+        reasons = list(stuck.paused)
+        explanations: tuple[Explanation, ...] = ()
+        if stuck.unplaced:
+            explanations = lasting_obstacles(view, stuck.unplaced, self._make_scheduler)
+            if not explanations:
+                return None
+            reasons += dict.fromkeys(one.reason for one in explanations)
+            if _needs_spare_room(view, service, stuck.unplaced):
+                reasons.append(START_FIRST_HINT)
+        if stuck.ended:
+            return Failed(service, "; ".join([_ended(stuck.ended), *reasons]), tuple(stuck.ended))
+        if not reasons:
+            return None
+        return Blocked(service, "; ".join(reasons), tuple(stuck.unplaced), explanations)
+
+    def _will_not_start(self, view: Reader, other: Service) -> bool:
+        """Return whether a service that another one starts after is stuck, or has no node."""
+        outcome = Watcher(other, self._make_scheduler).look(view)
+        if isinstance(outcome, Converged):
+            return is_global(other) and not outcome.tasks
+        return outcome is not None
+
+
+class _Stuck:
+    """Sorts the unfinished slots of a service by what they wait for."""
+
+    def __init__(self, view: Reader, service: Service) -> None:
+        self._view = view
+        self._service = service
+        self._outdated = Outdated(service)
+        self.unplaced: list[Task] = []
+        self.ended: list[Task] = []  # the restart policy does not replace these
+        self.paused: list[str] = []  # one reason for each paused node that an update must skip
+        self.queued = 0  # slots that the update has not reached
+
+    def add(self, tasks: list[Task]) -> bool:
+        """Record what a slot waits for; return False if it is making progress."""
+        view, service = self._view, self._service
+        live = [task for task in tasks if _is_live(task)]
+        coming = [task for task in live if not _is_seen_running(view, task)]
+        if coming:
+            self.unplaced += coming
+            return all(waits_for_place(view, task) for task in coming)
+        if live:
+            node = view.node(live[0].node_id)
+            if is_global(service) and node and node.spec.availability is Availability.PAUSE:
+                name = node.hostname or node.id
+                self.paused.append(f"node {name} is paused, so its task is not updated")
+            else:
+                self.queued += 1
+            return all(self._outdated(task, view) for task in live)
+        if not tasks or (is_global(service) and not occupants(tasks, service)):
+            return False
+        newest = max(reversed(tasks), key=lambda task: task.created_at)
+        if is_updating(service) and self._outdated(newest, view):
+            self.queued += 1
+            return True
+        self.ended.append(newest)
+        return has_stopped(newest, view) and not should_restart(newest, tasks)
+
+
+def starts_after(service: Service, others: Iterable[Service]) -> Blocked | None:
+    """Return the outcome of a service that waits for ``others``, which will not start."""
+    names = ", ".join(other.spec.name for other in others)
+    return Blocked(service, f"it starts after {names}", (), ()) if names else None
+
+
+def keeps_failing(
+    view: Reader, service: Service, *, only_rejected: bool = False, even_running: bool = False
+) -> Failed | None:
+    """Return the outcome of a service in which a slot has failed ``FAILURES_MAX`` times.
+
+    A swarm replaces such tasks for ever. ``only_rejected`` ignores programs that ran and failed,
+    since they may be waiting for a database. Slots that run now count only with ``even_running``.
+    """
+    states = (TaskState.REJECTED,) if only_rejected else (TaskState.REJECTED, TaskState.FAILED)
+    for tasks in _by_slot(view.tasks_of_service(service.id)).values():
+        if not even_running and any(task.state is TaskState.RUNNING for task in tasks):
+            continue
+        current = [task for task in tasks if task.spec_version == service.spec_version]
+        failed = [task for task in current if task.state in states and ended_by_itself(task)]
+        if len(failed) >= FAILURES_MAX:
+            last = max(failed, key=lambda task: task.status_at)
+            return Failed(service, f"{last.err}; {len(failed)} tasks in a row", (last,))
+    return None
+
+
+def monitor_left(outcome: Outcome, now: float, period: float | None = None) -> float:
+    """Return the seconds until every task of a converged service has run for ``period``, which
+    defaults to the service's monitor period. ``now`` is the wall clock."""
+    if not isinstance(outcome, Converged):
+        return 0.0
+    if period is None:
+        update = outcome.service.spec.update
+        period = update.monitor if update and update.monitor else MONITOR_S
+    began = [task.running_at for task in outcome.tasks if task.state is TaskState.RUNNING]
+    return min(period, max(0.0, max(began, default=0.0) + period - now))
+
+
+def _by_slot(tasks: Iterable[Task]) -> dict[Key, list[Task]]:
+    slots: dict[Key, list[Task]] = {}
+    for task in tasks:
+        slots.setdefault(slot_key(task), []).append(task)
+    return slots
+
+
+def _is_live(task: Task) -> bool:
+    """Return whether the task should run; for a job, until it completes."""
+    return task.desired_state <= TaskState.COMPLETE
+
+
+def _failures(view: Reader, service: Service, spec_version: int) -> tuple[Task, ...]:
+    """Return the tasks of a spec that ended with an error: why its update was given up."""
+    tasks = view.tasks_of_service(service.id)
+    return tuple(task for task in tasks if task.err and task.spec_version == spec_version)
+
+
+def _is_seen_running(view: Reader, task: Task) -> bool:
+    """Return whether the task is known to run: a silent node may have died with its tasks."""
+    node = view.node(task.node_id)
+    return task.state is TaskState.RUNNING and node is not None and node.state is NodeState.READY
+
+
+def _node_slots(view: Reader, service: Service) -> list[Key]:
+    """Return the slots of a global service or job. A paused node gets no new task, so it only has
+    a slot while it keeps one."""
+    keys = []
+    for node in view.nodes():
+        tasks = view.tasks_of_slot(service.id, 0, node.id)
+        is_open = node.spec.availability is not Availability.PAUSE or any(map(_is_live, tasks))
+        if is_open and wants_task_on(view, service, node, tasks):
+            keys.append((0, node.id))
+    return keys
+
+
+def _needs_spare_room(view: Reader, service: Service, unplaced: list[Task]) -> bool:
+    """Return whether a start-first update waits with a new task beside an old one."""
+    return (
+        is_updating(service)
+        and settings(service).order is UpdateOrder.START_FIRST
+        and any(
+            other.state is TaskState.RUNNING
+            for task in unplaced
+            if task.origin is TaskOrigin.UPDATED
+            for other in view.tasks_of_slot(service.id, *slot_key(task))
+        )
+    )
+
+
+def _ended(tasks: Iterable[Task]) -> str:
+    """Say in one sentence why tasks ended for good."""
+    reasons = dict.fromkeys(
+        _error(task) or (f"the task is {task.state}" if has_ended(task) else "its node is down")
+        for task in tasks
+    )
+    return f"{'; '.join(reasons)}; the restart policy starts no other"
+
+
+def _error(task: Task) -> str:
+    """Return a task's error in Docker's words, with what its health check said."""
+    note = split(task.message)[1]
+    return f"{task.err} ({note})" if task.err and note else task.err
+
+
+def _reasons(slots: Iterable[list[Task]]) -> tuple[str, ...]:
+    """Return why the unfinished slots wait, each reason once."""
+    found: dict[str, None] = {}
+    for tasks in filter(None, slots):
+        # A new task has no error yet, but the one before it may.
+        failed = [task for task in tasks if task.err]
+        last = max(failed or tasks, key=lambda task: (_is_live(task), task.status_at))
+        found[_error(last) or f"{last.name} is {last.state}"] = None
+    return tuple(found)[:5]

@@ -1,0 +1,129 @@
+"""Decides whether tasks without a place will get one by themselves, or only after a change.
+
+A task has no place while it lacks an address (NEW) or a node (PENDING). It may still get one
+without anybody's help, from a task that is *leaving*: one that is being stopped, belongs to a job,
+or is about to be replaced by an update or a rebalance. Everything that waits for tasks asks here,
+so that none of it gives up too early or waits in silence.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import attrs
+
+from pyswarm.model import NodeState, Service, Task, TaskOrigin, TaskState
+from pyswarm.node.explain import explain_task, unattached_network
+from pyswarm.orchestrator.allocate import Allocator
+from pyswarm.orchestrator.task import Outdated, has_stopped, is_unplaced
+from pyswarm.scheduler.explain import Explanation
+from pyswarm.scheduler.policy import MakeScheduler
+from pyswarm.store import Reader
+
+
+def waits_for_place(view: Reader, task: Task) -> bool:
+    """Return whether a task lacks an address or a node, or cannot start because its node has got
+    no address on one of its networks."""
+    cannot_start = bool(task.err) and task.state < TaskState.RUNNING
+    return is_unplaced(task) or (cannot_start and unattached_network(view, task) is not None)
+
+
+def lasting_obstacles(
+    view: Reader, tasks: Sequence[Task], make_scheduler: MakeScheduler
+) -> tuple[Explanation, ...]:
+    """Return one explanation for each reason why these unplaced tasks of one service wait.
+
+    The result is empty unless only a change can give any of them a place.
+    """
+    if any(task.state is TaskState.PENDING and not task.err for task in tasks):
+        return ()  # the scheduler has not decided yet
+    if any(node.state is NodeState.UNKNOWN for node in view.nodes()):
+        return ()  # such a node soon reports, or is declared down
+    if _has_stopping_task(view, tasks[0].service_id):
+        return ()  # what it still holds may hide the real reason
+    leaving = _Leaving(view)
+    samples = {(task.state, task.spec_version, task.node_id): task for task in tasks}
+    for task in samples.values():
+        if task.state is TaskState.NEW:
+            may_get_place = _may_get_address(view, task, leaving)
+        elif task.state is TaskState.PENDING:
+            may_get_place = _may_get_node(view, task, leaving, make_scheduler)
+        else:
+            network = unattached_network(view, task)
+            may_get_place = network is None or any(
+                map(leaving, view.tasks_using_network(network.id))
+            )
+        if may_get_place:
+            return ()
+    by_reason: dict[str, Task] = {}
+    for task in tasks:
+        by_reason.setdefault(task.err, task)
+    found = tuple(explain_task(view, task, make_scheduler) for task in by_reason.values())
+    found = tuple(attrs.evolve(one, reason=one.reason or one.lacks) for one in found)
+    return found if all(one.reason for one in found) else ()
+
+
+def _has_stopping_task(view: Reader, service_id: str) -> bool:
+    return any(
+        task.desired_state > TaskState.COMPLETE and not has_stopped(task, view)
+        for task in view.tasks_of_service(service_id)
+    )
+
+
+class _Leaving:
+    """Tells which tasks will release their node and addresses without anybody's help."""
+
+    def __init__(self, view: Reader) -> None:
+        self._view = view
+        self._updates: dict[str, Outdated | None] = {}  # by service; None: no update advances
+
+    def __call__(self, task: Task) -> bool:
+        view = self._view
+        if has_stopped(task, view):
+            return False  # it holds nothing, or its node is down and cannot release it
+        if task.desired_state > TaskState.RUNNING or task.move_to:
+            return True
+        service = view.service(task.service_id)
+        if service is None:
+            return bool(task.service_id)
+        if task.job_iteration is not None:
+            return not service.after  # a job in its restart delay
+        if service.id not in self._updates:
+            self._updates[service.id] = Outdated(service) if self._advances(service) else None
+        outdated = self._updates[service.id]
+        return outdated is not None and outdated(task, view)
+
+    def _advances(self, service: Service) -> bool:
+        """Return whether an update is under way, and is not itself waiting for a place."""
+        if service.update_status is None or not service.update_status.state.is_under_way:
+            return False
+        tasks = self._view.tasks_of_service(service.id)
+        waits = any(task.origin is TaskOrigin.UPDATED and is_unplaced(task) for task in tasks)
+        return not waits or _has_stopping_task(self._view, service.id)
+
+
+def _may_get_node(
+    view: Reader, task: Task, leaving: _Leaving, make_scheduler: MakeScheduler
+) -> bool:
+    """Return whether the task fits on some node once the tasks that are leaving it are gone."""
+    scheduler = make_scheduler()
+    for attachment in task.networks:
+        if (network := view.network(attachment.network_id)) is not None:
+            scheduler.upsert_network(network)
+    for node in [view.node(task.node_id)] if task.node_id else view.nodes():
+        held = view.tasks_of_node(node.id) if node is not None else []
+        staying = [other for other in held if not leaving(other)]
+        if node is None or len(staying) == len(held):
+            continue
+        scheduler.upsert_node(node)
+        for other in staying:
+            scheduler.upsert_task(other)
+        if scheduler.rejected_by(scheduler.by_id[node.id], scheduler.group_of(task)) is None:
+            return True
+    return False
+
+
+def _may_get_address(view: Reader, task: Task, leaving: _Leaving) -> bool:
+    """Return whether the task gets its addresses once the tasks that are leaving are gone."""
+    gone = [other for other in view.tasks() if other.networks and leaving(other)]
+    return bool(gone) and Allocator.rebuild(view, 0.0).obstacle(view, task, gone) is None
