@@ -19,9 +19,10 @@ from pyswarm.node.clock import ClusterClock
 from pyswarm.node.leadership import Leadership
 from pyswarm.node.machine import NodeMachine
 from pyswarm.orchestrator.address_usage import NetworkLeases
+from pyswarm.orchestrator.allocate import Allocator
 from pyswarm.orchestrator.place import Placer
 from pyswarm.orchestrator.restart import Restarts
-from pyswarm.orchestrator.rollout import Rollout
+from pyswarm.orchestrator.rollout import Rollout, SlotPhase
 from pyswarm.scheduler.shape import Shape
 from pyswarm.sim import world
 from pyswarm.store import Store, Transaction, transaction
@@ -228,3 +229,28 @@ def forgets_who_moved_on_a_network(patch: Patch) -> None:
 def writes_what_old_managers_cannot_read(patch: Patch) -> None:
     """New fields are written at once, not when all managers know them."""
     patch.setattr(transaction, "within", lambda value, format: value)
+
+
+@planted("capacity", seed=5, finds="stuck update")
+def waits_for_a_slot_without_a_place(patch: Patch) -> None:
+    """A slot that cannot be placed takes its turn in an update, and never ends it."""
+    phase = Rollout.phase
+
+    def careless(self: Rollout, tasks: Any, reader: Any) -> Any:
+        found, since = phase(self, tasks, reader)
+        is_old = not any(self.owns(task, reader) for task in tasks)
+        return SlotPhase.DIRTY if found is SlotPhase.UNPLACED and is_old else found, since
+
+    patch.setattr(Rollout, "phase", careless)
+
+
+@planted("capacity", seed=0, finds="silent wait")
+def takes_a_stalled_update_for_progress(patch: Patch) -> None:
+    """Slots that an update will never reach count as being on their way."""
+    patch.setattr(Rollout, "is_waiting_for_tasks", False)
+
+
+@planted("capacity", seed=2, finds="silent wait")
+def gives_no_reason_for_a_full_subnet(patch: Patch) -> None:
+    """A task waits for an address, and nobody can say why."""
+    patch.setattr(Allocator, "obstacle", lambda *_: None)

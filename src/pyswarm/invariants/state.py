@@ -217,16 +217,21 @@ def _slots(view: Reader) -> Iterator[Violation]:
             yield from _one_a_node(view, service)
 
 
-def _wanted(view: Reader, service: Service) -> list[Task]:
-    return [
-        task
-        for task in view.tasks_of_service(service.id)
-        if task.desired_state <= TaskState.RUNNING
-    ]
+def wanted_tasks(view: Reader, service: Service) -> list[Task]:
+    """Return the tasks of a service that should run."""
+    tasks = view.tasks_of_service(service.id)
+    return [task for task in tasks if task.desired_state <= TaskState.RUNNING]
+
+
+def _slot_holders(view: Reader, service: Service) -> list[Task]:
+    """Return the tasks that should run, without the successors that wait beside a running one."""
+    wanted = wanted_tasks(view, service)
+    running = {task.slot or task.node_id for task in wanted if task.state is TaskState.RUNNING}
+    return [t for t in wanted if not (is_unplaceable(t) and (t.slot or t.node_id) in running)]
 
 
 def _replicas(view: Reader, service: Service, replicas: int) -> Iterator[Violation]:
-    wanted = _wanted(view, service)
+    wanted = _slot_holders(view, service)
     slots = sorted(task.slot for task in wanted)
     if len(slots) != replicas or len(dict.fromkeys(slots)) != replicas:
         yield Violation("slots", f"service {service.spec.name}: slots {slots} for {replicas}")
@@ -237,18 +242,22 @@ def _replicas(view: Reader, service: Service, replicas: int) -> Iterator[Violati
 
 def _one_a_node(view: Reader, service: Service) -> Iterator[Violation]:
     nodes: dict[str, str] = {}
-    for task in _wanted(view, service):
+    for task in _slot_holders(view, service):
         other = nodes.setdefault(task.node_id, task.id)
         if other != task.id:
             yield Violation("slots", f"{service.spec.name} has two tasks on {task.node_id}")
 
 
 def _no_task_on_lost_nodes(view: Reader) -> Iterator[Violation]:
-    """Check that no task should run on a node that is down or drained."""
+    """Check that no task should run on a node that is down or drained, unless it stays on a drained
+    one because its successor finds no place."""
     for node in view.nodes():
         if node.state is NodeState.DOWN or node.spec.availability is Availability.DRAIN:
             for task in view.tasks_of_node(node.id):
-                if task.desired_state <= TaskState.RUNNING:
+                beside = view.tasks_of_slot(task.service_id, task.slot) if task.slot else []
+                may_stay = node.state is not NodeState.DOWN and task.state is TaskState.RUNNING
+                stays = may_stay and any(map(is_unplaceable, beside))
+                if task.desired_state <= TaskState.RUNNING and not stays:
                     yield Violation("lost nodes", f"task {task.name} stays on {node.hostname}")
 
 
@@ -297,8 +306,7 @@ def unsettled_services(store: Store) -> list[str]:
     found = []
     for service in store.services():
         status = service.update_status
-        tasks = store.tasks_of_service(service.id)
-        live = [task for task in tasks if task.desired_state <= TaskState.RUNNING]
+        live = _slot_holders(store, service)
         if status is not None and status.state.is_under_way and not waits_for_room(store, service):
             found.append(f"{service.spec.name} is {status.state}")
         if isinstance(service.spec.mode, Replicated):
@@ -325,5 +333,5 @@ def waits_for_room(view: Reader, service: Service) -> bool:
 
 
 def is_unplaceable(task: Task) -> bool:
-    """Return whether the scheduler has found no node for ``task``."""
-    return task.state is TaskState.PENDING and bool(task.err)
+    """Return whether ``task`` has no address, or the scheduler has found no node for it."""
+    return task.state is TaskState.NEW or (task.state is TaskState.PENDING and bool(task.err))

@@ -25,6 +25,7 @@ from pyswarm.invariants.state import (
     unsettled_services,
 )
 from pyswarm.invariants.tasks import check_lives
+from pyswarm.invariants.waits import check_waits
 from pyswarm.invariants.watch import watching
 from pyswarm.machine import Effect
 from pyswarm.model import Role
@@ -33,6 +34,7 @@ from pyswarm.node import Observed, Published, SendTo
 from pyswarm.node.membership import holder
 from pyswarm.node.messages import RaftPacket
 from pyswarm.sim.faults import Faults
+from pyswarm.sim.workloads.capacity import CapacityWorkload
 from pyswarm.sim.workloads.certificates import CertificateWorkload, RotationWorkload
 from pyswarm.sim.workloads.lifecycle import LifeWorkload
 from pyswarm.sim.workloads.members import MemberWorkload
@@ -84,10 +86,11 @@ WORKLOADS: dict[str, type[Workload]] = {
     "stacks": StackWorkload,
     "timers": TimersWorkload,
     "placement": PlacementWorkload,
+    "capacity": CapacityWorkload,
 }
 """What the simulated users do: a little of everything, services' whole lives, members that join and
 leave, certificates that expire and roots that are replaced, stacks that are deployed, updates that
-wait for a person, or services that choose their neighbours."""
+wait for a person, services that choose their neighbours, or services that do not fit."""
 
 
 @contextmanager
@@ -282,12 +285,14 @@ class Simulation:
         self._check_members(leader)
 
     def _check_lives(self, leader: SimulatedHost) -> None:
-        """Check what nodes hold. Agents make up for lost messages after their next heartbeat."""
+        """Check what nodes hold, and what services wait for. Agents make up for lost messages after
+        their next heartbeat."""
 
         def found() -> Iterator[Violation]:
             assert leader.machine is not None
             store = leader.machine.store
             yield from check_lives(store, self._held())
+            yield from check_waits(store)
             yield from self._rules.unlike(store, self.world.up())
 
         latest = self.world.now + CATCH_UP_MAX_S * self.world.pace

@@ -1,0 +1,59 @@
+"""The rules for services that wait for room: users learn why, and updates go on if they can."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from pyswarm.invariants.state import Violation, is_unplaceable, wanted_tasks
+from pyswarm.model import (
+    Availability,
+    Service,
+    TaskOrigin,
+    TaskState,
+    UpdateConfig,
+    UpdateOrder,
+    UpdateState,
+)
+from pyswarm.node.convergence import Watcher
+from pyswarm.store import Reader
+
+
+def check_waits(view: Reader) -> Iterator[Violation]:
+    """Check a store in which nothing moves any more.
+
+    Whoever waits for a service must have an outcome, and an update may only stand still for slots
+    in which it has stopped a task.
+    """
+    for service in view.services():
+        watcher = Watcher(service)
+        if watcher.look(view) is None:
+            yield Violation("silent wait", f"{service.spec.name} is at {watcher.progress}")
+        if _is_held_up(view, service):
+            yield Violation("stuck update", f"{service.spec.name} waits for an empty slot")
+
+
+def _is_held_up(view: Reader, service: Service) -> bool:
+    """Return whether a stop-first update leaves old tasks running although it could stop one."""
+    status = service.update_status
+    if status is None or not status.state.is_under_way:
+        return False
+    is_rollback = status.state is UpdateState.ROLLBACK_STARTED
+    config = (service.spec.rollback if is_rollback else service.spec.update) or UpdateConfig()
+    live = wanted_tasks(view, service)
+    old = [
+        task
+        for task in live
+        if task.state is TaskState.RUNNING
+        and task.spec.container != service.spec.task.container
+        and (task.slot or not _is_paused(view, task.node_id))
+    ]
+    waiting = [task for task in live if task.origin is TaskOrigin.UPDATED and is_unplaceable(task)]
+    stopped_for = sum(bool(task.replaces) for task in waiting)
+    is_stop_first = config.order is UpdateOrder.STOP_FIRST
+    return bool(is_stop_first and old and stopped_for < max(config.parallelism, 1))
+
+
+def _is_paused(view: Reader, node_id: str) -> bool:
+    """Return whether a node keeps its tasks and takes no new ones."""
+    node = view.node(node_id)
+    return node is not None and node.spec.availability is Availability.PAUSE
