@@ -51,7 +51,7 @@ class PollLoop:
 
     def __init__(self, name: str, open_in_yard: Callable[[int], socket.socket] = _no_yard) -> None:
         self.open_in_yard = open_in_yard
-        """Opens a socket of the given kind in the yard
+        """Opens a socket of the given kind in the router namespace
         (:mod:`pyswarm.dataplane.rootless.userns`)."""
         self.now: float = time.monotonic()  # when the last events came
         self._buffer = memoryview(bytearray(READ_BYTES))

@@ -1,7 +1,7 @@
 """The node's side of the routing mesh: turns the leader's messages into rules for the forwarding
 thread.
 
-Its rules follow only from what the leader last said. Each message gives new rules for the services
+Its rules follow only from the leader's updates. Each message gives new rules for the services
 that it concerns, and the differences from the present rules are applied.
 
 The tasks of an executor that cannot report where they listen (it lacks
@@ -114,7 +114,7 @@ class Mesh:
         self._said: dict[Port, float] = {}
 
     def learn(self, news: Traffic) -> None:
-        """Apply the differences in the leader's news."""
+        """Apply the differences in the leader's update."""
         if not self.is_on:
             return
         touched = self.view.learn(news)

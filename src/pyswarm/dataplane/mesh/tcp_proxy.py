@@ -1,10 +1,10 @@
 """One published TCP port of this node: its listeners, waiting clients and joined connections.
 
 The port is open as long as the service exists; a client waits some seconds for a task. If another
-program has the port, the node reports that and tries again; the other nodes serve meanwhile. A
-task whose target port equals the published port (``8080:8080``) may bind it itself at all
-addresses. So if such a task is about to start, the gate opens the port only after it, or leaves the
-port to the task.
+program has the port, the node reports that and tries again; the other nodes serve meanwhile. A task
+whose target port equals the published port (``8080:8080``) may bind it itself at all addresses. So
+if such a task is about to start, the proxy opens the port only after the task has started, or
+leaves the port to the task.
 """
 
 from __future__ import annotations
@@ -50,11 +50,11 @@ Found = Callable[[Place | None], None]
 
 
 class ProxyCallbacks(Protocol):
-    """The functions of the node that a gate calls, in the loop's thread."""
+    """The functions of the node that a proxy calls, in the loop's thread."""
 
     @property
     def shares_host(self) -> bool:
-        """Whether this node's tasks share the host's network with the gate."""
+        """Whether this node's tasks share the host's network with the proxy."""
         ...
 
     def locate(self, wanted: Question, found: Found, /) -> None:

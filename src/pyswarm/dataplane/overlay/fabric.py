@@ -118,7 +118,7 @@ class Fabric:
             self._add(one)
 
     def bridge_of(self, network_id: str) -> str:
-        """Return the name of a network's bridge, or "" if this node does not carry the network."""
+        """Return the name of a network's bridge, or "" if this node does not have the network."""
         found = self._segments.get(network_id)
         return _bridge(found) if found is not None else ""
 

@@ -1,10 +1,10 @@
 """A user namespace with the networks of one node's tasks, for a node that does not run as root.
 
-The *yard* is a network namespace between the host and the tasks. Each task has its own namespace,
-with a *cable* (a veth pair) to the yard. The yard routes its packets to the other tasks on its
-networks, and outside through a user-mode network stack (:data:`STACKS`). All other overlay
-addresses are local to the yard: there the mesh listens for connections from tasks, and connects to
-tasks, with sockets that :meth:`UserNamespace.open_socket` returns.
+A *router namespace* sits between the host and the tasks. Each task has its own namespace, with a
+veth pair to the router. The router forwards a task's packets to the other tasks on its networks,
+and to the outside through a user-mode network stack (:data:`STACKS`). All other overlay addresses
+are local to the router. The mesh accepts connections from tasks there, and connects to tasks, using
+sockets from :meth:`UserNamespace.open_socket`.
 
 Methods block for some milliseconds, and can be called from any thread.
 """
@@ -57,7 +57,7 @@ PLACES = ":/usr/local/sbin:/usr/sbin:/sbin"
 PROGRAMS = ("unshare", "nsenter", "ip", "nft")
 
 REACH = "169.254.0.0/16"
-"""Link-local addresses, at which the yard and its tasks reach each other."""
+"""Link-local addresses, at which the router and its tasks reach each other."""
 
 HIDDEN_PORT = 50_053
 HIDE = f"""
@@ -71,7 +71,7 @@ table ip pyswarm {{
 """Redirects DNS questions in a task's namespace to the server's hidden port, so that the task's
 program may listen at port 53 itself."""
 
-MTU = 65_520  # no packet on a cable leaves the host unchanged: the stack makes new ones
+MTU = 65_520  # no packet on a veth leaves the host unchanged: the stack makes new ones
 
 SOCKETS_KEPT = 32
 """Sockets that one request opens, so that few clients wait for the keeper process."""
@@ -109,7 +109,7 @@ table ip pyswarm {{
 }}
 END
 """
-"""Sets up the yard. A task reaches the outside, and the tasks on its own networks, if both use
+"""Sets up the router. A task reaches the outside, and the tasks on its own networks, if both use
 their addresses there."""
 
 TASK = """
@@ -182,7 +182,7 @@ def _refusal(said: str) -> str:
 
 
 class UserNamespace:
-    """The user namespace, its yard and its processes, which start when they are first needed."""
+    """The user namespace, its router and its processes, which start when they are first needed."""
 
     def __init__(self) -> None:
         self.owner: int = -1  # a descriptor of the user namespace
@@ -217,7 +217,7 @@ class UserNamespace:
 
     def plug(self, networks: Iterable[tuple[str, str]], *, leads_out: bool) -> tuple[int, str]:
         """Make a network namespace for a task; return its descriptor, and the address at which the
-        yard reaches it. ``networks`` are the task's addresses, each with its subnet."""
+        router reaches it. ``networks`` are the task's addresses, each with its subnet."""
         self.open()
         [namespace] = self._ask(["new"])
         address, gateway = self._reach.allocate(), self._reach.gateway
@@ -250,7 +250,7 @@ class UserNamespace:
         return namespace, address
 
     def unplug(self, namespace: int, address: str) -> None:
-        """Remove the cable of an ended task; the kernel removes its routes."""
+        """Remove the veth pair of an ended task; the kernel removes its routes."""
         os.close(namespace)
         with suppress(OSError):
             self._ask(["run", f"ip link delete {_cable(address)}\n"])
@@ -264,7 +264,8 @@ class UserNamespace:
     # -- sockets
 
     def open_socket(self, kind: int, namespace: int | None = None) -> socket.socket:
-        """Open an IPv4 socket in the yard, or in a task's namespace. Raises ``OSError``."""
+        """Open an IPv4 socket in the router namespace, or in a task's namespace. Raises
+        ``OSError``."""
         self.open()
         if namespace is not None:
             return self._sockets(kind, 1, namespace)[0]
@@ -337,7 +338,7 @@ class UserNamespace:
             if stack.poll() is not None or time.monotonic() > deadline:
                 stack.kill()  # the next task starts another
                 stack.wait()
-                raise OSError(f"{name} finds no way out of this host")
+                raise OSError(f"{name} found no default route on this host")
             time.sleep(LOOK_S)
 
     def _leads_out(self) -> bool:
@@ -363,5 +364,5 @@ class UserNamespace:
 
 
 def _cable(address: str) -> str:
-    """Return the name of the yard's end of a task's cable."""
+    """Return the name of the router's end of a task's veth pair."""
     return "t" + address.removeprefix("169.254.")
