@@ -37,6 +37,9 @@ RELEASED = sorted(path.parent for path in (ROOT / "tests" / "released").glob("*/
 ONE_PROGRAM = {"scheduler.md", "testing-placement.md"}
 """Pages whose later examples go on where the first ones end."""
 
+OWN_TESTS = {"tutorial.md", "recipes.md"}
+"""Pages whose programs need a prompt, a server or a kernel: see ``tests/e2e/docs``."""
+
 DAEMON_S = 120.0
 """A guard: on a busy machine a process alone takes half a minute to start."""
 
@@ -66,6 +69,8 @@ def programs() -> list[Program]:
 
 def _programs(root: Path) -> Iterator[Program]:
     for page in (root / "README.md", *sorted(root.glob("docs/*.md"))):
+        if page.name in OWN_TESTS:
+            continue
         blocks = BLOCK.findall(page.read_text(encoding="utf-8"))
         if page.name in ONE_PROGRAM:
             blocks = ["\n".join(blocks)]
@@ -74,7 +79,7 @@ def _programs(root: Path) -> Iterator[Program]:
 
 
 def versions(name: str) -> list[Path]:
-    """A file of ``examples/``: today's, and the released ones that differ."""
+    """An example or page: today's, and the released ones that differ."""
     found = {(ROOT / name).read_bytes(): ROOT / name}
     for commit in RELEASED:
         if (commit / name).exists():

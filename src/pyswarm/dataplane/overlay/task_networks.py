@@ -54,7 +54,7 @@ def missing() -> str:
     if not can_make_namespaces() or not effective() >> NAMES.index("NET_ADMIN") & 1:
         return "networks of tasks need a node that runs as root"
     if importlib.util.find_spec("pyroute2") is None:
-        return "networks of tasks need the extra pyswarm-orchestrator[overlay]"
+        return "networks of tasks need the package pyroute2 (pip install pyroute2)"
     if shutil.which("nft") is None:
         return "networks of tasks need the program nft (package nftables)"
     return ""

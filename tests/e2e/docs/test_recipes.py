@@ -1,0 +1,114 @@
+"""The recipes work as written, under the real servers and a real Jupyter kernel."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from urllib.error import HTTPError, URLError
+from urllib.request import Request, urlopen
+
+import psutil
+import pytest
+import trio
+
+from documented import BLOCK, versions
+from swarms import free_ports, until
+
+DEADLINE_S = 120
+NEEDED = "pip install -r .ci/requirements.txt"
+
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(sys.platform != "linux", reason="the tasks are processes"),
+    pytest.mark.parametrize("page", versions("docs/recipes.md"), ids=lambda page: page.parts[-3]),
+]
+
+
+def section(page: Path, heading: str) -> str:
+    return page.read_text(encoding="utf-8").split(f"\n## {heading}\n")[1].split("\n## ")[0]
+
+
+@contextmanager
+def running(arguments: list[str], directory: Path) -> Iterator[subprocess.Popen[str]]:
+    """Run Python for the block; then SIGTERM must end it cleanly, with all of its tasks."""
+    with (directory / "stderr").open("w") as stderr:
+        command = [sys.executable, *arguments]
+        process = subprocess.Popen(
+            command, cwd=directory, stdout=subprocess.PIPE, stderr=stderr, text=True
+        )
+    with process:
+        try:
+            yield process
+            children = psutil.Process(process.pid).children(recursive=True)
+        finally:
+            process.terminate()
+            process.wait(DEADLINE_S)
+            print(errors := (directory / "stderr").read_text())
+    assert "Traceback" not in errors
+    assert psutil.wait_procs(children, DEADLINE_S)[1] == []
+
+
+def post(url: str) -> tuple[int, dict]:
+    try:
+        response = urlopen(Request(url, method="POST"), timeout=DEADLINE_S)
+    except HTTPError as error:
+        response = error
+    with response:
+        return response.status, json.load(response)
+
+
+@pytest.mark.parametrize("framework", ["FastAPI", "Flask", "Django"])
+def test_a_web_application(page: Path, framework: str, tmp_path: Path) -> None:
+    pytest.importorskip(framework.lower(), reason=NEEDED)
+    text = section(page, framework)
+    (tmp_path / "app.py").write_text(BLOCK.findall(text)[0])
+    (port,) = free_ports(1)
+    server = shlex.split(re.findall(r"```sh\n(.*)", text)[0].replace("8000", str(port)))
+    url = f"http://127.0.0.1:{port}/services"
+
+    def is_listening() -> bool:
+        assert process.poll() is None
+        try:
+            return post(f"{url}/unknown/scale/1")[0] == 404
+        except URLError:
+            return False
+
+    with running(["-m", *server], tmp_path) as process:
+        trio.run(until, is_listening, DEADLINE_S)
+        status, body = post(f"{url}/workers/scale/3")
+        assert status == 200
+        assert [psutil.Process(pid).cmdline() for pid in body["pids"]] == [["sleep", "3600"]] * 3
+
+
+def test_a_script(page: Path, tmp_path: Path) -> None:
+    (tmp_path / "script.py").write_text(BLOCK.findall(section(page, "A script"))[0])
+    for _ in ("creates the swarm", "opens it again"):
+        with running(["script.py"], tmp_path) as process:
+            assert re.search(r"\d\d:\d\d:\d\d", process.stdout.readline())
+        assert process.returncode == 0
+
+
+def test_a_notebook(page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("IPYTHONDIR", "JUPYTER_RUNTIME_DIR", "JUPYTER_DATA_DIR"):
+        monkeypatch.setenv(name, str(tmp_path / name))
+    manager = pytest.importorskip("jupyter_client.manager", reason=NEEDED)
+    kernel, client = manager.start_new_kernel(DEADLINE_S, cwd=tmp_path)
+    messages: list[dict] = []
+    try:
+        for cell in BLOCK.findall(section(page, "Jupyter")):
+            reply = client.execute_interactive(
+                cell, timeout=DEADLINE_S, output_hook=messages.append
+            )
+            assert reply["content"]["status"] == "ok", reply["content"]
+        assert psutil.Process(kernel.provisioner.pid).children() == []
+    finally:
+        client.stop_channels()
+        kernel.shutdown_kernel()
+    table = [one for one in messages if one["msg_type"] == "execute_result"][-1]["content"]["data"]
+    assert "workers.1" in table["text/html"] and "workers.2" in table["text/html"]

@@ -1,0 +1,33 @@
+"""The tutorial works when it is typed into ``python -m asyncio``, and prints what it shows."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from documented import BLOCK, versions
+from swarms import free_ports
+
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(sys.platform != "linux", reason="it needs several loopback addresses"),
+]
+
+
+@pytest.mark.parametrize("page", versions("docs/tutorial.md"), ids=lambda page: page.parts[-3])
+def test_it_prints_what_it_shows(page: Path, tmp_path: Path) -> None:
+    text = page.read_text(encoding="utf-8").replace("8080", str(free_ports(1)[0]))
+    typed = "\n".join(BLOCK.findall(text)) + "\n"
+    command = [sys.executable, "-m", "asyncio"]
+    done = subprocess.run(
+        command, input=typed, capture_output=True, text=True, cwd=tmp_path, timeout=300
+    )
+    assert "Traceback" not in done.stderr and "Error" not in done.stderr, done.stderr
+    printed = re.sub(r"(>>>|\.\.\.) (import asyncio\n)?", "", done.stdout)
+    shown = "".join(re.findall(r"^```text\n(.*?)^```", text, re.S | re.M))
+    assert printed.strip() == shown.strip(), done.stderr
+    assert list(tmp_path.iterdir()) == []
