@@ -8,11 +8,11 @@ script as one transaction.
 from __future__ import annotations
 
 import socket
-import subprocess
 from collections.abc import Iterable
 from contextlib import suppress
 from ipaddress import ip_address
 
+from pyswarm.ioutil.programs import run_program
 from pyswarm.network.overlay import Balance
 
 NAME = "pyswarm_"  # the prefix of the names of a node's link and table on its host
@@ -138,9 +138,7 @@ def sweep() -> None:
 
 
 def _nft(*words: str, script: str = "") -> str:
-    done = subprocess.run(
-        ["nft", *words], input=script, capture_output=True, text=True, check=False
-    )
+    done = run_program(["nft", *words], text=script)
     if done.returncode != 0:
         raise OSError(f"nft: {done.stderr.strip().splitlines()[0] if done.stderr else 'failed'}")
     return done.stdout
