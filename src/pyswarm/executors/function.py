@@ -445,7 +445,8 @@ class _Runner:
 
     async def _call_in_thread(self, function: TaskFunction, task: TaskContext) -> object:
         unlimited = trio.CapacityLimiter(1)  # trio's shared limit would allow only 40 tasks
-        result = await trio.to_thread.run_sync(function, task, limiter=unlimited)
+        # In a tuple, because trio refuses a thread's result that is a coroutine.
+        (result,) = await trio.to_thread.run_sync(lambda: (function(task),), limiter=unlimited)
         if inspect.isawaitable(result):  # as from `lambda task: serve(task, 8080)`
             return await self._async_loop.run(resolve, lambda: result)
         return result
