@@ -24,6 +24,8 @@ from typing import Any, Protocol
 import msgpack
 import trio
 
+from pyswarm.model.limits import Limit
+
 MAGIC = "pyswarm-control"
 VERSION = 1
 
@@ -31,6 +33,12 @@ HEAD = struct.Struct(">I")
 
 QUESTION_BYTES_MAX = 4 * 1024 * 1024
 """The largest frame that a daemon reads; a spec or a secret is far smaller."""
+
+CALL_BYTES = Limit(
+    "bytes in one call over the control socket",
+    QUESTION_BYTES_MAX,
+    "pass large data in configs or secrets, and create those one at a time",
+)
 
 ANSWER_BYTES_MAX = 1024 * 1024 * 1024
 """The largest frame that a client reads: a list of a few million tasks fits."""
@@ -90,7 +98,10 @@ class Frames:
 
     async def write(self, frame: list[Any]) -> None:
         """Send a frame. Raises ``trio.BrokenResourceError``, also for a stalled peer."""
-        data = msgpack.packb(frame)
+        await self.write_packed(msgpack.packb(frame))
+
+    async def write_packed(self, data: bytes) -> None:
+        """Send a frame that is already encoded; see :meth:`write`."""
         with trio.move_on_after(FRAME_S) as waiting:
             await self._stream.send_all(HEAD.pack(len(data)) + data)
         if waiting.cancelled_caught:

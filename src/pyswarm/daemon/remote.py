@@ -14,11 +14,13 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any, cast
 
+import msgpack
 import trio
 
 from pyswarm import sdk
 from pyswarm.daemon.frames import (
     ANSWER_BYTES_MAX,
+    CALL_BYTES,
     HANDSHAKE_S,
     MAGIC,
     VERSION,
@@ -32,6 +34,7 @@ from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.loops import trio_loop
 from pyswarm.model import Node
 from pyswarm.model.formats import FORMAT
+from pyswarm.model.limits import invalid_string
 from pyswarm.model.strings import trimmed
 from pyswarm.sdk.handles import Handle, Handles
 from pyswarm.sdk.member import MAY_WRITE, READ_ONLY
@@ -63,7 +66,7 @@ class Connection:
         self._frames = frames
         self._questions: dict[int, _Question] = {}
         self._next = 0
-        self._out, self._waiting = trio.open_memory_channel[list[Any]](float("inf"))
+        self._out, self._waiting = trio.open_memory_channel[bytes](float("inf"))
         self._is_broken = False
         self._about: list[Any] | None = None
         self.may_write = True  # whether methods that change something are sent
@@ -148,14 +151,22 @@ class Connection:
     # -- frames
 
     def ask(self, op: Op, *content: Any, number: int = 0) -> int:
-        """Send a call; :meth:`answer` returns its outcome. Calls arrive in order."""
+        """Send a call; :meth:`answer` returns its outcome. Calls arrive in order.
+
+        Raises ``InvalidArgument`` for a call that cannot be sent; the connection stays usable.
+        """
         if self._is_broken:
             raise Unavailable(BROKEN, hint="connect again")
         if not number:
             self._next += 1
             number = self._next
+        try:
+            data = msgpack.packb([op, number, *content])
+        except UnicodeEncodeError as error:
+            raise invalid_string(error) from None
+        CALL_BYTES.check(len(data))
         self._questions[number] = _Question()
-        self._out.send_nowait([op, number, *content])
+        self._out.send_nowait(data)
         return number
 
     async def answer(self, number: int, *, takes_back: bool = True) -> list[Any]:
@@ -180,7 +191,7 @@ class Connection:
         """Tell the daemon that a call was cancelled."""
         self._questions.pop(number, None)
         if not self._is_broken:
-            self._out.send_nowait([op, number])
+            self._out.send_nowait(msgpack.packb([op, number]))
 
     # -- the connection
 
@@ -209,8 +220,8 @@ class Connection:
             question.answered.set()
 
     async def _send(self) -> None:
-        async for frame in self._waiting:
-            await self._frames.write(frame)
+        async for data in self._waiting:
+            await self._frames.write_packed(data)
 
     async def handshake(self) -> None:
         """Exchange versions. Raises ``Unavailable`` unless the peer is a daemon of this version."""

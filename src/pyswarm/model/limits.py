@@ -71,6 +71,7 @@ PORTS = Limit("published ports", 16_384, "publish fewer ports, or use the host n
 
 # Each of these items is checked within the request's turn, and set up for every task.
 VARIABLES = Limit("environment variables", 20_000)
+TEMPLATES = Limit("templates", 256)  # each takes about 2 ms to compile
 TEMPLATE_ACTIONS = Limit("template actions", 4096)
 MOUNTS = Limit("mounts", 4096)
 FILES = Limit("secrets and configs of a service", 4096)
@@ -140,16 +141,25 @@ def check_spec(spec: Any, stored: Any = None) -> None:
 
     ``stored`` is the spec that it replaces, if any.
     """
-    before = None
+    _check_size(stored, _minimum_size(spec))  # refuses a huge spec without encoding it
     for limit, amount in _amounts(spec):
         if amount > limit.maximum:
-            if before is None:
-                before = dict(_amounts(stored))
-            limit.check(amount, before.get(limit, 0))
+            limit.check(amount, dict(_amounts(stored)).get(limit, 0))
+    _check_size(stored, size_of(spec))
+
+
+def _check_size(stored: Any, size: int) -> None:
     # Nearly every update changes the size, so a spec that is already too large may also grow.
-    size = size_of(spec)
     if size > SPEC_BYTES.maximum and (stored is None or size_of(stored) <= SPEC_BYTES.maximum):
         raise SPEC_BYTES.error(size)
+
+
+def _minimum_size(spec: Any) -> int:
+    """Return the number of characters in the fields that users usually put large data into."""
+    size = sum(map(len, getattr(spec, "labels", {}).values()))
+    if isinstance(spec, ServiceSpec) and (container := spec.task.container) is not None:
+        size += sum(map(len, container.env + container.command + container.args))
+    return size
 
 
 def _amounts(spec: Any) -> Iterator[tuple[Limit, float]]:
@@ -190,5 +200,11 @@ def _container_amounts(container: ContainerSpec) -> Iterator[tuple[Limit, float]
     yield VARIABLES, len(container.env)
     yield MOUNTS, len(container.mounts)
     yield FILES, len(container.secrets) + len(container.configs)
-    actions = sum(text.count("{{") for text in (container.hostname, *container.env))
-    yield TEMPLATE_ACTIONS, actions + sum(packed(one).count(b"{{") for one in container.mounts)
+    fields = [container.hostname, *container.env]
+    for mount in container.mounts:
+        fields += (mount.source, mount.target)
+        if mount.volume is not None:
+            fields += (*mount.volume.labels.values(), *mount.volume.driver_options.values())
+    templates = [text for text in fields if "{{" in text]
+    yield TEMPLATE_ACTIONS, sum(text.count("{{") for text in templates)
+    yield TEMPLATES, len(dict.fromkeys(templates))
