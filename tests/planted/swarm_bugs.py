@@ -14,7 +14,7 @@ from pyswarm.dispatch.traffic import TrafficTable
 from pyswarm.ipam import PortAllocator
 from pyswarm.ipam.ports import DYNAMIC_LOW
 from pyswarm.model import NodeState, Resources, Role, TaskState, replace
-from pyswarm.node import nodes, turn
+from pyswarm.node import nodes, supervisor, turn
 from pyswarm.node.clock import ClusterClock
 from pyswarm.node.leadership import Leadership
 from pyswarm.node.machine import NodeMachine
@@ -254,3 +254,9 @@ def takes_a_stalled_update_for_progress(patch: Patch) -> None:
 def gives_no_reason_for_a_full_subnet(patch: Patch) -> None:
     """A task waits for an address, and nobody can say why."""
     patch.setattr(Allocator, "obstacle", lambda *_: None)
+
+
+@planted("large", finds="is above the limit")
+def rolls_back_more_than_an_entry_holds(patch: Patch) -> None:
+    """The reconcilers' writes are limited by their number only, not by their size."""
+    patch.setattr(supervisor, "reserve_for_reconcilers", lambda tx: None)

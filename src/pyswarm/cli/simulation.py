@@ -42,13 +42,14 @@ CHUNK = 8  # histories that a process gets at once: a few seconds' work
     type=click.Choice(
         [
             *("mixed", "life", "members", "certificates", "rotations"),
-            *("stacks", "timers", "placement", "capacity", "any"),
+            *("stacks", "timers", "placement", "capacity", "large", "any"),
         ]
     ),
     default="mixed",
     help="What people do meanwhile: a little of everything, services' whole lives, members that "
     "come and go, certificates that run out (over 400 days) and roots that are replaced, roots "
-    "alone, stacks that are deployed, updates that wait for a person, services that choose "
+    "alone, stacks that are deployed, specs of megabytes, "
+    "updates that wait for a person, services that choose "
     "their neighbours, or services that do not fit. `any` is for many short histories: each has "
     "one of these, a size up to the given one, and four times as many faults.",
 )

@@ -36,6 +36,7 @@ from pyswarm.node.messages import RaftPacket
 from pyswarm.sim.faults import Faults
 from pyswarm.sim.workloads.capacity import CapacityWorkload
 from pyswarm.sim.workloads.certificates import CertificateWorkload, RotationWorkload
+from pyswarm.sim.workloads.large import LargeWorkload
 from pyswarm.sim.workloads.lifecycle import LifeWorkload
 from pyswarm.sim.workloads.members import MemberWorkload
 from pyswarm.sim.workloads.placement import PlacementWorkload
@@ -87,10 +88,12 @@ WORKLOADS: dict[str, type[Workload]] = {
     "timers": TimersWorkload,
     "placement": PlacementWorkload,
     "capacity": CapacityWorkload,
+    "large": LargeWorkload,
 }
 """What the simulated users do: a little of everything, services' whole lives, members that join and
 leave, certificates that expire and roots that are replaced, stacks that are deployed, updates that
-wait for a person, services that choose their neighbours, or services that do not fit."""
+wait for a person, services that choose their neighbours, services that do not fit, or specs of
+megabytes."""
 
 
 @contextmanager

@@ -1,0 +1,14 @@
+"""Histories with specs of megabytes: no turn fails, and the swarm converges."""
+
+from __future__ import annotations
+
+import pytest
+
+from pyswarm.sim import Simulation
+
+
+@pytest.mark.long
+def test_large_specs_under_faults():
+    simulation = Simulation(6, managers=1, workers=1, workload="large")
+    assert not simulation.run(30.0).violations
+    assert any(kind == "service" for kind, _, _ in simulation.workload.confirmed)
