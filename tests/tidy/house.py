@@ -6,9 +6,9 @@ To add a package, add its row. To widen a row is a decision about the architectu
 from __future__ import annotations
 
 # Every package may import these.
-VOCABULARY = {"errors", "ids", "env", "keywords", "machine", "moved", "attrs"}
+VOCABULARY = {"errors", "ids", "env", "backoff", "keywords", "machine", "moved", "attrs"}
 RING_0 = {"errors", "ids", "env", "keywords", "machine", "durations", "notebook"}
-RING_0 |= {"model", "document"}
+RING_0 |= {"backoff", "model", "document"}
 RING_1 = {
     *("raft", "store", "scheduler", "orchestrator", "ipam", "ca", "secretstore", "templating"),
     *("dispatch", "agent", "network", "docker.api", "compose"),
@@ -43,6 +43,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "keywords": {"errors"},
     "moved": set(),
     "durations": {"attrs"},
+    "backoff": set(),
     "notebook": set(),
     "version": set(),
     "model": VOCABULARY | {"cattrs", "cronsim", "msgpack"},

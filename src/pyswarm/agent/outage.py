@@ -12,6 +12,7 @@ reason of the last failure then still counts.
 from __future__ import annotations
 
 from pyswarm.agent.vocabulary import SessionMissing
+from pyswarm.backoff import backoff
 
 WARN_AFTER_SECONDS = 30.0  # longer than an election, and than the restart of a manager
 PAUSE_MAX_SECONDS = 3600.0
@@ -21,7 +22,7 @@ LOST = "connection lost"
 class Outage:
     """Measures the time without a session, and decides when to warn."""
 
-    __slots__ = ("_asked", "_last", "_pause", "_problems", "_warn_at", "_since", "warning")
+    __slots__ = ("_asked", "_last", "_warned", "_problems", "_warn_at", "_since", "warning")
 
     def __init__(self) -> None:
         self.warning: SessionMissing | None = None  # the last warning, while there is no session
@@ -31,7 +32,7 @@ class Outage:
         """Forget the outage: there is a session, or none is wanted any more."""
         self.warning = None
         self._since: float | None = None
-        self._warn_at = self._pause = 0.0
+        self._warn_at, self._warned = 0.0, 0
         self._asked: dict[str, None] = {}
         self._problems: dict[str, tuple[str, bool]] = {}
         self._last = ""
@@ -41,8 +42,7 @@ class Outage:
         self._asked[addr] = None
         if self._since is None:
             self._since = now
-            self._pause = WARN_AFTER_SECONDS
-            self._warn_at = now + self._pause
+            self._warn_at = now + WARN_AFTER_SECONDS
 
     def failed(self, addr: str, reason: str, untrusted: bool = False) -> None:
         """Note that a request failed. An empty ``reason`` means the same one as before.
@@ -57,8 +57,8 @@ class Outage:
         """Return the warning to give now; None if there is none."""
         if self._since is None or now < self._warn_at or not self._last:
             return None
-        self._pause = min(2 * self._pause, PAUSE_MAX_SECONDS)
-        self._warn_at = now + self._pause
+        self._warned += 1
+        self._warn_at = now + backoff(WARN_AFTER_SECONDS, PAUSE_MAX_SECONDS, self._warned)
         distrust = [one for one in self._problems.values() if one[1]]
         reason, untrusted = distrust[-1] if distrust else self._problems[self._last]
         self.warning = SessionMissing(now - self._since, tuple(self._asked), reason, untrusted)

@@ -23,6 +23,7 @@ from enum import Enum
 from pyswarm.agent.outage import LOST, Outage
 from pyswarm.agent.remotes import BAD, GOOD, Remotes
 from pyswarm.agent.vocabulary import ManagersKnown, SessionFound, SessionLost, ToManager
+from pyswarm.backoff import backoff
 from pyswarm.env import Rng
 from pyswarm.machine import Effect
 from pyswarm.model.assignment_parts import joined
@@ -81,7 +82,7 @@ class Session:
         self.reason: str = ""
         self.outage: Outage = Outage()
         self._rng = rng
-        self._backoff = 0.0
+        self._waits = 0  # rounds without success since the last session
         self._period = PERIOD_SECONDS
         self._tried: dict[str, None] = {}
         self._requested: dict[str, None] = {}
@@ -162,7 +163,7 @@ class Session:
         was_missed = self.outage.warning is not None
         self.outage.reset()
         self._period = max(PERIOD_MIN_SECONDS, message.period)
-        self._backoff, self._behind = 0.0, False
+        self._waits, self._behind = 0, False
         self._assigned, self._changes, self._parts = None, 0, []
         self._requested = {}
         self._deadline = now + ANSWER_SECONDS
@@ -297,9 +298,10 @@ class Session:
         return self._wait(now) if following is None else self._request_session(now, following)
 
     def _wait(self, now: float) -> list[Effect]:
-        self._backoff = min(BACKOFF_MAX_SECONDS, BACKOFF_FIRST_SECONDS + 2 * self._backoff)
+        longest = backoff(BACKOFF_FIRST_SECONDS, BACKOFF_MAX_SECONDS, self._waits)
+        self._waits += 1
         self.phase, self.manager = Phase.WAITING, None
-        self._deadline = now + self._rng.random() * min(self._backoff, self._period)
+        self._deadline = now + self._rng.random() * min(longest, self._period)
         self._heartbeat_at = self._answer_deadline = None
         return []
 

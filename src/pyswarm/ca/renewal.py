@@ -7,6 +7,7 @@ it tries again after random delays that grow exponentially. Times are in seconds
 
 from __future__ import annotations
 
+from pyswarm.backoff import backoff
 from pyswarm.env import Rng
 from pyswarm.errors import InvalidArgument
 
@@ -80,5 +81,5 @@ def retry_delay(failures: int, rng: Rng) -> float:
     """Return a random delay in seconds after this many failures: up to 10, 15, 25, 45 … 3600."""
     if failures <= 0:
         return 0.0
-    longest = RETRY_BASE_S + RETRY_FACTOR_S * 2.0 ** min(failures - 1, 30)
+    longest = RETRY_BASE_S + backoff(RETRY_FACTOR_S, RETRY_MAX_S, failures - 1)
     return rng.uniform(0.0, min(longest, RETRY_MAX_S))

@@ -21,6 +21,7 @@ from collections import deque
 from collections.abc import Collection, Generator, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
+from pyswarm.backoff import backoff
 from pyswarm.env import Rng
 from pyswarm.errors import Internal
 from pyswarm.model import replace
@@ -77,7 +78,7 @@ class Supervisor:
         """The error for each suspect that is set aside: an object's id or a reconciler's name."""
         self._is_broken = False  # whether building a reconciler failed
         self._retry_at: float | None = None
-        self._retry_delay = RETRY_FIRST_S
+        self._retries = 0
 
     def start(self, now: float) -> None:
         """Begin to build the reconcilers; call :meth:`build_next` until none is ``unbuilt``."""
@@ -153,7 +154,7 @@ class Supervisor:
                 raise outcome
             suspect, problem = yield from self._bisect(requests, suspects, outcome)
             error = ascii(problem)[:ERROR_CHARACTERS_MAX]
-            self.set_aside[suspect], self._retry_delay = error, RETRY_FIRST_S
+            self.set_aside[suspect], self._retries = error, 0
             about = self._describe(suspect, requests)
             self._out.observe("object.set-aside", "error", **about, error=error)
             found += 1
@@ -203,13 +204,12 @@ class Supervisor:
         due = [change.id for change in requested if change.id in self.set_aside]
         if self._retry_at is not None and self._retry_at <= now:
             due += list(self.set_aside)[:SUSPECTS_PER_TURN_MAX]
-            self._retry_at, self._retry_delay = None, min(2 * self._retry_delay, RETRY_MAX_S)
+            self._retry_at, self._retries = None, self._retries + 1
         return list(dict.fromkeys(due))
 
     def _schedule_retry(self, now: float) -> None:
-        self._retry_at = (
-            earlier(self._retry_at, now + self._retry_delay) if self.set_aside else None
-        )
+        delay = backoff(RETRY_FIRST_S, RETRY_MAX_S, self._retries)
+        self._retry_at = earlier(self._retry_at, now + delay) if self.set_aside else None
 
     def _report_failure(self, problem: Exception) -> None:
         self._out.observe("turn.failed", "critical", error=repr(problem), exc=problem)

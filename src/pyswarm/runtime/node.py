@@ -29,6 +29,7 @@ import trio
 
 from pyswarm.agent import AgentStopped, NetworksChanged, Perform, SaveTask, TrafficChanged
 from pyswarm.agent.abilities import OutlivesNodes
+from pyswarm.backoff import backoffs
 from pyswarm.dataplane.host_ports import HostPorts
 from pyswarm.dataplane.hosts_files import TaskNames
 from pyswarm.dataplane.mesh import Mesh
@@ -235,16 +236,16 @@ class RunningNode:
 
     async def _insist(self, body: Any, timeout_s: float) -> Any:
         deadline = self.clock.monotonic() + timeout_s
-        left, pause = timeout_s, RETRY_FIRST_S
+        left, pauses = timeout_s, backoffs(RETRY_FIRST_S, RETRY_MAX_S)
         while True:
             try:
                 return await self.call(body, timeout_s=left)
             except Unavailable as error:
+                pause = next(pauses)
                 if self.halted is not None or _is_hopeless(error) or left <= pause:
                     raise
             await trio.sleep(pause * (0.5 + self._rng.random()))
             left = max(deadline - self.clock.monotonic(), 0.001)
-            pause = min(2 * pause, RETRY_MAX_S)
 
     async def watch(
         self, after: int | None = None, kinds: Collection[str] | None = None

@@ -21,6 +21,7 @@ from functools import partial
 import trio
 
 from pyswarm.agent import LogLine
+from pyswarm.backoff import backoffs
 from pyswarm.docker.client.engine import EngineClient, NoSuchObject, fields
 from pyswarm.docker.client.output import Lines, seconds, unix_time
 from pyswarm.errors import Unavailable
@@ -159,10 +160,8 @@ async def _receive_batch(reply: Reply) -> bytes:
 
 
 async def _cancel_at_end(scope: trio.CancelScope, goes_on: GoesOn) -> None:
-    pause = SILENCE_FIRST_S
-    while True:
+    for pause in backoffs(SILENCE_FIRST_S, SILENCE_MAX_S):
         await trio.sleep(pause)
-        pause = min(2 * pause, SILENCE_MAX_S)
         with suppress(Unavailable):
             if not await goes_on():
                 scope.cancel()

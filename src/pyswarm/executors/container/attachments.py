@@ -13,6 +13,7 @@ from typing import Any
 import trio
 
 from pyswarm.agent import Exited, TaskFailed
+from pyswarm.backoff import backoffs
 from pyswarm.docker.client.engine import EngineClient, fields
 from pyswarm.docker.client.logs import is_running
 from pyswarm.docker.client.output import Frames
@@ -67,7 +68,7 @@ class Attachment(ContainerExecution):
     async def _settle(self) -> bool:
         if self._stream is not None:
             await trio.aclose_forcefully(self._stream)
-        pause, settled_at = LOOK_FIRST_S, trio.current_time() + SETTLE_S
+        pauses, settled_at = backoffs(LOOK_FIRST_S, LOOK_MAX_S), trio.current_time() + SETTLE_S
         while not self._is_closed:
             try:
                 if not await is_running(self._client, self._path.rpartition("/")[2]):
@@ -79,8 +80,7 @@ class Attachment(ContainerExecution):
                         return False
             except Unavailable:
                 pass  # the container may go on without its engine
-            await trio.sleep(pause)
-            pause = min(2 * pause, LOOK_MAX_S)
+            await trio.sleep(next(pauses))
         return True
 
     def close(self) -> None:

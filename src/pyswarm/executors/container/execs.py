@@ -15,6 +15,7 @@ from typing import Any
 import trio
 
 from pyswarm.agent import TaskFailed
+from pyswarm.backoff import backoffs
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal
 from pyswarm.docker.client.output import Frames
 from pyswarm.errors import SwarmError
@@ -103,11 +104,10 @@ class ContainerExecution:
 
     async def _look(self) -> None:
         """Poll until the command has ended, or the engine has forgotten it."""
-        pause = LOOK_FIRST_S
+        pauses = backoffs(LOOK_FIRST_S, LOOK_MAX_S)
         try:
             while not self._ended.is_set():
-                await trio.sleep(pause)
-                pause = min(2 * pause, LOOK_MAX_S)
+                await trio.sleep(next(pauses))
                 await self._inspect()
         except SwarmError as error:
             logger.info("a command in a container: %s", error)

@@ -13,6 +13,7 @@ from typing import Any
 
 import trio
 
+from pyswarm.backoff import backoffs
 from pyswarm.docker.client.engine import EngineClient, fields
 from pyswarm.errors import SwarmError
 from pyswarm.executors.container.leftovers import Leftovers
@@ -102,13 +103,13 @@ class EngineWatch:
                 bell.ring()
 
     async def _run(self, scope: trio.CancelScope) -> None:
-        pause = RETRY_FIRST_S
+        pauses = backoffs(RETRY_FIRST_S, RETRY_MAX_S)
         with scope:
             while True:
                 try:
                     async with beside(self._look_after):
                         await self._listen()
-                    pause = RETRY_FIRST_S
+                    pauses = backoffs(RETRY_FIRST_S, RETRY_MAX_S)
                 except SwarmError as error:
                     self._lost(error)
                 except Exception:
@@ -117,8 +118,7 @@ class EngineWatch:
                     self._is_open = trio.Event()
                 self._ring_all()
                 self._client.forget_version()  # another engine may replace it
-                await trio.sleep(pause)
-                pause = min(2 * pause, RETRY_MAX_S)
+                await trio.sleep(next(pauses))
 
     async def _look_after(self) -> None:
         """Check an engine whose stream is silent: it may hang."""

@@ -23,6 +23,7 @@ from typing import Any
 
 import trio
 
+from pyswarm.backoff import backoff
 from pyswarm.env import Rng, system_entropy
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil.addresses import split
@@ -286,7 +287,7 @@ class TlsEndpoint:
     def _dial_failed(self, link: PeerLink, problem: BaseException) -> None:
         link.dialing = False
         link.failures += 1
-        longest = min(BACKOFF_FIRST_S * 2.0 ** min(link.failures, 10), BACKOFF_MAX_S)
+        longest = backoff(BACKOFF_FIRST_S, BACKOFF_MAX_S, link.failures)
         link.retry_at = trio.current_time() + longest * (0.5 + self._rng.random() / 2)
         if link.connection is None:
             link.queue = SendQueue()
