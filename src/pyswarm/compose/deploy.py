@@ -41,46 +41,46 @@ LIMITS: Keys = {
 }
 RESOURCES: Keys = {
     "limits": section(
-        "the most that a task may use", {**LIMITS, "pids": Key(whole, "a number of processes")}
+        "the maximum that a task can use", {**LIMITS, "pids": Key(whole, "a number of processes")}
     ),
     "reservations": section(
-        "what a node must have free for a task",
+        "the resources that a node must have free",
         {
             **LIMITS,
-            "generic_resources": Key(_generic, "counts of anything that nodes offer", joined),
-            "devices": Ignored("reserve what nodes offer with generic_resources"),
+            "generic_resources": Key(_generic, "counts of custom resources, such as GPUs", joined),
+            "devices": Ignored("reserve devices with generic_resources"),
         },
     ),
 }
 CHANGE: Keys = {
-    "parallelism": Key(whole, "how many tasks at once; 1 without it, 0 is all"),
-    "delay": Key(seconds, "the time between them"),
+    "parallelism": Key(whole, "tasks to replace at once (default 1); 0 means all"),
+    "delay": Key(seconds, "the pause between replacements"),
     "failure_action": Key(word(*map(str, FailureAction)), "`pause`, `continue` or `rollback`"),
-    "monitor": Key(seconds, "how long a new task is watched"),
-    "max_failure_ratio": Key(ratio, "the part of the tasks that may fail"),
+    "monitor": Key(seconds, "how long each new task is monitored"),
+    "max_failure_ratio": Key(ratio, "the fraction of tasks that may fail"),
     "order": Key(word(*map(str, UpdateOrder)), "`stop-first` or `start-first`"),
 }
 RESTART: Keys = {
     "condition": Key(word(*map(str, RestartCondition)), "`any`, `on-failure` or `none`"),
-    "delay": Key(seconds, "the time until the next one starts"),
-    "max_attempts": Key(whole, "how often at most"),
-    "window": Key(seconds, "the time in which attempts are counted"),
+    "delay": Key(seconds, "the time before the replacement starts"),
+    "max_attempts": Key(whole, "the maximum number of restarts"),
+    "window": Key(seconds, "the period in which restarts are counted"),
 }
 DEPLOY: Keys = {
     "mode": Key(word(*MODE_WORDS.values()), ", ".join(f"`{mode}`" for mode in MODE_WORDS.values())),
-    "replicas": Key(whole, "how many tasks, 1 without it; of a job, how often it is done"),
-    "labels": Key(labels, "labels of the service; `pyswarm.…` are settings", by_name),
+    "replicas": Key(whole, "the number of tasks (default 1), or of a job's completions"),
+    "labels": Key(labels, "service labels; `pyswarm.…` labels are settings", by_name),
     "endpoint_mode": Key(word("vip", "dnsrr"), "`vip` or `dnsrr`"),
-    "resources": section("what tasks need, and may use", RESOURCES),
-    "restart_policy": section("when a task that ended gets a successor", RESTART),
-    "update_config": section("how an update goes", CHANGE),
-    "rollback_config": section("how it goes back", CHANGE),
+    "resources": section("resource limits and reservations", RESOURCES),
+    "restart_policy": section("when to replace a task that has exited", RESTART),
+    "update_config": section("rolling update settings", CHANGE),
+    "rollback_config": section("rollback settings", CHANGE),
     "placement": section(
         "where tasks may run",
         {
             "constraints": Key(texts, "`node.role == manager`", joined),
             "preferences": Key(_preferences, "`spread: node.labels.zone`", joined),
-            "max_replicas_per_node": Key(whole, "how many tasks to a node"),
+            "max_replicas_per_node": Key(whole, "the maximum number of tasks per node"),
         },
     ),
 }

@@ -56,9 +56,9 @@ FILE: Keys = {
     "volumes": resources.things(resources.VOLUME, "volume"),
     "secrets": resources.things(resources.SECRET, "secret"),
     "configs": resources.things(resources.CONFIG, "config"),
-    "version": Key(_version, "decides nothing; 3 or 3.x where it is said"),
+    "version": Key(_version, "has no effect; must be 3 or 3.x if present"),
     "name": IgnoredKey(),
-    "include": Refused("name the other file too: -c FILE -c FILE2"),
+    "include": Refused("pass the other file too: -c FILE -c FILE2"),
 }
 
 

@@ -37,30 +37,30 @@ def tmpfs_mode(entry: Entry) -> int:
 
 LONG: Keys = {
     "type": Key(word(*KINDS), "`volume` (the default), `bind`, `tmpfs`, `npipe` or `cluster`"),
-    "source": Key(text, "a volume of the file, or a path of the node"),
-    "target": Key(name, "where it is in the tasks"),
-    "read_only": Key(flag, "whether tasks can only read it"),
-    "consistency": Key(text, "passed on"),
+    "source": Key(text, "a top-level volume, or a path on the node"),
+    "target": Key(name, "the mount point in the task"),
+    "read_only": Key(flag, "whether the mount is read-only"),
+    "consistency": Key(text, "passed on to the executor"),
     "bind": section(
-        "of a `bind`",
+        "options for a `bind` mount",
         {
-            "propagation": Key(word(*PROPAGATIONS), "as mount(8) has it"),
-            "create_host_path": Ignored("make the directory on the nodes"),
+            "propagation": Key(word(*PROPAGATIONS), "the propagation mode, as in mount(8)"),
+            "create_host_path": Ignored("create the directory on the nodes"),
             "selinux": Ignored("label the directory on the nodes"),
         },
     ),
     "volume": section(
-        "of a `volume`",
+        "options for a `volume` mount",
         {
-            "nocopy": Key(flag, "whether what the image has there is not copied into a new volume"),
-            "subpath": Key(text, "the part of the volume to mount"),
+            "nocopy": Key(flag, "`true` skips copying the image's files into a new volume"),
+            "subpath": Key(text, "the subdirectory of the volume to mount"),
         },
     ),
     "tmpfs": section(
-        "of a `tmpfs`",
+        "options for a `tmpfs` mount",
         {
-            "size": Key(size, "the most it may hold, in bytes or as `64M`"),
-            "mode": Key(tmpfs_mode, "its mode, octal"),
+            "size": Key(size, "the size limit, in bytes or as `64M`"),
+            "mode": Key(tmpfs_mode, "the file mode, in octal"),
         },
     ),
 }

@@ -49,43 +49,43 @@ IPAM_CONFIG: Keys = {
     "aux_addresses": Key(labels, "addresses that tasks do not get"),
 }
 NAMED: Keys = {
-    "name": Key(name, "its full name; without it, `STACK_KEY`"),
-    "external": Key(_external, "`true`: it is in the swarm already, under this name or its key"),
+    "name": Key(name, "the name in the swarm; the default is `STACK_KEY`"),
+    "external": Key(_external, "`true` if it already exists in the swarm, under `name` or its key"),
     "labels": Key(labels, "labels", by_name),
 }
 NETWORK: Keys = {
     **NAMED,
-    "driver": Key(text, f"the driver, `{DRIVER}` without it"),
-    "driver_opts": Key(labels, "options of the driver", by_name),
-    "attachable": Key(flag, "whether single containers may use it"),
-    "internal": Key(flag, "whether it has no way out"),
-    "enable_ipv6": Key(flag, "whether it has IPv6"),
+    "driver": Key(text, f"the network driver; the default is `{DRIVER}`"),
+    "driver_opts": Key(labels, "driver options", by_name),
+    "attachable": Key(flag, "whether standalone containers can attach"),
+    "internal": Key(flag, "whether external access is blocked"),
+    "enable_ipv6": Key(flag, "whether IPv6 is enabled"),
     "enable_ipv4": IgnoredKey(),
     "ipam": section(
-        "its addresses",
+        "address management settings",
         {
-            "driver": Key(text, "who gives addresses"),
-            "config": Key(_addresses, "its subnets"),
-            "options": Key(labels, "options of the driver", by_name),
+            "driver": Key(text, "the IPAM driver"),
+            "config": Key(_addresses, "the subnets"),
+            "options": Key(labels, "driver options", by_name),
         },
     ),
 }
 VOLUME: Keys = {
     **NAMED,
-    "driver": Key(text, "the driver that makes it"),
-    "driver_opts": Key(labels, "options of the driver", by_name),
+    "driver": Key(text, "the volume driver"),
+    "driver_opts": Key(labels, "driver options", by_name),
 }
 PAYLOAD: Keys = {
     **NAMED,
-    "file": Key(name, "the file with its content"),
-    "content": Key(text, "its content"),
-    "environment": Key(name, "the variable with its content"),
-    "template_driver": Key(name, "`golang`: its content is a template"),
+    "file": Key(name, "a file that holds the content"),
+    "content": Key(text, "the content, inline"),
+    "environment": Key(name, "an environment variable that holds the content"),
+    "template_driver": Key(name, "`golang` if the content is a template"),
 }
 SECRET: Keys = {
     **PAYLOAD,
-    "driver": Key(name, "who brings its content, in place of a file"),
-    "driver_opts": Key(labels, "options of the driver", by_name),
+    "driver": Key(name, "a driver that supplies the content"),
+    "driver_opts": Key(labels, "driver options", by_name),
 }
 CONFIG: Keys = PAYLOAD
 
@@ -137,7 +137,7 @@ def things(keys: Keys, kind: str) -> Key:
             result[key] = said if is_other else _merged(keys, before, said)
         return result
 
-    return Key(read, f"the {kind}s that services use, by the names they have here", merge, keys)
+    return Key(read, f"the {kind}s that services can refer to", merge, keys)
 
 
 def _merged(keys: Keys, old: Any, new: dict[str, Any]) -> dict[str, Any]:

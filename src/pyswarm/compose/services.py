@@ -35,8 +35,8 @@ DEFAULT_NETWORK = "default"
 NODES_OWN = ("host", "bridge", "none", "default")
 """Networks that every node has, where tasks have no names."""
 
-NAMED = "services find each other by their names"
-NODES = "set it on the nodes"
+NAMED = "services find each other by name"
+NODES = "configure it on the nodes"
 
 
 def _image(entry: Entry) -> str:
@@ -128,12 +128,12 @@ class Use:
 
 
 NETWORK_USE: Keys = {
-    "aliases": Key(texts, "more names of the service there"),
-    "driver_opts": Key(labels, "options of the driver", by_name),
-    "ipv4_address": Ignored("tasks get addresses of the network; services have names"),
-    "ipv6_address": Ignored("tasks get addresses of the network; services have names"),
-    "link_local_ips": Ignored("tasks get addresses of the network"),
-    "mac_address": Ignored("tasks get addresses of the network"),
+    "aliases": Key(texts, "additional names for the service on that network"),
+    "driver_opts": Key(labels, "driver options", by_name),
+    "ipv4_address": Ignored("addresses are assigned automatically; use service names"),
+    "ipv6_address": Ignored("addresses are assigned automatically; use service names"),
+    "link_local_ips": Ignored("addresses are assigned automatically"),
+    "mac_address": Ignored("addresses are assigned automatically"),
     "priority": IgnoredKey(),
     "gw_priority": IgnoredKey(),
     "interface_name": IgnoredKey(),
@@ -156,11 +156,11 @@ def _file_mode(entry: Entry) -> int:
 
 
 FILE_USE: Keys = {
-    "source": Key(name, "its name in the file"),
-    "target": Key(name, "the file in the tasks; its name without it"),
-    "uid": Key(text, "the file's user"),
+    "source": Key(name, "the top-level key of the secret or config"),
+    "target": Key(name, "the file name in the task; the default is `source`"),
+    "uid": Key(text, "the file's owner"),
     "gid": Key(text, "the file's group"),
-    "mode": Key(_file_mode, "the file's mode, `0444` without it"),
+    "mode": Key(_file_mode, "the file's mode; the default is `0444`"),
 }
 
 
@@ -231,19 +231,22 @@ def _logging(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
 
 
 HEALTHCHECK: Keys = {
-    "test": Key(_test, "a command for the shell, or a list that begins with `CMD`"),
-    "interval": Key(seconds, "the time between two checks"),
-    "timeout": Key(seconds, "how long one may take"),
-    "retries": Key(whole, "how many must fail in a row"),
-    "start_period": Key(seconds, "how long failures do not count at first"),
-    "start_interval": Key(seconds, "the time between two checks until then"),
-    "disable": Key(flag, "`true`: no check, whatever the image says"),
+    "test": Key(_test, "a shell command, or a list that starts with `CMD`"),
+    "interval": Key(seconds, "the time between checks"),
+    "timeout": Key(seconds, "the time limit for a check"),
+    "retries": Key(whole, "consecutive failures before a task is unhealthy"),
+    "start_period": Key(seconds, "the initial period in which failures are ignored"),
+    "start_interval": Key(seconds, "the time between checks in the start period"),
+    "disable": Key(flag, "`true` disables the image's health check"),
 }
-LOGGING: Keys = {"driver": Key(text, "the driver"), "options": Key(labels, "its options", by_name)}
+LOGGING: Keys = {
+    "driver": Key(text, "the log driver"),
+    "options": Key(labels, "driver options", by_name),
+}
 ACCOUNT: Keys = {
-    "config": Key(name, "a config of the file"),
-    "file": Key(name, "a file of the nodes"),
-    "registry": Key(name, "a value of the nodes' registries"),
+    "config": Key(name, "a top-level config that holds it"),
+    "file": Key(name, "a file on the nodes"),
+    "registry": Key(name, "a Windows registry value on the nodes"),
 }
 
 LIMITS_OF_OLD = (
@@ -253,65 +256,73 @@ LIMITS_OF_OLD = (
 )
 
 SERVICE: Keys = {
-    "image": Key(_image, "what runs"),
-    "command": Key(command, "its arguments: a list, or a text that is split into words"),
-    "entrypoint": Key(command, "the program, in place of the image's"),
-    "environment": Key(environment, "variables: a mapping or a list of `KEY=VALUE`", by_name),
-    "env_file": Key(env_files, "files with more of them"),
-    "working_dir": Key(text, "the directory that it starts in"),
-    "user": Key(text, "the user, and group, that it runs as"),
-    "group_add": Key(texts, "more groups", joined),
-    "hostname": Key(text, "what tasks call themselves; may be a template"),
-    "init": Key(flag, "whether an init process runs first"),
-    "tty": Key(flag, "whether it has a terminal"),
-    "stdin_open": Key(flag, "whether its input is open"),
-    "read_only": Key(flag, "whether its root file system is read-only"),
-    "stop_signal": Key(text, "the signal that ends it"),
-    "stop_grace_period": Key(seconds, "the time from that to the kill"),
-    "healthcheck": section("how it is checked", HEALTHCHECK),
-    "labels": Key(labels, "labels of the containers; of the service: `deploy.labels`", by_name),
+    "image": Key(_image, "the image to run"),
+    "command": Key(command, "arguments: a list, or a string that is split into words"),
+    "entrypoint": Key(command, "overrides the image's entrypoint"),
+    "environment": Key(
+        environment, "environment variables: a mapping or a `KEY=VALUE` list", by_name
+    ),
+    "env_file": Key(env_files, "files with more environment variables"),
+    "working_dir": Key(text, "the working directory"),
+    "user": Key(text, "the user and group to run as"),
+    "group_add": Key(texts, "supplementary groups", joined),
+    "hostname": Key(text, "the hostname of each task; can be a template"),
+    "init": Key(flag, "whether to run an init process"),
+    "tty": Key(flag, "whether to allocate a terminal"),
+    "stdin_open": Key(flag, "whether to keep standard input open"),
+    "read_only": Key(flag, "whether the root file system is read-only"),
+    "stop_signal": Key(text, "the signal that stops a task"),
+    "stop_grace_period": Key(seconds, "the time between the stop signal and SIGKILL"),
+    "healthcheck": section("the health check", HEALTHCHECK),
+    "labels": Key(labels, "container labels; see also `deploy.labels`", by_name),
     "ports": Key(ports, 'published ports: `"8080:80"` or the long form', merged_ports, LONG_PORT),
-    "networks": Key(_networks, "its networks; `default` without any", by_name, NETWORK_USE),
+    "networks": Key(
+        _networks, "the networks to attach; the default is `default`", by_name, NETWORK_USE
+    ),
     "volumes": Key(uses, "mounts: `data:/data:ro` or the long form", merged_uses, LONG_VOLUME),
-    "secrets": Key(_file_uses, "its secrets: names, or the long form", _merged_files, FILE_USE),
-    "configs": Key(_file_uses, "its configs: names, or the long form", _merged_files, FILE_USE),
-    "deploy": section("how many tasks, and where: see below", deploy.DEPLOY),
-    "depends_on": Key(depends_on, "what is started before it, the first time", by_name),
-    "logging": Key(lambda entry: entry.fields(LOGGING), "where its output goes", _logging, LOGGING),
-    "dns": Key(one_or_more, "name servers", joined),
-    "dns_search": Key(one_or_more, "domains to look in", joined),
-    "extra_hosts": Key(hosts, "more names: `NAME:IP`", joined),
-    "cap_add": Key(texts, "capabilities that it gets", joined),
-    "cap_drop": Key(texts, "capabilities that it loses", joined),
-    "sysctls": Key(labels, "settings of the kernel for it", by_name),
-    "ulimits": Key(_ulimits, "limits by their short names", by_name),
-    "oom_score_adj": Key(_score, "from -1000 to 1000: who is killed last and first without memory"),
-    "isolation": Key(text, "how it is kept apart on Windows"),
-    "credential_spec": section("its account on Windows", ACCOUNT),
-    "restart": Key(_restart, "counts where `deploy.restart_policy` is not said"),
+    "secrets": Key(
+        _file_uses, "secrets to mount: names, or the long form", _merged_files, FILE_USE
+    ),
+    "configs": Key(
+        _file_uses, "configs to mount: names, or the long form", _merged_files, FILE_USE
+    ),
+    "deploy": section("replication, placement and update settings", deploy.DEPLOY),
+    "depends_on": Key(depends_on, "services to wait for at the first start", by_name),
+    "logging": Key(lambda entry: entry.fields(LOGGING), "log settings", _logging, LOGGING),
+    "dns": Key(one_or_more, "DNS servers", joined),
+    "dns_search": Key(one_or_more, "DNS search domains", joined),
+    "extra_hosts": Key(hosts, "additional hosts entries: `NAME:IP`", joined),
+    "cap_add": Key(texts, "capabilities to add", joined),
+    "cap_drop": Key(texts, "capabilities to drop", joined),
+    "sysctls": Key(labels, "kernel parameters", by_name),
+    "ulimits": Key(_ulimits, "resource limits, such as `nofile`", by_name),
+    "oom_score_adj": Key(_score, "the OOM killer's bias, from -1000 (last) to 1000 (first)"),
+    "isolation": Key(text, "the isolation technology on Windows"),
+    "credential_spec": section("the managed service account on Windows", ACCOUNT),
+    "restart": Key(_restart, "used if `deploy.restart_policy` is not set"),
     "build": Ignored("build and push the image first"),
-    "container_name": Ignored("tasks are called SERVICE.SLOT.ID; the service has its name"),
-    "expose": Ignored("leave it out: services of one network reach all of each other's ports"),
-    "links": Ignored(f"leave it out: {NAMED}"),
-    "external_links": Ignored(f"put both on one network: {NAMED}"),
-    "network_mode": Ignored("for the nodes' own network: an external network with 'name: host'"),
+    "container_name": Ignored("tasks are named SERVICE.SLOT.ID; use the service name"),
+    "expose": Ignored("remove it: services on a network can reach all ports"),
+    "links": Ignored(f"remove it: {NAMED}"),
+    "external_links": Ignored(f"attach both to one network: {NAMED}"),
+    "network_mode": Ignored("for host networking, use an external network with 'name: host'"),
     "tmpfs": Ignored("write it under volumes: {type: tmpfs, target: …}"),
-    "privileged": Ignored("name what it needs under cap_add"),
+    "privileged": Ignored("list the capabilities under cap_add"),
     "security_opt": Ignored(NODES),
-    "devices": Ignored("mount what it needs of /dev under volumes"),
-    "domainname": Ignored("write it into hostname"),
+    "devices": Ignored("mount the devices under volumes"),
+    "domainname": Ignored("include it in hostname"),
     "mac_address": Ignored(NAMED),
-    "pid": Ignored("tasks have processes of their own"),
-    "ipc": Ignored("tasks have memory of their own"),
-    "uts": Ignored("tasks have names of their own"),
+    "pid": Ignored("tasks cannot share a PID namespace"),
+    "ipc": Ignored("tasks cannot share an IPC namespace"),
+    "uts": Ignored("tasks cannot share a UTS namespace"),
     "userns_mode": Ignored(NODES),
     "cgroup_parent": Ignored(NODES),
     "cgroup": Ignored(NODES),
     "cgroupns_mode": Ignored(NODES),
     "shm_size": Ignored("mount a tmpfs at /dev/shm"),
-    "profiles": Ignored("all services are deployed; put some into a file of their own"),
+    "profiles": Ignored("all services are deployed; move optional ones to another file"),
     "platform": Ignored("write it under deploy.placement.constraints: node.platform.arch == …"),
-    "pull_policy": Ignored("nodes pull what they do not have"),
+    "pull_policy": Ignored("nodes pull images as needed"),
     "scale": Ignored("write it under deploy.replicas"),
     "develop": IgnoredKey(),
     "annotations": Ignored("use labels"),
@@ -320,13 +331,13 @@ SERVICE: Keys = {
     "device_cgroup_rules": Ignored(NODES),
     "gpus": Ignored("reserve them: deploy.resources.reservations.generic_resources"),
     "label_file": Refused("write them under labels"),
-    "post_start": Ignored("let the image do it"),
-    "pre_stop": Ignored("let the image do it on its stop signal"),
+    "post_start": Ignored("run it from the image's entrypoint"),
+    "pre_stop": Ignored("handle the stop signal in the image"),
     "runtime": Ignored(NODES),
     "storage_opt": Ignored(NODES),
     "oom_kill_disable": Ignored("see oom_score_adj"),
-    "extends": Refused("write the service out, or share parts by an anchor: <<: *name"),
-    "volumes_from": Refused("name a volume under 'volumes:' of the file, and in both services"),
-    "volume_driver": Refused("name the driver under 'volumes:' of the file"),
+    "extends": Refused("repeat the settings, or share them with an anchor: <<: *name"),
+    "volumes_from": Refused("define a top-level volume and mount it in both services"),
+    "volume_driver": Refused("set the driver in the top-level 'volumes:' section"),
     **dict.fromkeys(LIMITS_OF_OLD, Refused("write it under deploy.resources")),
 }

@@ -12,8 +12,8 @@ from pyswarm.compose.keys import Ignored, Key, Keys, Refused
 PAGE = Path(__file__).parents[3] / "docs" / "compose-file.md"
 TABLES = re.compile(r"(?<=<!-- keys -->\n).*?(?=<!-- end of keys -->)", re.DOTALL)
 HEADINGS = {
-    "a file": {key: one for key, one in FILE.items() if key != "services"},
-    "a service": FILE["services"].keys,  # type: ignore[union-attr]
+    "Top-level keys": {key: one for key, one in FILE.items() if key != "services"},
+    "Service keys": FILE["services"].keys,  # type: ignore[union-attr]
 }
 
 
@@ -35,10 +35,10 @@ def others(keys: Keys, kind: type, path: str = "") -> Iterator[str]:
 def tables() -> str:
     lines = [""]
     for heading, keys in HEADINGS.items():
-        lines += [f"### Keys of {heading}", "", "| key | means |", "| --- | --- |", *rows(keys), ""]
-    for heading, kind in (("Ignored, with a warning", Ignored), ("Refused", Refused)):
+        lines += [f"### {heading}", "", "| Key | Meaning |", "| --- | --- |", *rows(keys), ""]
+    for heading, kind in (("Ignored keys (with a warning)", Ignored), ("Rejected keys", Refused)):
         found = [line for keys in HEADINGS.values() for line in others(keys, kind)]
-        lines += [f"### {heading}", "", "| key | instead |", "| --- | --- |", *found, ""]
+        lines += [f"### {heading}", "", "| Key | What to do instead |", "| --- | --- |", *found, ""]
     return "\n".join(lines) + "\n"
 
 
