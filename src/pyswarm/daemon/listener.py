@@ -21,6 +21,7 @@ import attrs
 import trio
 
 from pyswarm.errors import AlreadyExists, InvalidArgument, Unavailable
+from pyswarm.ioutil import fork
 from pyswarm.ioutil.private_paths import private
 from pyswarm.model.strings import trimmed
 
@@ -100,7 +101,7 @@ class SocketStream:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             if hasattr(socket, "TCP_KEEPIDLE"):  # on Linux
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_S)
-        self._socket = sock
+        self._socket = fork.close_on_fork(sock)
         self._poll = select.poll()
         self._poll.register(sock, 0)
 
@@ -162,7 +163,7 @@ async def listening(addresses: Sequence[Address]) -> AsyncIterator[list[socket.s
             stack.callback(_close, sock, address.path)
             if address.path:
                 stack.enter_context(private(address.path))
-            sockets.append(sock)
+            sockets.append(fork.close_on_fork(sock))
         yield sockets
 
 
@@ -186,14 +187,12 @@ def _open_unix(path: str) -> socket.socket:
     """Create a private unix socket, in place of one that does not answer."""
     _remove_stale(path)
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    before = os.umask(0o777 & ~SOCKET_MODE)
     try:
         sock.bind(path)
+        os.chmod(path, SOCKET_MODE)  # nobody can connect before `listen`
     except OSError:
         sock.close()
         raise
-    finally:
-        os.umask(before)
     sock.listen(BACKLOG)
     sock.setblocking(False)
     return sock

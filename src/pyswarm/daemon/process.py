@@ -1,7 +1,7 @@
 """``pyswarm daemon``: a host, its control socket and the Engine API, until a signal ends them.
 
-SIGTERM or SIGINT ends the process cleanly: it takes no more requests, its node's tasks end within
-their grace periods, and its sockets are removed. A crash or ``kill -9`` does no harm: the next
+SIGTERM, SIGINT and SIGQUIT end the process cleanly: it takes no more requests, its node's tasks end
+within their grace periods, and its sockets are removed. After a crash or ``kill -9``, the next
 process continues from the state directory.
 """
 
@@ -23,6 +23,7 @@ from pyswarm.daemon.listener import parse_address
 from pyswarm.ioutil import private_paths
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.observe import log_event
+from pyswarm.storage.files import SystemFiles, replace_file
 
 CONTROL = "control.sock"
 """The control socket's default name, in the state directory."""
@@ -30,7 +31,10 @@ CONTROL = "control.sock"
 PAGE = "page-address"
 """The file in the state directory that holds the page's address, if that contains a token."""
 
-SIGNALS = (signal.SIGTERM, signal.SIGINT)
+SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
+IGNORED_SIGNALS = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+"""Operators and logrotate send these to reload a daemon or reopen its log; this one has neither a
+configuration file nor a log file."""
 
 
 @attrs.frozen(kw_only=True)
@@ -60,7 +64,12 @@ async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
         parse_address(address)
     control = config.control or config.host.state_dir / CONTROL
     name = config.host.name or socket.gethostname()
-    with trio.open_signal_receiver(*SIGNALS) as signals, plain_errors(), ExitStack() as startup:
+    with (
+        trio.open_signal_receiver(*SIGNALS, *IGNORED_SIGNALS) as signals,
+        plain_errors(),
+        ExitStack() as startup,
+    ):
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)  # the parent may have blocked them
         startup.enter_context(private_paths.expecting())
         async with (
             open_host(config.host) as host,
@@ -84,8 +93,11 @@ async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
             )
             notify("READY=1")
             async for number in signals:
-                log_event(name, "daemon.stops", "info", {"signal": signal.Signals(number).name})
-                break
+                fields = {"signal": signal.Signals(number).name}
+                if number in SIGNALS:
+                    log_event(name, "daemon.stops", "info", fields)
+                    break
+                log_event(name, "daemon.signal-ignored", "info", fields)
             notify("STOPPING=1")
             nursery.cancel_scope.cancel()
     log_event(name, "daemon.stopped", "info", {})
@@ -120,8 +132,7 @@ async def _serve_page(
         where = attrs.evolve(where, token=file.read_text().rstrip("/\n").rpartition("/")[2])
     async with served(lambda: make_cluster(host.member()), where) as page:
         if where.token:
-            file.touch(mode=0o600)
-            file.write_text(f"{page.url}\n")
+            replace_file(SystemFiles(), file, f"{page.url}\n".encode())
         task_status.started(f"see {file}" if where.token else page.url)
         await trio.sleep_forever()
 

@@ -22,6 +22,7 @@ from typing import Protocol, runtime_checkable
 import trio
 
 from pyswarm.errors import InvalidArgument
+from pyswarm.ioutil import fork
 from pyswarm.ioutil.channel import Channel
 from pyswarm.ioutil.loops import trio_loop
 from pyswarm.raft.wire import MESSAGE_BYTES_MAX
@@ -281,6 +282,8 @@ class TcpTransport:
             self._nursery = nursery
             try:
                 listeners = await trio.open_tcp_listeners(self._port, host=self._host)
+                for listener in listeners:
+                    fork.close_on_fork(listener.socket)
                 nursery.start_soon(trio.serve_listeners, serve, listeners)
                 task_status.started()
                 await trio.sleep_forever()

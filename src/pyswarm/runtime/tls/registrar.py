@@ -272,7 +272,7 @@ class Renewer:
                     await trio.sleep(FORCED_RENEWAL_DELAY_S)
                     await self.follow()
                 await self.renew()
-            except SwarmError as problem:
+            except (SwarmError, OSError) as problem:  # such as no free file descriptor
                 renewal.failed(clock.realtime(), forced=forced)
                 self._report({"error": str(problem), "failures": renewal.failures})
 
