@@ -30,6 +30,7 @@ from pyswarm.daemon.frames import (
 )
 from pyswarm.daemon.wire import Wire, peer_format
 from pyswarm.errors import InvalidArgument, PermissionDenied, Unavailable, decode_error
+from pyswarm.ioutil import fork
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.loops import trio_loop
 from pyswarm.model import Node
@@ -258,6 +259,7 @@ async def open_connection(
             f"no daemon listens at {path}: {problem.strerror or problem}",
             hint="`pyswarm daemon --state-dir DIR` listens at DIR/control.sock",
         ) from None
+    fork.close_on_fork(stream.socket)
     frames = Frames(stream, bytes_max=ANSWER_BYTES_MAX)
     connection = Connection(frames)
     connection.may_write = write
