@@ -139,11 +139,10 @@ class Disk:
 
     def _submit(self, ready: Ready, done: Done) -> None:
         batch = Batch(ready.hard_state, ready.entries, ready.snapshot)
-        # Messages to other nodes have not left yet: they must not wait until the loop itself has
-        # written to the disk.
         log = self._new_log()
         told = done if self._log_is_noted else partial(self._written_first, log, done)
-        log.submit(batch, told, prompt=not ready.messages)
+        # The Ready's messages have left, so the followers work while the loop writes.
+        log.submit(batch, told, prompt=True)
 
     def _written_first(self, log: LogStorage, done: Done, error: BaseException | None) -> None:
         if error is None and self._log is log and not self._log_is_noted:

@@ -20,7 +20,7 @@ DATA_BYTES_LIMIT = 512_000
 engines accept configs of 1000 KiB). Each payload is copied to the log, to every snapshot, and to
 each node with a task that refers to it."""
 NAME_CHARACTERS_MAX = 64
-_NAME = re.compile(r"[a-zA-Z0-9]+(?:[a-zA-Z0-9-_.]*[a-zA-Z0-9])?\Z")
+_NAME = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9-_.]*[a-zA-Z0-9])?\Z")
 _VERSION = re.compile(r"(?P<base>.+)_v(?P<number>[1-9][0-9]*)")
 
 

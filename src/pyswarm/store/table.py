@@ -5,6 +5,7 @@ Rows are in order of creation, which is the same on every manager and kept by sn
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -19,7 +20,9 @@ class Table:
 
     def __init__(self, kind: str) -> None:
         self.kind: str = kind
-        self.rows: dict[str, Any] = {}
+        # Request records expire from the front. A plain dict would then scan all the gaps that they
+        # leave, in every turn, to find its first row.
+        self.rows: dict[str, Any] = OrderedDict() if kind == "request" else {}
         self._indexes = standing_indexes(kind)
         self._active = tuple(self._indexes.values())
         self._prefixes: PrefixIndex | None = None
