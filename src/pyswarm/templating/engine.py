@@ -3,7 +3,8 @@
 Templates are untrusted, and are expanded in processes that may hold secrets. So a template only
 sees the data that it is given, its output is limited to :data:`OUTPUT_MAX` characters, and its work
 to :data:`STEPS_MAX` steps (a look-up, a call, a printed value or a loop iteration) and
-:data:`WORK_MAX` intermediate characters. jinja2 is loaded with the first text that contains ``{{``.
+:data:`WORK_MAX` intermediate characters. The parser and jinja2 are loaded for the first string that
+contains ``{{``.
 """
 
 from __future__ import annotations
@@ -18,8 +19,6 @@ from pyswarm.templating.errors import TemplateError, place
 from pyswarm.templating.formats import OUTPUT_MAX
 from pyswarm.templating.functions import BUILTINS, LAZY, MANY, text_of
 from pyswarm.templating.lexer import Lexer
-from pyswarm.templating.parser import Parser
-from pyswarm.templating.translate import Translator
 from pyswarm.templating.values import Failure, field_of, show
 
 if TYPE_CHECKING:
@@ -67,6 +66,9 @@ def check(text: str, *, functions: Sequence[str] = ()) -> None:
 
 
 def _read(text: str, extra: tuple[str, ...] = ()) -> Program:
+    from pyswarm.templating.parser import Parser
+    from pyswarm.templating.translate import Translator
+
     try:
         tree = Parser(text, NAME, (*BUILTINS, *LAZY, *extra)).parse()
         translator = Translator(Lexer(text, NAME))
