@@ -22,13 +22,14 @@ from collections.abc import Iterator
 from itertools import count
 from pathlib import Path
 from time import monotonic, process_time
+from typing import Any
 
 import harness
 import trio
 from harness import Row, row
 from harness.processes import Child, answer, free_ports, memory_bytes
 
-from pyswarm import CallableExecutor, Cluster, TaskContext
+from pyswarm import CallableExecutor, Cluster, Converged, TaskContext
 
 MANAGER, WORKER = "127.0.4.1", "127.0.4.2"
 TIMEOUT_S = 120.0
@@ -42,18 +43,23 @@ async def finish(task: TaskContext) -> None:
     await trio.lowlevel.checkpoint()
 
 
+async def converge(service: Any) -> None:
+    outcome = await service.wait_converged(timeout=TIMEOUT_S)
+    assert isinstance(outcome, Converged), outcome
+
+
 async def cycle(cluster: Cluster, name: str, port: int) -> None:
     network = await cluster.networks.create(name)
     secret = await cluster.secrets.create(name, os.urandom(4096))
     config = await cluster.configs.create(name, os.urandom(4096))
     uses = {"networks": [name], "secrets": [name], "configs": [name], "ports": [f"{port}:80"]}
     web = await cluster.services.create(name, image="idle", replicas=2, update_monitor=0.01, **uses)
-    await web.wait_converged(timeout=TIMEOUT_S)
+    await converge(web)
     await web.scale(3)
     await web.update(env_add={"VERSION": name})
-    await web.wait_converged(timeout=TIMEOUT_S)
+    await converge(web)
     job = await cluster.services.create(f"{name}-job", image="finish", mode="replicated-job")
-    await job.wait_converged(timeout=TIMEOUT_S)
+    await converge(job)
     for one in (job, web, secret, config):
         await one.remove()
     with trio.fail_after(TIMEOUT_S):
@@ -96,7 +102,7 @@ async def churn(state_dir: str, period: float, every_s: float) -> None:
                 await trio.sleep_until(next_cycle)
 
 
-def measure(minutes: float = 60.0, period: float = 2.0, samples: int = 30) -> Iterator[Row]:
+def measure(minutes: float = 60.0, period: float = 3.0, samples: int = 30) -> Iterator[Row]:
     every, memory = minutes / samples, []
     workload = f"one cycle every {period:g} s"
     with (

@@ -8,7 +8,8 @@ The value is the CPU time of the whole process for one more object, until the sw
 and is quiet again. ``ratio`` compares it with the usual size; the target is at most 2. ``step_ms``
 is the longest step of the event loop while the swarm is filled and measured, and
 ``restart_step_ms`` the longest one while the manager restarts from its directory; the target for
-both is 100 ms. ``memory_mib`` is the resident memory of the process.
+both is 100 ms. They leave out garbage collections, of which ``gc_ms`` and ``restart_gc_ms`` are the
+longest; ``--tune-gc`` shortens those. ``memory_mib`` is the resident memory of the process.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from harness import Row, row
 from harness.pauses import Steps
 from harness.processes import in_new_process, memory_bytes, raise_open_files_limit
 
-from pyswarm import CallableExecutor, Cluster, ProcessExecutor, TaskContext
+from pyswarm import CallableExecutor, Cluster, Converged, ProcessExecutor, TaskContext
 
 MANAGER, WORKER = "127.0.3.1", "127.0.3.2"
 FIRST_PORT = 12_000
@@ -59,7 +60,8 @@ async def finish(task: TaskContext) -> None:
 
 async def run_service(cluster: Cluster, name: str, **options: Any) -> Any:
     service = await cluster.services.create(name, **{"image": "idle", **options})
-    await service.wait_converged(timeout=TIMEOUT_S)
+    outcome = await service.wait_converged(timeout=TIMEOUT_S)
+    assert isinstance(outcome, Converged), outcome
     return service
 
 
@@ -170,50 +172,58 @@ async def cost_of(operation: Operation, size: int) -> float:
     return median(costs)
 
 
-async def measure_size(name: str, size: int) -> dict[str, float]:
-    """Measure one subject at one size, in this process."""
+def node_options(name: str, tune_gc: bool) -> dict[str, Any]:
+    """Prepare this process for a node, and return the node's options."""
     raise_open_files_limit()
     logging.disable(logging.WARNING)
+    functions = {"idle": idle, "finish": finish}
+    executor = ProcessExecutor() if name == "log" else CallableExecutor(functions)
+    return {"executor": executor, "tune_gc": tune_gc}
 
-    def executor() -> Any:
-        functions = {"idle": idle, "finish": finish}
-        return ProcessExecutor() if name == "log" else CallableExecutor(functions)
 
-    with tempfile.TemporaryDirectory(prefix="pyswarm-growth-") as state_dir:
-        async with AsyncExitStack() as nodes:
-            manager = Cluster.init(
-                state_dir=state_dir,
-                listen_addr=f"{MANAGER}:0",
-                executor=executor(),
-                subnet_size=20,  # the ingress network needs two addresses for each published port
-            )
-            cluster = await nodes.enter_async_context(manager)
-            addr, token = cluster.addr, await cluster.join_token("worker")
-            await nodes.enter_async_context(
-                Cluster.join(addr, token, listen_addr=f"{WORKER}:0", executor=executor())
-            )
-            with Steps() as running:
+async def grow(name: str, size: int, state_dir: str, tune_gc: bool) -> dict[str, float]:
+    """Fill a new swarm, and measure one more object."""
+    async with Cluster.init(
+        state_dir=state_dir,
+        listen_addr=f"{MANAGER}:0",
+        subnet_size=20,  # the ingress network needs two addresses for each published port
+        **node_options(name, tune_gc),
+    ) as cluster:
+        token, options = await cluster.join_token("worker"), node_options(name, False)
+        async with Cluster.join(cluster.addr, token, listen_addr=f"{WORKER}:0", **options):
+            with Steps() as steps:
                 cost = await cost_of(await SUBJECTS[name].fill(cluster, size), size)
-            memory = memory_bytes()
-        del cluster, manager
-        with Steps() as restart:
-            async with Cluster.open(state_dir, listen_addr=addr, executor=executor()) as cluster:
-                await cluster.wait_ready(timeout=TIMEOUT_S)
-                await wait_quiet()
-                restart_s = restart.longest_s
+            return {
+                "cpu_ms": cost * 1e3,
+                "memory_mib": memory_bytes() / 2**20,
+                "step_ms": steps.longest_s * 1e3,
+                "gc_ms": steps.collections.longest_s * 1e3,
+            }
+
+
+async def restart(name: str, state_dir: str, tune_gc: bool) -> dict[str, float]:
+    """Restart the manager, until it has nothing left to do."""
+    opening = Cluster.open(state_dir, **node_options(name, tune_gc))
+    async with AsyncExitStack() as running:
+        with Steps() as steps:
+            cluster = await running.enter_async_context(opening)
+            await cluster.wait_ready(timeout=TIMEOUT_S)
+            await wait_quiet()
     return {
-        "cpu_ms": cost * 1e3,
-        "memory_mib": memory / 2**20,
-        "step_ms": running.longest_s * 1e3,
-        "restart_step_ms": restart_s * 1e3,
+        "restart_step_ms": steps.longest_s * 1e3,
+        "restart_gc_ms": steps.collections.longest_s * 1e3,
     }
 
 
-def measure(subjects: tuple[str, ...] = tuple(SUBJECTS), factor: int = 10) -> Iterator[Row]:
+def measure(
+    subjects: tuple[str, ...] = tuple(SUBJECTS), factor: int = 10, tune_gc: bool = False
+) -> Iterator[Row]:
     for name in subjects:
         subject, costs = SUBJECTS[name], []
         for size in (subject.usual, factor * subject.usual):
-            found = in_new_process(measure_size, name, size)
+            with tempfile.TemporaryDirectory(prefix="pyswarm-growth-") as state_dir:
+                found = in_new_process(grow, name, size, state_dir, tune_gc)
+                found |= in_new_process(restart, name, state_dir, tune_gc)
             costs.append(found.pop("cpu_ms"))
             ratio = costs[-1] / costs[0]
             yield row(f"{name}: {size:,}", costs[-1], "ms", subject.operation, ratio=ratio, **found)

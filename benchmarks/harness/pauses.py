@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import gc
-from time import perf_counter, thread_time
+from time import thread_time
 from typing import Self
 
 import trio
 
 
 class Collections:
-    """Records the garbage collections of a ``with`` block."""
+    """Records the CPU time of the garbage collections in a ``with`` block."""
 
     def __init__(self) -> None:
         self.full = 0
@@ -26,35 +26,40 @@ class Collections:
     def _note(self, phase: str, info: dict[str, int]) -> None:
         if phase == "start":
             self.full += info["generation"] == 2
-            self._began = perf_counter()
+            self._began = thread_time()
         else:
-            took = perf_counter() - self._began
+            took = thread_time() - self._began
             self.total_s += took
             self.longest_s = max(self.longest_s, took)
 
 
 class Steps(trio.abc.Instrument):
-    """Records the longest step of any trio task in a ``with`` block, garbage collections included.
+    """Records the longest step of any trio task in a ``with`` block.
 
     A step is measured in CPU time of the loop's thread, so other programs do not lengthen it.
+    Garbage collections are left out of it, and recorded in ``collections``.
     """
 
     def __init__(self) -> None:
         self.longest_s = 0.0
-        self.task = ""
-        self._began = thread_time()
+        self.collections = Collections()
+        self._began = self._now()
 
     def __enter__(self) -> Self:
+        self.collections.__enter__()
         trio.lowlevel.add_instrument(self)
         return self
 
     def __exit__(self, *_: object) -> None:
         self.after_task_step(trio.lowlevel.current_task())
         trio.lowlevel.remove_instrument(self)
+        self.collections.__exit__()
+
+    def _now(self) -> float:
+        return thread_time() - self.collections.total_s
 
     def before_task_step(self, task: trio.lowlevel.Task) -> None:
-        self._began = thread_time()
+        self._began = self._now()
 
     def after_task_step(self, task: trio.lowlevel.Task) -> None:
-        if (took := thread_time() - self._began) > self.longest_s:
-            self.longest_s, self.task = took, task.name
+        self.longest_s = max(self.longest_s, self._now() - self._began)
