@@ -8,6 +8,7 @@ one version of the whole store.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Protocol, TypeVar, runtime_checkable
 
 import trio
@@ -156,16 +157,13 @@ class Member:
     async def request(self, body: Any, *, timeout: float | None = None) -> Any:
         """Send a request to the leader. Raises the leader's typed error."""
         limit = REQUEST_TIMEOUT_S if timeout is None else timeout
-
-        async def send() -> Any:
-            return await self.loop.run(self._request, body, limit)
-
+        send = partial(self.loop.run, self._request, body, limit)
         return await (
             traces.request(self.loop, self.node, body, send) if traces.is_traced() else send()
         )
 
-    async def _request(self, body: Any, timeout_s: float) -> Any:
-        return await self.node.request(body, timeout_s=timeout_s)
+    def _request(self, body: Any, timeout_s: float) -> Awaitable[Any]:
+        return self.node.request(body, timeout_s=timeout_s)
 
     async def call(self, body: Any) -> Any:
         """Send the machine a call that is not a request, such as ``Leave``."""
@@ -175,8 +173,9 @@ class Member:
         """Seal a payload before it enters a request. Waits until the node knows the swarm's key."""
 
         async def seal() -> Sealed:
-            while not (await self.node.barrier()).has_swarm:  # it is being founded
-                await self.node.wait_changed()
+            # Sealing keys are never removed, so even a stale store has a valid one.
+            while not (self.node.store.has_swarm or (await self.node.barrier()).has_swarm):
+                await self.node.wait_changed()  # the swarm is being founded
             return self.node.seal(data)
 
         return await self.loop.run(seal)
