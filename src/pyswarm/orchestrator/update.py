@@ -243,8 +243,14 @@ def _may_count(reader: Reader, task: Task, service: Service) -> bool:
 
 
 def _is_no_update(old: Service, new: Service) -> bool:
-    """Return whether updates ignore this change of a service, such as one of its endpoint."""
-    return old.spec is new.spec and old.update_status is new.update_status
+    """Return whether updates ignore this change of a service, such as one of its endpoint or of
+    its number of replicas."""
+    if old.update_status is not new.update_status:
+        return False
+    if old.spec is new.spec:
+        return True
+    is_same = (old.spec.task, old.spec.endpoint) == (new.spec.task, new.spec.endpoint)
+    return is_same and new.update_status is None
 
 
 def _is_same_update(old: Service, new: Service) -> bool:
