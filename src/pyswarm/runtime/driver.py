@@ -61,6 +61,7 @@ class Driver:
         """Ends the driver's sleep at ``_timer_at``: at the next deadline, or before it."""
         self._timer_at = inf
         self._is_acting = False
+        self._is_postponed = False
         self._problem: BaseException | None = None
         """The machine's exception from a step in :meth:`act`."""
         self._thread: int | None = None
@@ -136,7 +137,8 @@ class Driver:
                     self._breathe()
 
     def _breathe(self) -> None:
-        """Handle a batch of inputs, then a deadline that is due."""
+        """Handle a batch of inputs, then a deadline that is due. After a long batch, the deadline
+        waits for the next call, but never twice in a row."""
         until = self._clock.monotonic() + BREATH_S
         for _ in range(INPUTS_PER_BREATH):
             if not self._inbox or self._stopped or self._clock.monotonic() > until:
@@ -144,8 +146,10 @@ class Driver:
             self._step(self._gather(self._inbox))
         self._at = self._machine.wake_at()
         if self._at is not None and self._at <= self._clock.monotonic() and not self._stopped:
-            self._step(self._wake())
-            self._at = self._machine.wake_at()
+            self._is_postponed = not self._is_postponed and self._clock.monotonic() > until
+            if not self._is_postponed:
+                self._step(self._wake())
+                self._at = self._machine.wake_at()
         self._wakeup.is_pending = bool(self._inbox)
 
     def _step(self, input: Any) -> None:
