@@ -1,9 +1,9 @@
-"""A swarm whose tasks are containers of Docker or Podman.
+"""Run a swarm whose tasks are Docker or Podman containers.
 
     python examples/containers.py [ENGINE] [IMAGE]
 
-ENGINE is an address such as unix:///run/podman/podman.sock; without it, the engine that the docker
-CLI would use. IMAGE needs a shell. Nothing is left in the end.
+ENGINE is an address such as unix:///run/podman/podman.sock; the default is the engine that the
+docker CLI uses. IMAGE must contain a shell. The containers are removed at the end.
 """
 
 from __future__ import annotations

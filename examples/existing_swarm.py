@@ -1,9 +1,9 @@
-"""Ask a Docker swarm that you already have: what is wrong, and which node could it lose?
+"""Inspect an existing Docker swarm: report its problems, and which nodes it could afford to lose.
 
     python examples/existing_swarm.py [ADDRESS]
 
-ADDRESS is what ``Cluster.connect`` takes; by default the engine that the docker CLI uses, which
-must be a manager's. Nothing is changed.
+ADDRESS is passed to ``Cluster.connect``; the default is the engine that the docker CLI uses. The
+engine must be a manager. The swarm is not modified.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""A farm for jobs, as a CI server needs one: commands with their logs and exit codes.
+"""Run commands as jobs, as a CI server does, and report their logs and exit codes.
 
     python examples/job_farm.py "echo hello" "sh -c 'echo oops; exit 3'"
 
-The jobs run side by side on a swarm in this process. More machines take part when they join it
-(see docs/networks.md); nothing changes here. Exits with 1 if a job failed.
+The jobs run concurrently on a swarm in this process. The same code uses more machines if they join
+the swarm (see docs/networks.md). The program exits with 1 if a job failed.
 """
 
 from __future__ import annotations

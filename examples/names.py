@@ -1,6 +1,6 @@
-"""Two services on a network: ``web`` finds ``db`` by its name, and so does this program.
+"""Service discovery: the service ``web`` and this program both find ``db`` by its name.
 
-``python examples/names.py`` prints what both heard. No privileges are needed.
+``python examples/names.py`` prints the responses that they get. It does not need root.
 """
 
 import sys

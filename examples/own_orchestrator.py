@@ -1,10 +1,10 @@
-"""An orchestrator of one's own, from pyswarm's parts: the scheduler places, executors run.
+"""A custom orchestrator, built from pyswarm's scheduler and executors.
 
     python examples/own_orchestrator.py
 
-It keeps services running on three "nodes", which are executors in this process. There is no log,
-no leader and no agent: whoever needs those takes `Cluster`. It has one rule of its own: a node that
-has just ended a task gets no new one for a while.
+It keeps services running on three "nodes", which are executors in this process. It has no log,
+leader or agent; use `Cluster` if you need those. It adds one custom rule: a node on which a task
+has just ended gets no new task for a while.
 """
 
 from __future__ import annotations

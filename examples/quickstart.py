@@ -1,6 +1,6 @@
-"""A swarm of 3 managers and 2 workers in this process, through its paces, in under a minute.
+"""Run a swarm of 3 managers and 2 workers in this process and inject failures, in under a minute.
 
-The story itself is in ``pyswarm.cli.demo``, which ``pyswarm demo`` runs as well.
+The steps are in ``pyswarm.cli.demo``, which is also available as ``pyswarm demo``.
 """
 
 from pyswarm.cli.demo import run

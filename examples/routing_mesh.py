@@ -35,7 +35,7 @@ http.server.ThreadingHTTPServer(("", port), Hello).serve_forever()
 
 
 def options(host: str) -> dict[str, object]:
-    """A node at ``host`` that knows one image."""
+    """Return the options of a node at ``host`` that knows one image."""
     web = Image(entrypoint=(sys.executable, "-c", WEB))
     return {
         "network": TlsNetwork(),
@@ -46,7 +46,7 @@ def options(host: str) -> dict[str, object]:
 
 
 async def main(port: int, *, keep: bool) -> None:
-    """Found the swarm, let the others join, publish the service, ask every node."""
+    """Create the swarm, join the other nodes, publish the service and query every node."""
     async with Cluster.init(**options(NODES[0])) as cluster, AsyncExitStack() as others:
         token = await cluster.join_token("worker")
         for host in NODES[1:]:
@@ -64,7 +64,7 @@ async def main(port: int, *, keep: bool) -> None:
 
 
 def ask(host: str, port: int) -> str:
-    """What a web browser would show."""
+    """Return the body of the web server's response."""
     with urlopen(f"http://{host}:{port}/", timeout=30) as answer:
         return answer.read().decode()
 

@@ -1,6 +1,6 @@
-"""A compose file, deployed, changed, taken back and removed: in this process, without Docker.
+"""Deploy, change, roll back and remove a stack in this process, without Docker.
 
-The tasks are processes of this machine; ``IMAGES`` says what the file's images run here.
+The tasks are local processes, and ``IMAGES`` maps the compose file's images to commands.
 """
 
 import sys

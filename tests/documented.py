@@ -58,13 +58,24 @@ class Program(NamedTuple):
 def programs() -> list[Program]:
     """Today's, and of the released ones those that have changed since."""
     found = list(_programs(ROOT))
-    known = {one.text for one in found}
+    known = {_essence(one.text) for one in found}
     for commit in RELEASED:
         for one in _programs(commit):
-            if one.text not in known:
-                known.add(one.text)
+            if _essence(one.text) not in known:
+                known.add(_essence(one.text))
                 found.append(Program(f"{commit.name}/{one.place}", one.text, is_released=True))
     return found
+
+
+def _essence(text: str) -> tuple[str, ...]:
+    """The code and the comments that ``run`` checks. Rewording any other comment is no change."""
+    comments = [line.partition("  # ")[2].strip() for line in text.splitlines()]
+    checked = [one for one in comments if _is_value(one) or _error_in(one)]
+    return ast.dump(ast.parse(text)), *checked
+
+
+def _error_in(comment: str) -> Any:
+    return getattr(pyswarm.errors, comment.partition(":")[0], None)
 
 
 def _programs(root: Path) -> Iterator[Program]:
@@ -134,7 +145,7 @@ def _step_by_step(text: str, place: str, out: StringIO) -> None:
     lines = text.splitlines()
     for node in ast.parse(text).body:
         comment = lines[node.end_lineno - 1].partition("  # ")[2].strip()
-        error = getattr(pyswarm.errors, comment.partition(":")[0], None)
+        error = _error_in(comment)
         before = len(out.getvalue())
         value = None
         try:
