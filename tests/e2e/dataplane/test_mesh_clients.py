@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import resource
 import socket
 import struct
@@ -16,7 +17,7 @@ import trio
 
 from pyswarm import Cluster, TlsNetwork
 from pyswarm.agent import TaskContext
-from pyswarm.dataplane.mesh import loop, relay, tcp_proxy, tunnels
+from pyswarm.dataplane.mesh import loop, mesh, relay, tcp_proxy, tunnels
 from pyswarm.executors import CallableExecutor, ProcessExecutor
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
 from pyswarm.testing.executors import Bench, ShellBehaviours
@@ -201,3 +202,18 @@ async def test_a_silent_crowd_makes_room_for_others(monkeypatch: pytest.MonkeyPa
         with connected(at, 40):
             monkeypatch.setattr(relay, "CROWDED_IDLE_S", 0.0)
             await until(lambda: answers(at))
+
+
+async def test_the_mesh_starts_once_descriptors_are_free(monkeypatch: pytest.MonkeyPatch) -> None:
+    refusals, create = [OSError(errno.EMFILE, "Too many open files")] * 2, mesh.PollLoop
+
+    def scarce(*args):
+        if refusals:
+            raise refusals.pop()
+        return create(*args)
+
+    monkeypatch.setattr(mesh, "PollLoop", scarce)
+    monkeypatch.setattr(mesh, "START_RETRY_S", 0.01)
+    async with served() as at:
+        await until(lambda: answers(at))
+    assert not refusals

@@ -15,7 +15,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from itertools import count
 from typing import Any
 
@@ -58,18 +58,23 @@ class PollLoop:
         # A shared buffer, which a handler may use until it returns.
         self.window: memoryview = self._buffer
         self.plain: memoryview = memoryview(bytearray(PLAIN_BYTES))  # the same for decrypted data
-        self.pipe: Pipe | None = Pipe.open(READ_BYTES)
         self._waiting = 0
         self._handlers: dict[int, Handler] = {}
         self._inbox: deque[Callable[[], None]] = deque()
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
         self._tie = count()
         self._last: list[Callable[[], None]] = []
-        self._files_max = _share(raise_limit())
         self._ends = False
-        self._poll: Any = select.epoll() if hasattr(select, "epoll") else select.poll()
         self._unit = 1.0 if hasattr(select, "epoll") else 1000.0
-        self._read_fd, self._write_fd = os.pipe()
+        with ExitStack() as undo:  # the process may have no free descriptors
+            self._files_max = _share(raise_limit())
+            undo.callback(release_limit)
+            self._read_fd, self._write_fd = os.pipe()
+            undo.callback(os.close, self._read_fd)
+            undo.callback(os.close, self._write_fd)
+            self._poll: Any = select.epoll() if hasattr(select, "epoll") else select.poll()
+            self.pipe: Pipe | None = Pipe.open(READ_BYTES)
+            undo.pop_all()
         os.set_blocking(self._read_fd, False)
         os.set_blocking(self._write_fd, False)
         self.watch(self._read_fd, IN, self._take_in)

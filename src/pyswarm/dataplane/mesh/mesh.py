@@ -47,6 +47,7 @@ logger: logging.Logger = logging.getLogger("pyswarm.mesh")
 
 Observe = Callable[[str, str, dict[str, Any]], None]  # ``observe(event, level, fields)``
 
+START_RETRY_S = 1.0  # between attempts to start the loop without free file descriptors
 DIALS_MAX = 8  # tunnels that a node opens at once
 QUIET_S = 300.0  # the pause before the same port is reported again
 
@@ -107,6 +108,8 @@ class Mesh:
         """Callbacks that wait for a task's address; used only in the loop's thread."""
         self._tunnels: Tunnels | None = None
         self._loop: PollLoop | None = None
+        self._deferred: list[tuple[Callable[..., None], tuple[Any, ...]]] = []
+        """Calls that wait until the loop can be started."""
         self._dials = trio.CapacityLimiter(DIALS_MAX)
         self._executor: object = None
         self._nursery: trio.Nursery | None = None
@@ -245,13 +248,30 @@ class Mesh:
 
     def _tell(self, function: Callable[..., None], *args: Any) -> None:
         """Call a function in the loop's thread, which the first call starts."""
-        if self._loop is None:
-            if self._token is None:
-                return
-            self._loop = PollLoop("pyswarm mesh", self._networks.open_socket)
-            self._tunnels = Tunnels(self._loop, self)
-            self._loop.start()
-        self._loop.post(function, *args)
+        if self._loop is not None:
+            self._loop.post(function, *args)
+        elif self._nursery is not None:
+            self._deferred.append((function, args))
+            if len(self._deferred) == 1 and not self._start_loop():
+                self._nursery.start_soon(self._start_loop_later)
+
+    def _start_loop(self) -> bool:
+        """Start the loop with the deferred calls; return False if no file descriptor is free."""
+        try:
+            loop = self._loop = PollLoop("pyswarm mesh", self._networks.open_socket)
+        except OSError:
+            return False
+        self._tunnels = Tunnels(loop, self)
+        loop.start()
+        for function, args in self._deferred:
+            loop.post(function, *args)
+        self._deferred.clear()
+        return True
+
+    async def _start_loop_later(self) -> None:
+        logger.warning("The routing mesh cannot start until file descriptors are free.")
+        while self._nursery is not None and not self._start_loop():  # noqa: ASYNC110 - no event
+            await trio.sleep(START_RETRY_S)
 
     def _use(self, port: Port, forward: Forward, expects_task: bool) -> None:
         gate = self._gates.get(port)
