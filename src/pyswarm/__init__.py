@@ -2,7 +2,8 @@
 
 This module lists the public names and the module of each. Nothing is imported before it is used
 (PEP 562), so ``import pyswarm`` is quick, and a program loads only the parts that it uses. To add a
-name, put it into the table and into the imports that type checkers read.
+name, put it into the table and into the imports that type checkers read. A class that no other
+public package exports also gets ``@exported_by("pyswarm")``.
 """
 
 from __future__ import annotations
@@ -12,26 +13,23 @@ from typing import TYPE_CHECKING
 from pyswarm import moved
 
 if TYPE_CHECKING:
-    from pyswarm.agent import TaskContext as TaskContext
     from pyswarm.cluster import (
-        AddService as AddService,
-        Blocked as Blocked,
-        ChangeService as ChangeService,
         Cluster as Cluster,
-        Converged as Converged,
         Daemon as Daemon,
-        Drain as Drain,
-        Event as Event,
-        Failed as Failed,
-        Lose as Lose,
-        Rebalance as Rebalance,
-        Remove as Remove,
-        Scale as Scale,
-        Status as Status,
-        WhatIf as WhatIf,
         by_cpu as by_cpu,
         run_in_asyncio as run_in_asyncio,
     )
+    from pyswarm.docker.api.host_operations import (
+        HostState as HostState,
+        HostStatus as HostStatus,
+        RemoteManager as RemoteManager,
+    )
+    from pyswarm.docker.registry.client import RegistryClient as RegistryClient
+    from pyswarm.docker.registry.resolver import (
+        ImageResolver as ImageResolver,
+        ResolvedImage as ResolvedImage,
+    )
+    from pyswarm.durations import Histogram as Histogram
     from pyswarm.errors import (
         AlreadyExists as AlreadyExists,
         Cancelled as Cancelled,
@@ -42,6 +40,7 @@ if TYPE_CHECKING:
         InvalidArgument as InvalidArgument,
         Locked as Locked,
         NotFound as NotFound,
+        NotStarted as NotStarted,
         OutOfSequence as OutOfSequence,
         PermissionDenied as PermissionDenied,
         ResourceExhausted as ResourceExhausted,
@@ -49,12 +48,19 @@ if TYPE_CHECKING:
         Unauthenticated as Unauthenticated,
         Unavailable as Unavailable,
         Unimplemented as Unimplemented,
+        UnknownKeyword as UnknownKeyword,
     )
     from pyswarm.executors import (
         CallableExecutor as CallableExecutor,
+        Executor as Executor,
         ProcessExecutor as ProcessExecutor,
+        TaskContext as TaskContext,
     )
     from pyswarm.executors.container import ContainerExecutor as ContainerExecutor
+    from pyswarm.invariants.state import Violation as Violation
+    from pyswarm.ioutil.observe import JsonFormatter as JsonFormatter, Observer as Observer
+    from pyswarm.ioutil.startable import Startable as Startable
+    from pyswarm.machine import Reason as Reason
     from pyswarm.model import (
         Availability as Availability,
         Config as Config,
@@ -90,6 +96,8 @@ if TYPE_CHECKING:
         SecretReference as SecretReference,
         SecretSpec as SecretSpec,
         Service as Service,
+        ServiceChanges as ServiceChanges,
+        ServiceOptions as ServiceOptions,
         ServiceSpec as ServiceSpec,
         Swarm as Swarm,
         SwarmSpec as SwarmSpec,
@@ -101,42 +109,159 @@ if TYPE_CHECKING:
         UpdateState as UpdateState,
         service_spec as service_spec,
     )
+    from pyswarm.model.differences import Difference as Difference
+    from pyswarm.node.convergence import (
+        Blocked as Blocked,
+        Converged as Converged,
+        Failed as Failed,
+        Outcome as Outcome,
+        Progress as Progress,
+    )
+    from pyswarm.node.inputs import SessionBroken as SessionBroken
+    from pyswarm.node.stack_diff import StackChange as StackChange, StackDiff as StackDiff
+    from pyswarm.node.stacks import DeployedStack as DeployedStack
+    from pyswarm.node.whatif import (
+        AddService as AddService,
+        ChangeService as ChangeService,
+        Drain as Drain,
+        Lose as Lose,
+        Rebalance as Rebalance,
+        Remove as Remove,
+        Scale as Scale,
+        WhatIf as WhatIf,
+    )
+    from pyswarm.orchestrator.autoscale import Load as Load
     from pyswarm.raft import RaftConfig as RaftConfig
-    from pyswarm.runtime import MemoryNetwork as MemoryNetwork, TlsNetwork as TlsNetwork
+    from pyswarm.raftnode.statemachine import StateMachine as StateMachine
+    from pyswarm.runtime.backup import Backup as Backup
+    from pyswarm.runtime.network import (
+        MemoryNetwork as MemoryNetwork,
+        Transport as Transport,
+        TransportEndpoint as TransportEndpoint,
+    )
+    from pyswarm.runtime.node_options import JoinOptions as JoinOptions, NodeOptions as NodeOptions
+    from pyswarm.runtime.secret_drivers import DriverRequest as DriverRequest
+    from pyswarm.runtime.tls.external import SigningRequest as SigningRequest
+    from pyswarm.runtime.tls.network import TlsNetwork as TlsNetwork
+    from pyswarm.runtime.usage import TaskUsage as TaskUsage
     from pyswarm.scheduler import (
         BinPack as BinPack,
+        Explanation as Explanation,
         Filter as Filter,
         Plan as Plan,
         Spread as Spread,
         Strategy as Strategy,
         plan as plan,
     )
+    from pyswarm.sdk.authority import Rotation as Rotation, RotationProgress as RotationProgress
+    from pyswarm.sdk.convergence import Chained as Chained
+    from pyswarm.sdk.dashboard import Page as Page
+    from pyswarm.sdk.events import Event as Event, Position as Position
+    from pyswarm.sdk.handles import Collection as Collection, Handle as Handle
+    from pyswarm.sdk.logs import LogOptions as LogOptions, TaskLine as TaskLine
+    from pyswarm.sdk.networks import NetworkHandle as NetworkHandle, Networks as Networks
+    from pyswarm.sdk.nodes import NodeHandle as NodeHandle, Nodes as Nodes
+    from pyswarm.sdk.options import (
+        ListFilters as ListFilters,
+        NetworkFilters as NetworkFilters,
+        NetworkOptions as NetworkOptions,
+        NodeChanges as NodeChanges,
+        NodeFilters as NodeFilters,
+        ServiceFilters as ServiceFilters,
+        SwarmSettings as SwarmSettings,
+        TaskFilters as TaskFilters,
+    )
+    from pyswarm.sdk.payloads import (
+        ConfigHandle as ConfigHandle,
+        Configs as Configs,
+        SecretHandle as SecretHandle,
+        Secrets as Secrets,
+    )
+    from pyswarm.sdk.raft_status import Follower as Follower, LogStatus as LogStatus
+    from pyswarm.sdk.rebalancing import Rebalanced as Rebalanced
+    from pyswarm.sdk.resolution import Resolved as Resolved
+    from pyswarm.sdk.scaling import Autoscaler as Autoscaler
+    from pyswarm.sdk.services import ServiceHandle as ServiceHandle, Services as Services
+    from pyswarm.sdk.sources import PayloadReader as PayloadReader
+    from pyswarm.sdk.stacks import (
+        StackHandle as StackHandle,
+        StackOutcome as StackOutcome,
+        Stacks as Stacks,
+    )
+    from pyswarm.sdk.status import ManagerState as ManagerState, Status as Status
+    from pyswarm.sdk.streams import Stream as Stream
+    from pyswarm.sdk.tasks import TaskHandle as TaskHandle, Tasks as Tasks
+    from pyswarm.sdk.update_status import SlotStep as SlotStep, UpdateStep as UpdateStep
+    from pyswarm.store.change import Change as Change
     from pyswarm.testing import LocalSwarm as LocalSwarm
 
 _NAMES_BY_MODULE = {
+    "pyswarm.cluster": "Cluster Daemon by_cpu run_in_asyncio",
+    "pyswarm.docker.api.host_operations": "HostState HostStatus RemoteManager",
+    "pyswarm.docker.registry.client": "RegistryClient",
+    "pyswarm.docker.registry.resolver": "ImageResolver ResolvedImage",
+    "pyswarm.durations": "Histogram",
     "pyswarm.errors": """
-        AlreadyExists Cancelled Compacted DeadlineExceeded FailedPrecondition Internal Locked
-        InvalidArgument NotFound OutOfSequence PermissionDenied ResourceExhausted SwarmError
-        Unauthenticated Unavailable Unimplemented
+        AlreadyExists Cancelled Compacted DeadlineExceeded FailedPrecondition Internal
+        InvalidArgument Locked NotFound NotStarted OutOfSequence PermissionDenied ResourceExhausted
+        SwarmError Unauthenticated Unavailable Unimplemented UnknownKeyword
     """,
-    "pyswarm.model": """
-        Availability Config ConfigReference ConfigSpec ContainerSpec EndpointSpec
-        FailureAction Global GlobalJob Healthcheck Limits Mount MountType Network
-        NetworkAttachmentConfig NetworkSpec Node NodeSpec NodeState Placement PortConfig
-        Preference PublishMode Replicated ReplicatedJob ResourceRequirements Resources
-        RestartCondition RestartPolicy Role Secret SecretReference SecretSpec Service ServiceSpec
-        Swarm SwarmSpec Task TaskSpec TaskState UpdateConfig UpdateOrder UpdateState service_spec
-    """,
-    "pyswarm.scheduler": "BinPack Filter Plan Spread Strategy plan",
-    "pyswarm.runtime": "MemoryNetwork TlsNetwork",
+    "pyswarm.executors": "CallableExecutor Executor ProcessExecutor TaskContext",
     "pyswarm.executors.container": "ContainerExecutor",
-    "pyswarm.executors": "CallableExecutor ProcessExecutor",
-    "pyswarm.agent": "TaskContext",
-    "pyswarm.raft": "RaftConfig",
-    "pyswarm.cluster": """
-        AddService Blocked ChangeService Cluster Converged Daemon Drain Event Failed Lose
-        Rebalance Remove Scale Status WhatIf by_cpu run_in_asyncio
+    "pyswarm.invariants.state": "Violation",
+    "pyswarm.ioutil.observe": "JsonFormatter Observer",
+    "pyswarm.ioutil.startable": "Startable",
+    "pyswarm.machine": "Reason",
+    "pyswarm.model": """
+        Availability Config ConfigReference ConfigSpec ContainerSpec EndpointSpec FailureAction
+        Global GlobalJob Healthcheck Limits Mount MountType Network NetworkAttachmentConfig
+        NetworkSpec Node NodeSpec NodeState Placement PortConfig Preference PublishMode Replicated
+        ReplicatedJob ResourceRequirements Resources RestartCondition RestartPolicy Role Secret
+        SecretReference SecretSpec Service ServiceChanges ServiceOptions ServiceSpec Swarm SwarmSpec
+        Task TaskSpec TaskState UpdateConfig UpdateOrder UpdateState service_spec
     """,
+    "pyswarm.model.differences": "Difference",
+    "pyswarm.node.convergence": "Blocked Converged Failed Outcome Progress",
+    "pyswarm.node.inputs": "SessionBroken",
+    "pyswarm.node.stack_diff": "StackChange StackDiff",
+    "pyswarm.node.stacks": "DeployedStack",
+    "pyswarm.node.whatif": "AddService ChangeService Drain Lose Rebalance Remove Scale WhatIf",
+    "pyswarm.orchestrator.autoscale": "Load",
+    "pyswarm.raft": "RaftConfig",
+    "pyswarm.raftnode.statemachine": "StateMachine",
+    "pyswarm.runtime.backup": "Backup",
+    "pyswarm.runtime.network": "MemoryNetwork Transport TransportEndpoint",
+    "pyswarm.runtime.node_options": "JoinOptions NodeOptions",
+    "pyswarm.runtime.secret_drivers": "DriverRequest",
+    "pyswarm.runtime.tls.external": "SigningRequest",
+    "pyswarm.runtime.tls.network": "TlsNetwork",
+    "pyswarm.runtime.usage": "TaskUsage",
+    "pyswarm.scheduler": "BinPack Explanation Filter Plan Spread Strategy plan",
+    "pyswarm.sdk.authority": "Rotation RotationProgress",
+    "pyswarm.sdk.convergence": "Chained",
+    "pyswarm.sdk.dashboard": "Page",
+    "pyswarm.sdk.events": "Event Position",
+    "pyswarm.sdk.handles": "Collection Handle",
+    "pyswarm.sdk.logs": "LogOptions TaskLine",
+    "pyswarm.sdk.networks": "NetworkHandle Networks",
+    "pyswarm.sdk.nodes": "NodeHandle Nodes",
+    "pyswarm.sdk.options": """
+        ListFilters NetworkFilters NetworkOptions NodeChanges NodeFilters ServiceFilters
+        SwarmSettings TaskFilters
+    """,
+    "pyswarm.sdk.payloads": "ConfigHandle Configs SecretHandle Secrets",
+    "pyswarm.sdk.raft_status": "Follower LogStatus",
+    "pyswarm.sdk.rebalancing": "Rebalanced",
+    "pyswarm.sdk.resolution": "Resolved",
+    "pyswarm.sdk.scaling": "Autoscaler",
+    "pyswarm.sdk.services": "ServiceHandle Services",
+    "pyswarm.sdk.sources": "PayloadReader",
+    "pyswarm.sdk.stacks": "StackHandle StackOutcome Stacks",
+    "pyswarm.sdk.status": "ManagerState Status",
+    "pyswarm.sdk.streams": "Stream",
+    "pyswarm.sdk.tasks": "TaskHandle Tasks",
+    "pyswarm.sdk.update_status": "SlotStep UpdateStep",
+    "pyswarm.store.change": "Change",
     "pyswarm.testing": "LocalSwarm",
 }
 moved.install()

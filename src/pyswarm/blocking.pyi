@@ -14,6 +14,7 @@ from collections.abc import Collection as Collection_
 from collections.abc import Mapping
 from collections.abc import Sequence
 from os import PathLike
+from prometheus_client.registry import Collector
 from pyswarm.agent.executor import Executor
 from pyswarm.compose.stack import ExportedStack
 from pyswarm.docker.api.host_operations import HostStatus
@@ -23,27 +24,52 @@ from pyswarm.ioutil.observe import Observer
 from pyswarm.model.build import ServiceOptions
 from pyswarm.model.change import ServiceChanges
 from pyswarm.model.objects import Config
+from pyswarm.model.objects import Endpoint
+from pyswarm.model.objects import ManagerStatus
 from pyswarm.model.objects import Network as Network_
+from pyswarm.model.objects import NetworkAttachment
 from pyswarm.model.objects import Node
+from pyswarm.model.objects import NodeDescription
 from pyswarm.model.objects import Secret
 from pyswarm.model.objects import Service
 from pyswarm.model.objects import Swarm
 from pyswarm.model.objects import Task
+from pyswarm.model.objects import TaskStatus
+from pyswarm.model.progress import JobStatus
+from pyswarm.model.progress import UpdateStatus
+from pyswarm.model.resources import GenericResource
+from pyswarm.model.serializable import Json
+from pyswarm.model.specs import ConfigSpec
+from pyswarm.model.specs import IPAMConfig
+from pyswarm.model.specs import LogDriver
 from pyswarm.model.specs import NetworkSpec
+from pyswarm.model.specs import NodeSpec
+from pyswarm.model.specs import PortConfig
+from pyswarm.model.specs import SecretSpec
 from pyswarm.model.specs import ServiceSpec
 from pyswarm.model.specs import SwarmSpec
+from pyswarm.model.specs import TaskSpec
 from pyswarm.model.states import Availability
+from pyswarm.model.states import NodeState
 from pyswarm.model.states import Role
+from pyswarm.model.states import TaskOrigin
+from pyswarm.model.states import TaskState
 from pyswarm.model.states import UpdateOrder
+from pyswarm.model.trust import Certificate
+from pyswarm.node.convergence import Outcome
+from pyswarm.node.convergence import Progress
 from pyswarm.node.stack_diff import StackDiff
+from pyswarm.node.stacks import DeployedStack
 from pyswarm.node.whatif import Hypothesis
 from pyswarm.node.whatif import WhatIf
 from pyswarm.orchestrator.autoscale import Load
 from pyswarm.orchestrator.autoscale import Rule
 from pyswarm.raft.config import RaftConfig
 from pyswarm.runtime.backup import Backup
-from pyswarm.runtime.bootstrap import StateDir
 from pyswarm.runtime.network import Network
+from pyswarm.runtime.node_options import JoinOptions
+from pyswarm.runtime.node_options import NodeOptions
+from pyswarm.runtime.node_options import StateDir
 from pyswarm.runtime.secret_drivers import DriverFunction
 from pyswarm.runtime.usage import TaskUsage
 from pyswarm.scheduler.explain import Explanation
@@ -51,28 +77,36 @@ from pyswarm.scheduler.filters import Filter
 from pyswarm.scheduler.strategy import Strategy
 from pyswarm.sdk.authority import Pem
 from pyswarm.sdk.authority import RotationProgress
-from pyswarm.sdk.convergence import Outcome
-from pyswarm.sdk.convergence import Progress
+from pyswarm.sdk.dashboard import Page
 from pyswarm.sdk.deployment import Files
 from pyswarm.sdk.deployment import ResolveImage
 from pyswarm.sdk.events import After
 from pyswarm.sdk.events import Event
+from pyswarm.sdk.events import EventKind
 from pyswarm.sdk.handles import T
 from pyswarm.sdk.logs import LogOptions
 from pyswarm.sdk.logs import TaskLine
+from pyswarm.sdk.options import ListFilters
+from pyswarm.sdk.options import NetworkFilters
+from pyswarm.sdk.options import NetworkOptions
+from pyswarm.sdk.options import NodeChanges
+from pyswarm.sdk.options import NodeFilters
+from pyswarm.sdk.options import ServiceFilters
+from pyswarm.sdk.options import SwarmSettings
+from pyswarm.sdk.options import TaskFilters
 from pyswarm.sdk.rebalancing import Rebalanced
 from pyswarm.sdk.resolution import Resolved
 from pyswarm.sdk.sources import Source
 from pyswarm.sdk.stacks import StackOutcome
 from pyswarm.sdk.status import Status
 from pyswarm.sdk.update_status import UpdateStep
-from pyswarm.web.server import Page
 from typing import Any
 from typing import ClassVar
 from typing import Generic
 from typing import Self
 from typing import TypeVar
 from typing import Unpack
+from typing import overload
 
 from pyswarm.ioutil.loops import LoopThread
 from pyswarm.sdk.sync import Block as Block, Startable as Startable, Stream as Stream
@@ -193,25 +227,21 @@ class Cluster(Block[Cluster]):
     ) -> Self:
         """Found a swarm; this node is its first manager, and leads when the block begins.
 
-        ``state_dir`` None keeps everything in memory. ``network`` connects nodes of one process
-        (:class:`~pyswarm.runtime.MemoryNetwork`) or of many hosts
-        (:class:`~pyswarm.runtime.TlsNetwork`, which listens at ``listen_addr``, by default
-        0.0.0.0:2377: see docs/networks.md); None is a new one in memory, or a ``TlsNetwork`` if
-        there is a ``listen_addr``. ``executor`` None runs processes on Linux. ``advertise_addr`` is
-        the address at which other nodes find this one, None any free one; ``data_path_addr`` is the
-        one for the traffic of its networks, if it differs. With ``autolock``, the swarm's unlock
-        key seals this node's disk from the start. ``name`` and ``labels`` (``engine.labels.*``)
-        describe the node. ``own_thread`` runs it in a trio loop of its own. ``tune_gc``: see
-        docs/embedding.md. ``observer`` receives events and values, ``raft`` overrides timings.
-        ``strategy`` (an object, ``"spread"`` or ``"binpack"``) and ``filters`` place tasks while
-        this node leads: see docs/scheduler.md. ``root_cert`` and ``root_key``, PEM, are used as
-        certificate authority instead of a new one; without the key, the network's ``external_ca``
-        signs.
+        ``state_dir`` is the directory for the node's state; by default it is kept in memory.
+        Networks get subnets of ``subnet_size`` bits from ``default_addr_pools``. With ``autolock``,
+        the swarm's unlock key seals this node's disk from the start. ``root_cert`` and ``root_key``
+        (PEM) are used as the certificate authority instead of a new one; without the key, the
+        network's ``external_ca`` signs. :class:`NodeOptions` describes the other keywords.
 
         Raises ``InvalidArgument`` at once, ``FailedPrecondition`` if the directory holds a node.
         """
     @classmethod
-    def join(cls, remote_addrs: str | Sequence[str], token: str, **options: Any) -> Self:
+    def join(
+        cls,
+        remote_addrs: str | Sequence[str],
+        token: str,
+        **options: Unpack[JoinOptions],
+    ) -> Self:
         """Join the swarm whose managers listen at ``remote_addrs``; the token decides the role.
 
         Options as in :meth:`init`, without pools; ``network`` is needed. The block begins when the
@@ -225,7 +255,7 @@ class Cluster(Block[Cluster]):
         *,
         unlock_key: str | None = None,
         force_new_cluster: bool = False,
-        **options: Any,
+        **options: Unpack[NodeOptions],
     ) -> Self:
         """Restart the node whose state is in ``state_dir``; options as in :meth:`join`.
 
@@ -246,7 +276,7 @@ class Cluster(Block[Cluster]):
         subnet_size: int = 24,
         autolock: bool = False,
         unlock_key: str | None = None,
-        **options: Any,
+        **options: Unpack[NodeOptions],
     ) -> Self:
         """Restart the node of the directory, or found a swarm if it holds none."""
     @classmethod
@@ -328,11 +358,8 @@ class Cluster(Block[Cluster]):
         """
     def ca_rotation(self) -> RotationProgress:
         """Return the progress of the root's rotation; ``is_done`` is true if there is none."""
-    def update(self, **settings: Any) -> Swarm:
-        """Change settings: ``autolock``, ``labels``, ``task_history_retention_limit``,
-        ``heartbeat_period`` (seconds), ``default_log_driver``, ``node_cert_expiry`` (seconds),
-        ``snapshot_interval``, ``keep_old_snapshots``, ``log_entries_for_slow_followers``.
-        """
+    def update(self, **settings: Unpack[SwarmSettings]) -> Swarm:
+        """Change settings of the swarm (see :class:`SwarmSettings`), and return the new object."""
     def backup(self, path: str | PathLike[str], *, stale: bool = False) -> Backup:
         """Write a backup of the swarm to the new directory ``path``, from this running manager: all
         that was settled at the time of the call (with ``stale``, as far as this member knows, which
@@ -352,7 +379,7 @@ class Cluster(Block[Cluster]):
         self,
         after: After = None,
         *,
-        kinds: Collection_[str] | None = None,
+        kinds: Collection_[EventKind] | None = None,
     ) -> Stream[Event]:
         """Return a stream of all changes after ``after`` (None: this call), tasks included.
 
@@ -395,7 +422,7 @@ class Cluster(Block[Cluster]):
         seconds, and a change is followed by ``cooldown`` seconds without one. Events report each
         change with its reason. If the rule raises, this is logged and the service stays as it is.
         """
-    def collector(self) -> Any:
+    def collector(self) -> Collector:
         """Return a collector of this node's metrics for a program's own ``prometheus_client``
         registry: ``REGISTRY.register(cluster.collector())``. Needs the extra ``metrics``.
 
@@ -434,7 +461,18 @@ class Cluster(Block[Cluster]):
         it, and the result says so. With ``dry_run`` nothing moves. Raises ``DeadlineExceeded``
         after ``timeout`` seconds; the swarm then continues by itself.
         """
-    def explain(self, what: Any) -> Any:
+    @overload
+    def explain(self, what: TaskHandle | Task) -> Explanation:
+        """Explain why a task (a handle, a ``Task``, an id) is on its node or has none. For a
+        service (also by name), return one :class:`Explanation` for each task it wants.
+        """
+    @overload
+    def explain(self, what: ServiceHandle | Service) -> tuple[Explanation, ...]:
+        """Explain why a task (a handle, a ``Task``, an id) is on its node or has none. For a
+        service (also by name), return one :class:`Explanation` for each task it wants.
+        """
+    @overload
+    def explain(self, what: str) -> Explanation | tuple[Explanation, ...]:
         """Explain why a task (a handle, a ``Task``, an id) is on its node or has none. For a
         service (also by name), return one :class:`Explanation` for each task it wants.
         """
@@ -451,6 +489,8 @@ class Handle(SyncProxy, Generic[T]):
     @property
     def name(self) -> str:
         """The name people gave it."""
+    def to_dict(self) -> dict[str, Json]:
+        """Return the object as plain JSON data, with its ``name``. It never contains a secret."""
     def refresh(self, *, stale: bool = False) -> T:
         """Read the object again. Raises ``NotFound`` if it was removed."""
 
@@ -461,12 +501,8 @@ class Collection(SyncProxy, Generic[H]):
 
         Raises ``NotFound``, and ``InvalidArgument`` if a prefix fits several objects.
         """
-    def list(self, *, stale: bool = False, **filters: Any) -> builtins.list[H]:
-        """Return the objects that match every filter; the values of one filter are alternatives.
-
-        Common filters: ``id``, ``name`` (prefixes), ``label`` (``"key"`` or ``"key=value"``); the
-        others are in :func:`pyswarm.node.lookup.list_objects`. Raises ``InvalidArgument``.
-        """
+    def list(self, *, stale: bool = False, **filters: Unpack[ListFilters]) -> builtins.list[H]:
+        """Return the objects that match every filter; the values of one filter are alternatives."""
 
 class Daemon(HostVerbs, Block[Daemon]):
     """A daemon, in a swarm or not: ``async with Daemon.connect("unix:///…/control.sock")``.
@@ -481,6 +517,15 @@ class Daemon(HostVerbs, Block[Daemon]):
 
 class NetworkHandle(Handle[Network_]):
     """One network. Networks cannot be changed, only removed."""
+    warnings: tuple[str, ...]
+    spec: NetworkSpec
+    version: int
+    created_at: float
+    updated_at: float
+    ipam: tuple[IPAMConfig, ...]
+    driver_state: Mapping[str, str]
+    pending_delete: bool
+    is_encrypted: bool
     @property
     def subnets(self) -> tuple[str, ...]:
         """The network's subnets as CIDR."""
@@ -489,6 +534,13 @@ class NetworkHandle(Handle[Network_]):
 
 class Networks(Collection[NetworkHandle]):
     """``cluster.networks``."""
+    def list(
+        self,
+        *,
+        stale: bool = False,
+        **filters: Unpack[NetworkFilters],
+    ) -> builtins.list[NetworkHandle]:
+        """Return the networks that match every filter (see :class:`NetworkFilters`)."""
     def create(
         self,
         spec: NetworkSpec | str,
@@ -496,16 +548,31 @@ class Networks(Collection[NetworkHandle]):
         subnet: str = '',
         gateway: str = '',
         ip_range: str = '',
-        **fields: Any,
+        **fields: Unpack[NetworkOptions],
     ) -> NetworkHandle:
         """Create a network from a spec, or from a name and fields of ``NetworkSpec``.
 
         Without a ``subnet``, the network gets the next free one of the pools. Raises
-        ``InvalidArgument`` (bad name or CIDR, subnet in use), ``AlreadyExists``, ``PoolExhausted``.
+        ``InvalidArgument`` (bad name or CIDR, subnet in use, unknown IPAM driver),
+        ``AlreadyExists``, ``PoolExhausted``.
         """
 
 class NodeHandle(Handle[Node]):
     """One node of the swarm. ``name`` is its hostname."""
+    spec: NodeSpec
+    version: int
+    created_at: float
+    updated_at: float
+    hostname: str
+    role: Role
+    description: NodeDescription | None
+    state: NodeState
+    message: str
+    addr: str
+    manager: ManagerStatus | None
+    certificate: Certificate | None
+    attachments: tuple[NetworkAttachment, ...]
+    down_at: float
     @property
     def name(self) -> str:
         ...
@@ -543,7 +610,7 @@ class NodeHandle(Handle[Node]):
         """Make the node a worker. Raises ``FailedPrecondition`` for the last manager."""
     def label(self, **labels: str | None) -> None:
         """Set labels; None removes one. For names like ``a.b``: ``label(**{"a.b": "1"})``."""
-    def update(self, **fields: Any) -> None:
+    def update(self, **fields: Unpack[NodeChanges]) -> None:
         """Change fields of ``NodeSpec``: ``labels`` (all of them), ``availability``,
         ``desired_role``, ``name``. Raises ``InvalidArgument``, ``FailedPrecondition``.
         """
@@ -551,14 +618,30 @@ class NodeHandle(Handle[Node]):
         """Remove a worker that is down (with ``force``: any worker) from the swarm. Managers refuse
         it from then on. Raises ``FailedPrecondition``.
         """
-    def tasks(self, **filters: Any) -> builtins.list[TaskHandle]:
+    def tasks(
+        self,
+        *,
+        stale: bool = False,
+        **filters: Unpack[TaskFilters],
+    ) -> builtins.list[TaskHandle]:
         """Return the node's tasks, ended ones included; filters as in ``tasks.list``."""
 
 class Nodes(Collection[NodeHandle]):
     """``cluster.nodes``. Nodes are not created here: they join (``Cluster.join``)."""
+    def list(
+        self,
+        *,
+        stale: bool = False,
+        **filters: Unpack[NodeFilters],
+    ) -> builtins.list[NodeHandle]:
+        """Return the nodes that match every filter (see :class:`NodeFilters`)."""
 
 class SecretHandle(Handle[Secret]):
     """One secret, without its payload."""
+    spec: SecretSpec
+    version: int
+    created_at: float
+    updated_at: float
     def update(self, *, labels: Mapping[str, str]) -> None:
         """Replace the labels. Nothing else of a secret can change."""
     def remove(self) -> None:
@@ -566,6 +649,10 @@ class SecretHandle(Handle[Secret]):
 
 class ConfigHandle(Handle[Config]):
     """One config."""
+    spec: ConfigSpec
+    version: int
+    created_at: float
+    updated_at: float
     def data(self) -> bytes:
         """Return the payload: configs are not secret."""
     def update(self, *, labels: Mapping[str, str]) -> None:
@@ -619,6 +706,17 @@ class _Payloads(Collection[H]):
 class ServiceHandle(Handle[Service]):
     """One service."""
     warnings: tuple[str, ...]
+    spec: ServiceSpec
+    version: int
+    created_at: float
+    updated_at: float
+    spec_version: int
+    previous_spec: ServiceSpec | None
+    previous_spec_version: int
+    endpoint: Endpoint | None
+    update_status: UpdateStatus | None
+    job_status: JobStatus | None
+    pending_delete: bool
     def scale(self, replicas: int, *, because: str = '') -> None:
         """Run this many tasks. Raises ``InvalidArgument`` for a negative number, or if the
         service is global (one task on each node).
@@ -631,7 +729,7 @@ class ServiceHandle(Handle[Service]):
 
         ``update(image="v2", parallelism=2)`` changes the present spec, also if others set it, and
         so do Docker's forms: ``env_add``, ``label_rm``, ``publish_add``, ``secret_rm``,
-        ``force=True`` … (:class:`pyswarm.model.change.ChangeForms`). A
+        ``force=True`` … (:class:`pyswarm.model.ServiceChanges`). A
         whole ``spec`` replaces what this handle last saw, and is refused (``OutOfSequence``) if
         somebody set another one meanwhile: ``await service.refresh()`` and decide anew.
         """
@@ -645,18 +743,24 @@ class ServiceHandle(Handle[Service]):
         """Replace every task by a new one of the same spec, rolling."""
     def remove(self) -> None:
         """Remove the service; its tasks are shut down."""
-    def tasks(self, **filters: Any) -> builtins.list[TaskHandle]:
+    def tasks(
+        self,
+        *,
+        stale: bool = False,
+        **filters: Unpack[TaskFilters],
+    ) -> builtins.list[TaskHandle]:
         """Return the service's tasks, ended ones included; filters as in ``tasks.list``."""
     def running(self) -> builtins.list[TaskHandle]:
         """Return the service's tasks that run and should run."""
     def usage(self) -> builtins.list[TaskUsage]:
         """Measure the service's running tasks. Those whose node does not answer are left out."""
     def wait_converged(self, *, timeout: float | None = None, monitored: bool = False) -> Outcome:
-        """Wait until every slot has its task running and clean, or until that cannot happen.
+        """Wait until every slot runs a task of the current spec, or until that cannot happen.
 
-        Returns ``Converged``, ``Failed`` or ``Blocked`` (nothing moves until a node can take the
-        tasks: with the explanations). ``monitored`` waits for the last monitor period of an update
-        as well. Raises ``DeadlineExceeded`` after ``timeout`` seconds, ``NotFound`` if it is gone.
+        Returns ``Converged``, ``Failed``, or ``Blocked`` if only a change can help. With
+        ``monitored``, every task must also have run for the service's monitor period (5 s without
+        one), and three failures in one slot are ``Failed``. Raises ``DeadlineExceeded`` after
+        ``timeout`` seconds, and ``NotFound`` if the service was removed.
         """
     def progress(self) -> Progress:
         """Return the service's progress: slots wanted and done, and what the others wait for."""
@@ -681,13 +785,22 @@ class ServiceHandle(Handle[Service]):
 
 class Services(Collection[ServiceHandle]):
     """``cluster.services``."""
+    def list(
+        self,
+        *,
+        stale: bool = False,
+        **filters: Unpack[ServiceFilters],
+    ) -> builtins.list[ServiceHandle]:
+        """Return the services that match every filter (see :class:`ServiceFilters`)."""
     def create(
         self,
         spec: ServiceSpec | str | None = None,
+        *,
+        name: str = '',
         **options: Unpack[ServiceOptions],
     ) -> ServiceHandle:
         """Create a service from a spec, or from a name and keywords (see
-        :class:`pyswarm.model.build.ServiceOptions`); its tasks are made in the same commit.
+        :class:`pyswarm.model.ServiceOptions`); its tasks are made in the same commit.
 
         Secrets, configs and networks may be given by name. Raises ``InvalidArgument``,
         ``AlreadyExists``, ``NotFound`` (a network), ``FailedPrecondition``.
@@ -702,13 +815,18 @@ class Services(Collection[ServiceHandle]):
     def apply(
         self,
         spec: ServiceSpec | str | None = None,
+        *,
+        name: str = '',
         **options: Unpack[ServiceOptions],
     ) -> ServiceHandle:
         """Create the service, or update the one of that name to exactly this spec."""
 
-class StackHandle(Handle[Any]):
+class StackHandle(Handle[DeployedStack]):
     """One stack: all objects that have its label."""
     warnings: tuple[str, ...]
+    networks: tuple[Network_, ...]
+    secrets: tuple[Secret, ...]
+    configs: tuple[Config, ...]
     @property
     def name(self) -> str:
         """The stack's name."""
@@ -794,11 +912,45 @@ class Stacks(Collection[StackHandle]):
         """
     def get(self, reference: str, *, stale: bool = False) -> StackHandle:
         """Return the stack of that name. Raises ``NotFound``."""
-    def list(self, *, stale: bool = False, **filters: Any) -> builtins.list[StackHandle]:
+    def list(
+        self,
+        *,
+        stale: bool = False,
+        **filters: Unpack[ListFilters],
+    ) -> builtins.list[StackHandle]:
         """Return all stacks by name, also those of the docker CLI."""
 
 class TaskHandle(Handle[Task]):
     """One task. ``name`` is ``service.slot.id``."""
+    spec: TaskSpec
+    version: int
+    created_at: float
+    updated_at: float
+    service_id: str
+    service_name: str
+    service_labels: Mapping[str, str]
+    spec_version: int
+    slot: int
+    node_id: str
+    desired_state: TaskState
+    state: TaskState
+    status: TaskStatus
+    message: str
+    err: str
+    status_at: float
+    running_at: float
+    container_id: str
+    pid: int
+    exit_code: int
+    port_status: tuple[PortConfig, ...]
+    origin: TaskOrigin
+    replaces: str
+    networks: tuple[NetworkAttachment, ...]
+    endpoint: Endpoint | None
+    log_driver: LogDriver | None
+    assigned_generic: tuple[GenericResource, ...]
+    job_iteration: int | None
+    takes_traffic: bool
     @property
     def name(self) -> str:
         ...
@@ -818,11 +970,21 @@ class TaskHandle(Handle[Task]):
         """Remove the task at once, whatever its state."""
 
 class Tasks(Collection[TaskHandle]):
-    """``cluster.tasks``. Filters of ``list`` beside the common ones: ``service``, ``node``,
-    ``desired_state`` (running, shutdown, accepted), ``state``, ``slot``.
-    """
-    def running(self, **filters: Any) -> builtins.list[TaskHandle]:
+    """``cluster.tasks``: the tasks of all services."""
+    def running(
+        self,
+        *,
+        stale: bool = False,
+        **filters: Unpack[TaskFilters],
+    ) -> builtins.list[TaskHandle]:
         """Return the tasks that run and should run."""
+    def list(
+        self,
+        *,
+        stale: bool = False,
+        **filters: Unpack[TaskFilters],
+    ) -> builtins.list[TaskHandle]:
+        """Return the tasks that match every filter (see :class:`TaskFilters`)."""
 
 class Secrets(_Payloads[SecretHandle]):
     """``cluster.secrets``."""

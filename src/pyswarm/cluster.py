@@ -15,14 +15,17 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, overload
 
 from pyswarm import sdk
 from pyswarm.daemon import HostVerbs, remote
 from pyswarm.docker import swarm as docker
+from pyswarm.exports import exported_by
 from pyswarm.ioutil.startable import Closeable, Startable
-from pyswarm.model import Availability, Role, Swarm
-from pyswarm.scheduler import Filter, Strategy
+from pyswarm.keywords import checks_keywords
+from pyswarm.model import Availability, Role, Service, Swarm, Task
+from pyswarm.runtime.node_options import JoinOptions, NodeOptions
+from pyswarm.scheduler import Explanation, Filter, Strategy
 from pyswarm.sdk import (
     AddService as AddService,
     Blocked as Blocked,
@@ -41,21 +44,28 @@ from pyswarm.sdk import (
     resolution,
     scaling,
 )
+from pyswarm.sdk.events import EventKind
 from pyswarm.sdk.operations import ApiObject, reads, streams, writes
+from pyswarm.sdk.options import SwarmSettings
 from pyswarm.sdk.rebalancing import Rebalanced, rebalanced
 from pyswarm.sdk.scaling import Load as Load, by_cpu as by_cpu
 from pyswarm.sdk.startup import running
 
 if TYPE_CHECKING:
+    from prometheus_client.registry import Collector
+
+    from pyswarm.invariants.state import Violation
     from pyswarm.web import Page
 
 T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
 
 
 async def _absolute_path(_: Cluster, arguments: dict[str, Any]) -> None:
     arguments["path"] = os.path.abspath(arguments["path"])  # noqa: ASYNC240 - looks at no file
 
 
+@exported_by("pyswarm")
 class Cluster(ApiObject, Closeable, target="cluster"):
     """One node of a swarm, and through it the swarm. The class methods create it."""
 
@@ -63,17 +73,18 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
     def __init__(self, member: sdk.Member) -> None:
         self._member = member
-        self.services = sdk.Services(member)
-        self.tasks = sdk.Tasks(member)
-        self.nodes = sdk.Nodes(member)
-        self.networks = sdk.Networks(member)
-        self.secrets = sdk.Secrets(member)
-        self.configs = sdk.Configs(member)
-        self.stacks = sdk.Stacks(member)
+        self.services: sdk.Services = sdk.Services(member)
+        self.tasks: sdk.Tasks = sdk.Tasks(member)
+        self.nodes: sdk.Nodes = sdk.Nodes(member)
+        self.networks: sdk.Networks = sdk.Networks(member)
+        self.secrets: sdk.Secrets = sdk.Secrets(member)
+        self.configs: sdk.Configs = sdk.Configs(member)
+        self.stacks: sdk.Stacks = sdk.Stacks(member)
 
     # -- constructors
 
     @classmethod
+    @checks_keywords
     def init(
         cls,
         *,
@@ -100,20 +111,11 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     ) -> Startable[Cluster]:
         """Found a swarm; this node is its first manager, and leads when the block begins.
 
-        ``state_dir`` None keeps everything in memory. ``network`` connects nodes of one process
-        (:class:`~pyswarm.runtime.MemoryNetwork`) or of many hosts
-        (:class:`~pyswarm.runtime.TlsNetwork`, which listens at ``listen_addr``, by default
-        0.0.0.0:2377: see docs/networks.md); None is a new one in memory, or a ``TlsNetwork`` if
-        there is a ``listen_addr``. ``executor`` None runs processes on Linux. ``advertise_addr`` is
-        the address at which other nodes find this one, None any free one; ``data_path_addr`` is the
-        one for the traffic of its networks, if it differs. With ``autolock``, the swarm's unlock
-        key seals this node's disk from the start. ``name`` and ``labels`` (``engine.labels.*``)
-        describe the node. ``own_thread`` runs it in a trio loop of its own. ``tune_gc``: see
-        docs/embedding.md. ``observer`` receives events and values, ``raft`` overrides timings.
-        ``strategy`` (an object, ``"spread"`` or ``"binpack"``) and ``filters`` place tasks while
-        this node leads: see docs/scheduler.md. ``root_cert`` and ``root_key``, PEM, are used as
-        certificate authority instead of a new one; without the key, the network's ``external_ca``
-        signs.
+        ``state_dir`` is the directory for the node's state; by default it is kept in memory.
+        Networks get subnets of ``subnet_size`` bits from ``default_addr_pools``. With ``autolock``,
+        the swarm's unlock key seals this node's disk from the start. ``root_cert`` and ``root_key``
+        (PEM) are used as the certificate authority instead of a new one; without the key, the
+        network's ``external_ca`` signs. :class:`NodeOptions` describes the other keywords.
 
         Raises ``InvalidArgument`` at once, ``FailedPrecondition`` if the directory holds a node.
         """
@@ -128,8 +130,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         return cls._enter(settings, sdk.init_swarm(settings, swarm), sdk.until_ready)
 
     @classmethod
+    @checks_keywords
     def join(
-        cls, remote_addrs: str | Sequence[str], token: str, **options: Any
+        cls, remote_addrs: str | Sequence[str], token: str, **options: Unpack[JoinOptions]
     ) -> Startable[Cluster]:
         """Join the swarm whose managers listen at ``remote_addrs``; the token decides the role.
 
@@ -142,13 +145,14 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         return cls._enter(settings, prepare, sdk.until_joined)
 
     @classmethod
+    @checks_keywords
     def open(
         cls,
         state_dir: sdk.StateDir,
         *,
         unlock_key: str | None = None,
         force_new_cluster: bool = False,
-        **options: Any,
+        **options: Unpack[NodeOptions],
     ) -> Startable[Cluster]:
         """Restart the node whose state is in ``state_dir``; options as in :meth:`join`.
 
@@ -165,6 +169,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         return cls._enter(settings, sdk.reopen(settings, how), sdk.at_once)
 
     @classmethod
+    @checks_keywords
     def open_or_init(
         cls,
         state_dir: sdk.StateDir,
@@ -173,7 +178,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         subnet_size: int = 24,
         autolock: bool = False,
         unlock_key: str | None = None,
-        **options: Any,
+        **options: Unpack[NodeOptions],
     ) -> Startable[Cluster]:
         """Restart the node of the directory, or found a swarm if it holds none."""
         settings = sdk.settings({**options, "state_dir": state_dir})
@@ -184,6 +189,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         return cls._enter(settings, sdk.reopen_or_found(settings, swarm, how), sdk.at_once)
 
     @classmethod
+    @checks_keywords
     def connect(
         cls,
         url: str | os.PathLike[str],
@@ -347,10 +353,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         return await authority.rotation_progress(self._member)
 
     @writes
-    async def update(self, **settings: Any) -> Swarm:
-        """Change settings: ``autolock``, ``labels``, ``task_history_retention_limit``,
-        ``heartbeat_period`` (seconds), ``default_log_driver``, ``node_cert_expiry`` (seconds),
-        ``snapshot_interval``, ``keep_old_snapshots``, ``log_entries_for_slow_followers``."""
+    async def update(self, **settings: Unpack[SwarmSettings]) -> Swarm:
+        """Change settings of the swarm (see :class:`SwarmSettings`), and return the new object."""
         return await sdk.update(self._member, settings)
 
     @writes(prepare=_absolute_path)
@@ -376,7 +380,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
     @streams
     def events(
-        self, after: sdk.After = None, *, kinds: Collection[str] | None = None
+        self, after: sdk.After = None, *, kinds: Collection[EventKind] | None = None
     ) -> sdk.Stream[sdk.Event]:
         """Return a stream of all changes after ``after`` (None: this call), tasks included.
 
@@ -387,6 +391,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         return sdk.events(self._member, after, kinds)
 
+    @checks_keywords
     def web(
         self,
         address: str = "127.0.0.1:8090",
@@ -414,6 +419,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         async with served(lambda: self, where) as page:
             yield page
 
+    @checks_keywords
     def autoscale(
         self,
         service: str | sdk.ServiceHandle,
@@ -437,7 +443,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         block = scaling.autoscaled(self.services, service, how)
         return Startable("Autoscaler", block, self._member.loop)
 
-    def collector(self) -> Any:
+    def collector(self) -> Collector:
         """Return a collector of this node's metrics for a program's own ``prometheus_client``
         registry: ``REGISTRY.register(cluster.collector())``. Needs the extra ``metrics``.
 
@@ -487,14 +493,22 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         return await rebalanced(self._member, services, max_moves, dry_run=dry_run, timeout=timeout)
 
+    @overload
+    async def explain(self, what: sdk.TaskHandle | Task) -> Explanation: ...
+    @overload
+    async def explain(self, what: sdk.ServiceHandle | Service) -> tuple[Explanation, ...]: ...
+    @overload
+    async def explain(self, what: str) -> Explanation | tuple[Explanation, ...]: ...
     @reads
-    async def explain(self, what: Any) -> Any:
+    async def explain(
+        self, what: sdk.TaskHandle | Task | sdk.ServiceHandle | Service | str
+    ) -> Explanation | tuple[Explanation, ...]:
         """Explain why a task (a handle, a ``Task``, an id) is on its node or has none. For a
         service (also by name), return one :class:`Explanation` for each task it wants."""
         return await sdk.explain(self._member, what)
 
     @reads
-    async def check(self) -> list[sdk.Violation]:
+    async def check(self) -> list[Violation]:
         """Return the invariants that the swarm's state breaks; each is a bug of pyswarm."""
         return await sdk.check(self._member)
 
@@ -502,6 +516,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         return f"<Cluster node={self.node_id} addr={self.addr}>"
 
 
+@exported_by("pyswarm")
 class Daemon(HostVerbs, Closeable):
     """A daemon, in a swarm or not: ``async with Daemon.connect("unix:///…/control.sock")``.
 
@@ -512,6 +527,7 @@ class Daemon(HostVerbs, Closeable):
     cluster: Cluster
 
     @classmethod
+    @checks_keywords
     def connect(cls, url: str | os.PathLike[str]) -> Startable[Daemon]:
         """Connect to the daemon at the control socket ``unix:///path``. Raises ``Unavailable``."""
         return Startable("Daemon", cls._connected(url))
@@ -525,7 +541,7 @@ class Daemon(HostVerbs, Closeable):
             yield daemon
 
 
-async def run_in_asyncio(main: Callable[..., Awaitable[T]], *args: Any) -> T:
+async def run_in_asyncio(main: Callable[[*Ts], Awaitable[T]], *args: *Ts) -> T:
     """Run ``await main(*args)``, a trio function, inside a running asyncio program.
 
     ``Cluster`` works under asyncio without this; it is for code that is written for trio.

@@ -6,12 +6,15 @@ from math import inf
 
 import attrs
 
+from pyswarm.exports import exported_by
+
 BUCKET_SECONDS = tuple(2**i / 16_000 for i in range(15))
 """Bounds for the work of a disk: 62.5 µs to 1.02 s. One more bucket has the longer times."""
 
 LONG = 24  # the number of buckets for what may take minutes: up to 262 s
 
 
+@exported_by("pyswarm")
 @attrs.frozen
 class Histogram:
     """Durations by size. ``counts[i]`` is the number of those below ``bounds[i]`` seconds, but not

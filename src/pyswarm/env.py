@@ -11,6 +11,8 @@ from collections.abc import Callable, MutableSequence, Sequence
 from random import Random
 from typing import Protocol, TypeVar
 
+from pyswarm.exports import exported_by
+
 T = TypeVar("T")
 
 Entropy = Callable[[int], bytes]
@@ -37,6 +39,7 @@ class Clock(Protocol):
         ...
 
 
+@exported_by("pyswarm.raft")
 class Rng:
     """Seeded randomness that can be split by name.
 

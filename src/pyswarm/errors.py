@@ -16,7 +16,7 @@ SHOWN_MAX = 80  # characters of a wrong value in an error
 SHOWN_ITEMS = 10
 
 
-def shown(value: Any) -> str:
+def shown(value: object) -> str:
     """Format a wrong value for an error: short, and safe for lists that contain themselves."""
     if isinstance(value, Mapping | Sequence) and not isinstance(value, str | bytes):
         inner = value.values() if isinstance(value, Mapping) else value
@@ -37,7 +37,7 @@ class SwarmError(Exception):
     code: ClassVar[str] = "internal"
 
     def __init__(
-        self, message: str, *, hint: str = "", details: Mapping[str, Any] | None = None
+        self, message: str, *, hint: str = "", details: Mapping[str, object] | None = None
     ) -> None:
         super().__init__(message)
         self.message = message
@@ -109,7 +109,7 @@ class Unavailable(SwarmError):
         message: str,
         *,
         hint: str = "",
-        details: Mapping[str, Any] | None = None,
+        details: Mapping[str, object] | None = None,
         outcome: Outcome = "not_applied",
     ) -> None:
         super().__init__(message, hint=hint, details=details)

@@ -10,13 +10,26 @@ from __future__ import annotations
 import inspect
 import re
 from collections.abc import Callable, Collection, Mapping
-from functools import cache
+from functools import cache, wraps
 from types import FunctionType
-from typing import cast
+from typing import TypeVar, cast
 
 from pyswarm.errors import UnknownKeyword
 
+F = TypeVar("F", bound=Callable[..., object])
+
 LISTED_MAX = 16  # a longer list of keywords in a hint is harder to search than the reference
+
+
+def checks_keywords(function: F) -> F:
+    """Decorate a plain function, so that it calls :func:`check_keywords` first."""
+
+    @wraps(function)
+    def checked(*args: object, **keywords: object) -> object:
+        check_keywords(function, keywords, function.__qualname__.removesuffix(".__init__"))
+        return function(*args, **keywords)
+
+    return cast("F", checked)
 
 
 def check_keywords(
@@ -38,7 +51,8 @@ def unknown_keyword(function: str, keyword: str, accepted: Collection[str]) -> U
     from difflib import get_close_matches
 
     message = f"{function}() got an unexpected keyword argument {keyword!r}"
-    if nearest := get_close_matches(keyword, accepted, n=1):
+    longer = [name for name in accepted if keyword in name.split("_")]
+    if nearest := get_close_matches(keyword, accepted, n=1) or longer:
         message += f". Did you mean {nearest[0]!r}?"
     if len(accepted) > LISTED_MAX:
         hint = "The API reference lists its keywords."

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar, runtime_checkable
 import attrs
 
 from pyswarm.env import Rng
+from pyswarm.exports import exported_by
 from pyswarm.moved import released_names
 
 if TYPE_CHECKING:
@@ -39,6 +40,7 @@ class Effect:
     __slots__ = ()
 
 
+@exported_by("pyswarm")
 @frozen
 class Reason:
     """The reason for a change, stored with it: a code and its arguments."""

@@ -82,12 +82,17 @@ def by_griffe(then: Any, now: Any) -> Iterator[str]:
         value = one.old_value or one.new_value
         place, change = "", ""
         if isinstance(value, griffe.Parameter):
-            if value.kind is griffe.ParameterKind.var_keyword and "blocking" in one.obj.path:
-                continue  # it passed its keywords on to the async method, which is compared too
+            if value.kind is griffe.ParameterKind.var_keyword and _has_keywords(one.obj):
+                continue  # an untyped **options whose keywords are now declared one by one
             place = f"({value.name})"
             if one.kind is griffe.BreakageKind.PARAMETER_CHANGED_DEFAULT:
                 change = f": {one.old_value.default} -> {one.new_value.default}"
         yield f"{one.obj.path}{place}: {one.kind.value.lower()}{change}"
+
+
+def _has_keywords(function: Any) -> bool:
+    kinds = {one.kind for one in function.parameters}
+    return griffe.ParameterKind.keyword_only in kinds or "blocking" in function.path
 
 
 def beyond_griffe(then: Any, now: Any) -> Iterator[str]:

@@ -173,7 +173,7 @@ def annotated(thing: Any) -> Iterator[type]:
     places = [one for one in getattr(thing, "__mro__", ()) if is_ours(one)]
     kept = [one for place in places for name, one in vars(place).items() if name[0] != "_"]
     functions = [thing, *(getattr(one, "fget", getattr(one, "__func__", one)) for one in kept)]
-    said = [(place.__module__, one) for place in places for one in place.__annotations__.values()]
+    said = [(surface.defining_module(place), getattr(one, "__forward_arg__", one)) for place in places for one in place.__annotations__.values()]
     for one in filter(inspect.isfunction, functions):
         said.append((one.__module__, one.__annotations__.get("return")))
     for module, annotation in said:

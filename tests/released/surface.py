@@ -6,6 +6,7 @@ from other classes of the package, so that a method may move to a base. Annotati
 """
 
 from __future__ import annotations
+from operator import attrgetter
 
 import ast
 import inspect
@@ -19,6 +20,11 @@ from types import ModuleType
 from typing import Any, Protocol
 
 import attrs
+
+try:
+    from pyswarm.exports import defining_module
+except ImportError:  # while a release is recorded whose classes all name their own module
+    defining_module = attrgetter("__module__")
 
 ELSEWHERE = "..."
 """Stands for a body, and for a value that has no short text of its own."""
@@ -101,8 +107,12 @@ def _as_given(thing: Callable[..., Any], given: inspect.Parameter) -> Iterator[i
         default = _EMPTY if given.default is _EMPTY else _Shown(text(given.default))
         yield given.replace(annotation=_EMPTY, default=default)
         return
-    for name in vars(sys.modules[thing.__module__])[keywords[1]].__annotations__:
+    for name in inspect.unwrap(_function_of(thing)).__globals__[keywords[1]].__annotations__:
         yield inspect.Parameter(name, given.KEYWORD_ONLY, default=_Shown(ELSEWHERE))
+
+
+def _function_of(thing: Any) -> Any:
+    return thing.__init__ if inspect.isclass(thing) else thing
 
 
 # -- classes
@@ -181,7 +191,7 @@ def merely_set(cls: type) -> set[str]:
 def _set_by(cls: type) -> list[str]:
     if cls.__module__ in sys.stdlib_module_names or cls.__module__ == "builtins":
         return []
-    return _set_in(sys.modules[cls.__module__]).get(cls.__qualname__, [])
+    return _set_in(sys.modules[defining_module(cls)]).get(cls.__qualname__, [])
 
 
 @cache

@@ -6,8 +6,8 @@ To add a package, add its row. To widen a row is a decision about the architectu
 from __future__ import annotations
 
 # Every package may import these.
-VOCABULARY = {"errors", "ids", "env", "backoff", "keywords", "machine", "moved", "attrs"}
-RING_0 = {"errors", "ids", "env", "keywords", "machine", "durations", "notebook"}
+VOCABULARY = {"errors", "exports", "ids", "env", "backoff", "keywords", "machine", "moved", "attrs"}
+RING_0 = {"errors", "ids", "env", "exports", "keywords", "machine", "durations", "notebook"}
 RING_0 |= {"backoff", "model", "document"}
 RING_1 = {
     *("raft", "store", "scheduler", "orchestrator", "ipam", "ca", "secretstore", "templating"),
@@ -37,17 +37,18 @@ PUBLIC_PACKAGES = {"pyswarm"} | {
 # A row is a module or package directly under pyswarm; None means anything.
 MAY_IMPORT: dict[str, set[str] | None] = {
     "errors": set(),
-    "env": set(),
+    "env": {"exports"},
+    "exports": {"moved"},
     "ids": {"errors", "env"},
-    "machine": {"errors", "ids", "env", "moved", "attrs"},
+    "machine": {"errors", "exports", "ids", "env", "moved", "attrs"},
     "keywords": {"errors"},
     "moved": set(),
-    "durations": {"attrs"},
+    "durations": {"attrs", "exports"},
     "backoff": set(),
     "notebook": set(),
     "version": set(),
     "model": VOCABULARY | {"cattrs", "cronsim", "msgpack"},
-    "document": {"errors", "yaml"},  # the only reader of YAML: plan files, stack files
+    "document": {"errors", "exports", "yaml"},  # the only reader of YAML: plan files, stack files
     "raft": VOCABULARY | {"msgpack"},
     "store": VOCABULARY | {"model", "msgpack"},
     "scheduler": VOCABULARY | {"model", "document", "notebook"},
@@ -80,7 +81,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "docker.server": FACADE | {"daemon", "docker.client", "docker.registry", "executors", "h11"},
     "web": FACADE | {"daemon", "cryptography", "prometheus_client"},
     "daemon": FACADE | {"docker.registry", "docker.server", "storage", "web"},
-    "cluster": FACADE | {"daemon", "docker.swarm", "web"},
+    "cluster": FACADE | {"prometheus_client", "daemon", "docker.swarm", "web"},
     "blocking": {"cluster", "ioutil", "sdk"},
     "testing": None,
     "cli": None,
@@ -102,6 +103,7 @@ HARMLESS = {
 }
 # fmt: on
 STDLIB_EXCEPTIONS = {
+    ("exports", "importlib.import_module"): "names that are imported when first used",
     ("keywords", "inspect"): "the signatures of functions",
     ("model", "os.PathLike"): "a path is accepted in place of a string",
     ("env", "os"): "system_entropy, for parts used alone",
@@ -123,7 +125,7 @@ FUNCTION_LINES_MAX = 60
 LINE_CHARACTERS_MAX = 100
 INIT_LINES_MAX = 150
 # The public names twice: for run time and for types.
-INIT_LINES_EXCEPTIONS = {"pyswarm": 300}
+INIT_LINES_EXCEPTIONS = {"pyswarm": 400}
 
 # Brought by extras: nothing but what the extra is for may load them.
 OPTIONAL = {"click", "rich", "yaml", "h11", "pytest", "pyroute2"}

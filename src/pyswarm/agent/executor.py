@@ -19,11 +19,12 @@ tries again in a second; anything else ends the task.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
-from typing import Any, Literal, Protocol, runtime_checkable
+from typing import Literal, Protocol, runtime_checkable
 
 import attrs
 
 from pyswarm.errors import FailedPrecondition, NotFound, Unavailable
+from pyswarm.exports import exported_by
 from pyswarm.model.engine import TaskFile as TaskFile
 from pyswarm.model.objects import NodeDescription, Task
 from pyswarm.model.resources import Platform
@@ -33,10 +34,12 @@ STOP_GRACE_SECONDS = 10.0  # the default time that a task may take to stop, as i
 Stream = Literal["stdout", "stderr"]
 
 
+@exported_by("pyswarm.executors")
 class TaskRejected(FailedPrecondition):
     """This node cannot run the task as specified: unknown image, missing command, invalid value."""
 
 
+@exported_by("pyswarm.executors")
 class TaskFailed(FailedPrecondition):
     """The task could not be started, or ended with an error.
 
@@ -50,7 +53,7 @@ class TaskFailed(FailedPrecondition):
         *,
         exit_code: int = 0,
         hint: str = "",
-        details: Mapping[str, Any] | None = None,
+        details: Mapping[str, object] | None = None,
         note: str = "",
     ) -> None:
         super().__init__(message, hint=hint, details=details)
@@ -58,10 +61,12 @@ class TaskFailed(FailedPrecondition):
         self.note = note
 
 
+@exported_by("pyswarm.executors")
 class TaskGone(NotFound):
     """The executor does not have this task, or no longer."""
 
 
+@exported_by("pyswarm.executors")
 @attrs.frozen
 class Attachment:
     """A task's own network namespace, with all its interfaces."""
@@ -76,6 +81,7 @@ class Attachment:
     for the node's own."""
 
 
+@exported_by("pyswarm.executors")
 class TemporaryFailure(Unavailable):
     """The operation failed but may work in a second, when the agent tries again."""
 
@@ -92,6 +98,7 @@ def _never(seconds: float | None) -> bool:
     return False
 
 
+@exported_by("pyswarm.executors")
 @attrs.frozen
 class TaskContext:
     """One task, as an executor sees it.
@@ -177,6 +184,7 @@ class TaskContext:
         return STOP_GRACE_SECONDS if grace is None else grace
 
 
+@exported_by("pyswarm.executors")
 @attrs.frozen
 class Started:
     """A running task as the node refers to it: an opaque id, its main process, its host ports."""
@@ -186,6 +194,7 @@ class Started:
     ports: tuple[PortConfig, ...] = ()
 
 
+@exported_by("pyswarm.executors")
 @attrs.frozen
 class Exited:
     """The exit code of a task (128 + n after signal n), with a ``reason`` if there is one."""
@@ -196,6 +205,7 @@ class Exited:
     """What led to it, in plain words, where ``reason`` has Docker's."""
 
 
+@exported_by("pyswarm.executors")
 @attrs.frozen
 class LogLine:
     """One line of a task's output, without its newline. ``time`` is seconds since the epoch."""
@@ -205,6 +215,7 @@ class LogLine:
     data: bytes
 
 
+@exported_by("pyswarm.executors")
 @attrs.frozen
 class Usage:
     """The resources that a task uses: CPU seconds since its start, resident bytes, processes."""
@@ -214,6 +225,7 @@ class Usage:
     processes: int = 0
 
 
+@exported_by("pyswarm.executors")
 @runtime_checkable
 class Executor(Protocol):
     """Runs the tasks of a node; the module's docstring describes the operations.

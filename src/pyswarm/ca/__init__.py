@@ -9,6 +9,8 @@ renew). The caller passes time (seconds since the epoch, UTC) and entropy. Modul
 
 from typing import TYPE_CHECKING
 
+from pyswarm.ca.token import HasDigest
+from pyswarm.exports import export_classes
 from pyswarm.model.identity import Identity
 
 from .errors import (
@@ -29,11 +31,13 @@ if TYPE_CHECKING:
 
 # fmt: off
 __all__ = [
-    "CertificateRejected", "FingerprintMismatch", "Identity", "InvalidCertificate",
+    "CertificateRejected", "FingerprintMismatch", "HasDigest", "Identity", "InvalidCertificate",
     "InvalidJoinToken", "Issuer", "JoinToken", "NodeCertificate", "Renewal", "RootCA", "Rotation",
     "WrongJoinToken", "check_expiry", "create_csr", "create_key", "decide_rotation", "lock_key",
     "renewal_time", "retry_delay", "role_of_token", "unlock_key",
 ]
+
+export_classes(globals())
 # fmt: on
 
 

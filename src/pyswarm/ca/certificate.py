@@ -16,6 +16,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID
 
+from pyswarm.exports import exported_by
 from pyswarm.model.identity import Identity
 from pyswarm.model.states import Role
 
@@ -72,6 +73,7 @@ def extension(certificate: x509.Certificate, kind: type[Kind]) -> Kind | None:
             return None
 
 
+@exported_by("pyswarm.ca")
 @attrs.frozen
 class Issuer:
     """The issuer of a certificate: subject and public key (DER). Nodes report theirs."""
@@ -85,6 +87,7 @@ class Issuer:
         return cls(certificate.subject.public_bytes(), public_der(public_key_of(certificate)))
 
 
+@exported_by("pyswarm.ca")
 @attrs.frozen
 class NodeCertificate:
     """The contents of a node's certificate. Times are seconds since the epoch."""

@@ -16,6 +16,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID, SignatureAlgorit
 
 from pyswarm.env import Entropy, system_entropy
 from pyswarm.errors import FailedPrecondition
+from pyswarm.exports import exported_by
 from pyswarm.model.identity import Identity
 
 from .certificate import (
@@ -113,6 +114,7 @@ def is_ca(certificate: x509.Certificate) -> bool:
     return basic is not None and basic.ca
 
 
+@exported_by("pyswarm.ca")
 @attrs.frozen
 class RootCA:
     """A swarm's certificate authority, in PEM. ``repr`` shows its digest and no key."""
@@ -337,6 +339,7 @@ def _check_dates(certificate: x509.Certificate, now: float) -> None:
         raise CertificateRejected("the certificate has expired")
 
 
+@exported_by("pyswarm.ca")
 @attrs.frozen
 class Rotation:
     """A rotation under way: the old root, the new one, and its cross-signed certificate."""

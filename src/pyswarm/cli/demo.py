@@ -19,7 +19,7 @@ import trio
 from pyswarm.cli.screen import Screen
 from pyswarm.cluster import Blocked, Cluster, Drain
 from pyswarm.ioutil.process_table import is_alive
-from pyswarm.model import TaskState
+from pyswarm.model import Task, TaskState
 from pyswarm.node.calls import HandOver
 from pyswarm.sdk.nodes import NodeHandle
 from pyswarm.sdk.services import ServiceHandle
@@ -133,10 +133,10 @@ class Story:
         await web.update(command=CLOCK, parallelism=2, monitor=1)
         await self.screen.watch(web)
         await self.converged(web)
-        self.screen.say(f"updated: {(await web.running())[0].spec.container.command[0]} runs")
+        self.screen.say(f"updated: {await running_program(web)} runs")
         await web.rollback()
         await self.converged(web)
-        self.screen.say(f"rolled back: {(await web.running())[0].spec.container.command[0]} runs")
+        self.screen.say(f"rolled back: {await running_program(web)} runs")
 
     async def global_and_blocked(self) -> None:
         """Run a task on each node, and a service that waits and says why."""
@@ -258,10 +258,16 @@ async def tell(screen: Screen, pids: set[int]) -> None:
             screen.step(9, "stop everything")
 
 
+async def running_program(service: ServiceHandle) -> str:
+    """Return the program that a running task of the service runs."""
+    container = (await service.running())[0].spec.container
+    return container.command[0] if container else ""
+
+
 async def note_pids(cluster: Cluster, pids: set[int]) -> None:
     """Add the process id of every task that starts to ``pids``, until cancelled."""
     async for event in cluster.events(kinds=["task"]):
-        if event.new is not None and event.new.pid:
+        if isinstance(event.new, Task) and event.new.pid:
             pids.add(event.new.pid)
 
 

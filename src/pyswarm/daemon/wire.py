@@ -11,6 +11,7 @@ payloads and the swarm's keys are blanked.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Mapping
 from datetime import datetime
 from enum import Enum
@@ -100,8 +101,8 @@ class Wire:
             return ["plan", [self.encode(part) for part in _parts(value)]]
         if isinstance(value, datetime):
             return ["at", value.astimezone().isoformat()]
-        if isinstance(value, Path):
-            return ["path", str(value)]
+        if isinstance(value, os.PathLike):
+            return ["path", os.fsdecode(value)]
         if isinstance(value, Place):  # the location only: the content has been read
             file = getattr(value.value, "file", value.file)
             return ["place", [str(file), value.path, getattr(value.value, "line", 0)]]

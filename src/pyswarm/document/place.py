@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 from pyswarm.document.composer import refusal
 from pyswarm.document.nodes import OLD_OCTAL, ScalarNode
 from pyswarm.errors import InvalidArgument, shown
+from pyswarm.exports import exported_by
 
 T = TypeVar("T")
 
@@ -23,6 +24,7 @@ FLAGS = {
 }
 
 
+@exported_by("pyswarm.compose")
 class Place:
     """A value of a document, with its file and path."""
 

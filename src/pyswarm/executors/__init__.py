@@ -8,38 +8,55 @@ is the conformance test.
 
 from __future__ import annotations
 
-from importlib import import_module
 from typing import TYPE_CHECKING
 
+from pyswarm.exports import on_first_use
+
 if TYPE_CHECKING:
+    from pyswarm.agent.context import task_context
+    from pyswarm.agent.executor import (
+        Attachment,
+        Executor,
+        Exited,
+        LogLine,
+        Started,
+        TaskContext,
+        TaskFailed,
+        TaskGone,
+        TaskRejected,
+        TemporaryFailure,
+        Usage,
+    )
+    from pyswarm.docker.client.addresses import EngineAddress
     from pyswarm.executors.bridge import ExecutorBridge, open_bridge
-    from pyswarm.executors.container import ContainerExecutor
+    from pyswarm.executors.container.executor import ContainerExecutor
+    from pyswarm.executors.field_support import Support
     from pyswarm.executors.function import CallableExecutor
     from pyswarm.executors.process.executor import ProcessExecutor
-    from pyswarm.model.engine import Image
+    from pyswarm.model.engine import Command, Image, TaskFile, Volume
 
 __all__ = [
-    "CallableExecutor",
-    "ContainerExecutor",
-    "ExecutorBridge",
-    "Image",
-    "ProcessExecutor",
-    "open_bridge",
-]
+    "Attachment", "CallableExecutor", "Command", "ContainerExecutor", "EngineAddress", "Executor",
+    "ExecutorBridge", "Exited", "Image", "LogLine", "ProcessExecutor", "Started", "Support",
+    "TaskContext", "TaskFailed", "TaskFile", "TaskGone", "TaskRejected", "TemporaryFailure",
+    "Usage", "Volume", "open_bridge", "task_context",
+]  # fmt: skip
 
-_MODULES = {
-    "CallableExecutor": "pyswarm.executors.function",
-    "ContainerExecutor": "pyswarm.executors.container",
-    "ExecutorBridge": "pyswarm.executors.bridge",
-    "Image": "pyswarm.model.engine",
-    "ProcessExecutor": "pyswarm.executors.process.executor",
-    "open_bridge": "pyswarm.executors.bridge",
-}
-
-if not TYPE_CHECKING:
-
-    def __getattr__(name: str) -> object:
-        """Import an executor on first use: each needs modules that not every system has."""
-        if name not in _MODULES:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return getattr(import_module(_MODULES[name]), name)
+if not TYPE_CHECKING:  # type checkers would accept every misspelt name
+    __getattr__ = on_first_use(
+        __name__,
+        {
+            "pyswarm.agent.context": "task_context",
+            "pyswarm.agent.executor": """
+        Attachment Executor Exited LogLine Started TaskContext TaskFailed TaskGone TaskRejected
+        TemporaryFailure Usage
+    """,
+            "pyswarm.docker.client.addresses": "EngineAddress",
+            "pyswarm.executors.bridge": "ExecutorBridge open_bridge",
+            "pyswarm.executors.container.executor": "ContainerExecutor",
+            "pyswarm.executors.field_support": "Support",
+            "pyswarm.executors.function": "CallableExecutor",
+            "pyswarm.executors.process.executor": "ProcessExecutor",
+            "pyswarm.model.engine": "Command Image TaskFile Volume",
+        },
+    )

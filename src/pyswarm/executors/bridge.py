@@ -54,6 +54,7 @@ from pyswarm.executors.health import HealthWatch
 from pyswarm.executors.ownership import belonging
 from pyswarm.executors.task_times import TaskTimesTable
 from pyswarm.executors.templates import expand_file
+from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.errorgroups import beside
 from pyswarm.model.objects import NodeDescription, Sealed, Task
@@ -103,6 +104,7 @@ class _Pending:
         self.ended = trio.Event()
 
 
+@exported_by("pyswarm.executors")
 class ExecutorBridge:
     """See :func:`open_bridge`."""
 

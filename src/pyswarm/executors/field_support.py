@@ -16,6 +16,7 @@ import attrs
 
 from pyswarm.agent.abilities import DeclaresFields
 from pyswarm.agent.executor import TaskRejected
+from pyswarm.exports import exported_by
 from pyswarm.model.resources import Limits, ResourceRequirements, Resources
 from pyswarm.model.specs import (
     BindOptions,
@@ -30,6 +31,7 @@ from pyswarm.model.specs import (
 from pyswarm.model.states import MountType
 
 
+@exported_by("pyswarm.executors")
 class Support(Enum):
     HONOURED = "honoured"
     AS_ROOT = "as root"

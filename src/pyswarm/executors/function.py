@@ -50,6 +50,7 @@ from pyswarm.dataplane.host_ports import reached_at
 from pyswarm.executors.field_support import FUNCTIONS, Support, refuse
 from pyswarm.executors.images import find_image
 from pyswarm.executors.process.logwriter import split_line
+from pyswarm.exports import exported_by
 from pyswarm.ioutil.loops import (
     AsyncioLoop,
     Loop,
@@ -128,6 +129,7 @@ class _Run:
     probe_output: str = ""
 
 
+@exported_by("pyswarm.executors")
 class CallableExecutor:
     """Runs the functions of ``images`` (image name → function). It belongs to one node.
 

@@ -13,9 +13,11 @@ from typing import Any, Protocol
 import attrs
 
 from pyswarm.env import Rng
+from pyswarm.exports import exported_by
 from pyswarm.ipam.cidr import parse_address
 from pyswarm.machine import Effect
 from pyswarm.model import Availability, Global, NodeState, Replicated, Service, Task, TaskState
+from pyswarm.model.serializable import Serializable
 from pyswarm.model.states import PublishMode
 from pyswarm.node import Observed, Published
 from pyswarm.node.reconcilers import Reconcilers
@@ -23,8 +25,9 @@ from pyswarm.orchestrator.allocate import Allocator
 from pyswarm.store import Change, Commit, Digest, Reader, Store
 
 
+@exported_by("pyswarm")
 @attrs.frozen
-class Violation:
+class Violation(Serializable):
     """A broken invariant: its name, and the evidence."""
 
     invariant: str

@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any, Protocol
 
+from pyswarm.exports import exported_by
 from pyswarm.model.strings import printable, printable_document
 
 logger: logging.Logger = logging.getLogger("pyswarm.node")
@@ -27,6 +28,7 @@ _LEVELS = {
 }
 
 
+@exported_by("pyswarm")
 class Observer(Protocol):
     """Receives events for metrics or traces. Runs in the node's loop, so it must not wait."""
 
@@ -88,6 +90,7 @@ class Counters:
         self.count(f"{name}.sum", value)
 
 
+@exported_by("pyswarm")
 class JsonFormatter(logging.Formatter):
     """Formats each record as one line with a JSON object, in which an event's fields keep their
     names."""

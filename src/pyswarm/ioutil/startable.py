@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 import trio
 
 from pyswarm.errors import Cancelled, FailedPrecondition, NotStarted
+from pyswarm.exports import exported_by
 from pyswarm.ioutil.errorgroups import leaves
 from pyswarm.ioutil.loops import STOPPED, Interrupter, Loop, LoopThread, TrioLoop, current_loop
 
@@ -186,6 +187,7 @@ class Closeable:
         await self._hosted.aexit()
 
 
+@exported_by("pyswarm")
 class Startable(AbstractAsyncContextManager[T_co]):
     """Something that is not running yet, such as the result of ``Cluster.init()``.
 

@@ -6,6 +6,8 @@ Read in this order: ``ranges`` and ``serial`` (the two underlying sets of number
 clock, randomness or I/O.
 """
 
+from pyswarm.exports import export_classes
+
 from .cidr import check_ipam_config
 from .errors import (
     AddressesExhausted,
@@ -31,3 +33,5 @@ __all__ = [
     "PoolOverlap", "PortAllocator", "PortInUse", "PortLease", "PortsExhausted", "Subnet",
     "VxlanIds", "VxlanIdsExhausted", "check_ipam_config", "check_pools",
 ]  # fmt: skip
+
+export_classes(globals())

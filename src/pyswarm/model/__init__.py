@@ -12,15 +12,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from pyswarm.exports import export_classes
 from pyswarm.model.labels import FrozenDict, Labels
-from pyswarm.model.objects import (CSINode, Certificate, Config, Endpoint, Extension, JobStatus,
-    KINDS, ManagerStatus, Network, NetworkAttachment, Node, NodeDescription, Plugin, RequestRecord,
-    Resource, RevokedCertificate, RootCAState, RootRotation, Sealed, SealingKey, Secret, Service,
-    StoreObject, Swarm, TLSInfo, Task, TaskStatus, UpdateStatus, VirtualIP, Volume,
+from pyswarm.model.objects import (CSINode, Certificate, Config, Endpoint, Extension, Failure,
+    JobStatus, KINDS, ManagerStatus, Network, NetworkAttachment, Node, NodeDescription, Plugin,
+    RequestRecord, Resource, RevokedCertificate, RootCAState, RootRotation, Sealed, SealingKey,
+    Secret, Service, StoreObject, Swarm, TLSInfo, Task, TaskStatus, UpdateStatus, VirtualIP, Volume,
     VolumePublishStatus)
 from pyswarm.model.replace import replace
 from pyswarm.model.resources import (GenericResource, Limits, NANO, Platform, ResourceRequirements,
     Resources)
+from pyswarm.model.serializable import Json, Serializable
 from pyswarm.model.specs import (AttachmentSpec, BindOptions, CAConfig, ConfigReference,
     ConfigSpec, ContainerSpec, CredentialSpec, DNSConfig, Driver, EndpointSpec, ExtensionSpec,
     ExternalCA, GenericSpec, Global, GlobalJob, Healthcheck, IPAMConfig, IPAMOptions, LogDriver,
@@ -36,6 +38,9 @@ from pyswarm.model.states import (Availability, DESIRED_STATES, EndpointMode, Fa
 if TYPE_CHECKING:
     from pyswarm.model import requests, session
     from pyswarm.model.build import service_spec
+    from pyswarm.model.build import ServiceOptions, HandleOf
+    from pyswarm.model.change import ServiceChanges
+    from pyswarm.model.images import ImageReference
     from pyswarm.model.dictform import from_dict, to_dict
     from pyswarm.model.identity import Identity
     from pyswarm.model.parse import parse_bytes, parse_duration, parse_ports
@@ -43,29 +48,34 @@ if TYPE_CHECKING:
     from pyswarm.model.validate import validate_name, validate_service_spec
 
 __all__ = [
-    "AttachmentSpec", "Availability", "BindOptions", "CAConfig", "CSINode", "Certificate",
-    "Config", "ConfigReference", "ConfigSpec", "ContainerSpec", "CredentialSpec",
-    "DESIRED_STATES", "DNSConfig", "Driver", "Endpoint", "EndpointMode", "EndpointSpec",
-    "Extension", "ExtensionSpec", "ExternalCA", "FailureAction", "FrozenDict",
-    "GenericResource", "GenericSpec", "Global", "GlobalJob", "Healthcheck", "IPAMConfig",
-    "IPAMOptions", "Identity", "JobStatus", "KINDS", "Labels", "Limits", "LogDriver",
-    "ManagerStatus", "Membership", "Mount", "MountType", "NANO", "Network", "NetworkAttachment",
-    "NetworkAttachmentConfig", "NetworkSpec", "Node", "NodeDescription", "NodeSpec",
-    "NodeState", "Placement", "Platform", "Plugin", "PortConfig", "Preference", "Privileges",
-    "Protocol", "PublishMode", "RaftSettings", "Reachability", "Replicated", "ReplicatedJob",
-    "Request", "RequestRecord", "Resource", "ResourceReference", "ResourceRequirements",
-    "ResourceSpec", "Resources", "RestartCondition", "RestartPolicy", "RevokedCertificate",
-    "Role", "RootCAState", "RootRotation", "SELinuxContext", "Sealed", "SealingKey", "Secret",
-    "SecretReference", "SecretSpec", "Service", "ServiceMode", "ServiceSpec", "StoreObject",
-    "Swarm", "SwarmSpec", "TLSInfo", "Task", "TaskOrigin", "TaskSpec", "TaskState",
-    "TaskStatus", "TmpfsOptions", "UPDATE_TRANSITIONS", "Ulimit", "UpdateConfig", "UpdateOrder",
-    "UpdateState", "UpdateStatus", "VirtualIP", "Volume", "VolumeAccessMode", "VolumeOptions",
-    "VolumePublishStatus", "VolumeSpec", "from_dict", "parse_bytes", "parse_duration",
-    "parse_ports", "replace", "requests", "service_spec", "session", "to_dict", "validate_name",
-    "validate_service_spec",
+    "DESIRED_STATES", "KINDS", "NANO", "UPDATE_TRANSITIONS", "AttachmentSpec", "Availability",
+    "BindOptions", "CAConfig", "CSINode", "Certificate", "Config", "ConfigReference", "ConfigSpec",
+    "ContainerSpec", "CredentialSpec", "DNSConfig", "Driver", "Endpoint", "EndpointMode",
+    "EndpointSpec", "Extension", "ExtensionSpec", "ExternalCA", "Failure", "FailureAction",
+    "FrozenDict", "GenericResource", "GenericSpec", "Global", "GlobalJob", "HandleOf",
+    "Healthcheck", "IPAMConfig", "IPAMOptions", "Identity", "ImageReference", "JobStatus", "Json",
+    "Labels", "Limits", "LogDriver", "ManagerStatus", "Membership", "Mount", "MountType", "Network",
+    "NetworkAttachment", "NetworkAttachmentConfig", "NetworkSpec", "Node", "NodeDescription",
+    "NodeSpec", "NodeState", "Placement", "Platform", "Plugin", "PortConfig", "Preference",
+    "Privileges", "Protocol", "PublishMode", "RaftSettings", "Reachability", "Replicated",
+    "ReplicatedJob", "Request", "RequestRecord", "Resource", "ResourceReference",
+    "ResourceRequirements", "ResourceSpec", "Resources", "RestartCondition", "RestartPolicy",
+    "RevokedCertificate", "Role", "RootCAState", "RootRotation", "SELinuxContext", "Sealed",
+    "SealingKey", "Secret", "SecretReference", "SecretSpec", "Serializable", "Service",
+    "ServiceChanges", "ServiceMode", "ServiceOptions", "ServiceSpec", "StoreObject", "Swarm",
+    "SwarmSpec", "TLSInfo", "Task", "TaskOrigin", "TaskSpec", "TaskState", "TaskStatus",
+    "TmpfsOptions", "Ulimit", "UpdateConfig", "UpdateOrder", "UpdateState", "UpdateStatus",
+    "VirtualIP", "Volume", "VolumeAccessMode", "VolumeOptions", "VolumePublishStatus", "VolumeSpec",
+    "from_dict", "parse_bytes", "parse_duration", "parse_ports", "replace", "requests",
+    "service_spec", "session", "to_dict", "validate_name", "validate_service_spec",
 ]
 
+export_classes(globals())
+
 LATER = {
+    "ImageReference": "images",
+    "ServiceChanges": "change",
+    "ServiceOptions": "build", "HandleOf": "build",
     "Identity": "identity", "Request": "requests", "from_dict": "dictform",
     "parse_bytes": "parse", "parse_duration": "parse", "parse_ports": "parse",
     "requests": "", "service_spec": "build", "session": "", "to_dict": "dictform",

@@ -15,6 +15,7 @@ from collections.abc import Mapping, Sequence
 from os import PathLike
 from typing import Annotated, Any, Protocol, TypeAlias, TypedDict, TypeVar, Unpack, get_type_hints
 
+from pyswarm.exports import exported_by
 from pyswarm.keywords import check_keywords
 from pyswarm.model.keyword_rules import (
     ENDPOINT,
@@ -27,15 +28,15 @@ from pyswarm.model.keyword_rules import (
     Options,
     Rule,
     config,
-    container,
     each,
     environment,
     generic_resources,
+    in_container,
+    in_placement,
+    in_resources,
     label,
     network,
     optional,
-    placement,
-    resources,
     secret,
     sets,
 )
@@ -77,6 +78,7 @@ from pyswarm.model.strings import trimmed
 T_co = TypeVar("T_co", covariant=True)
 
 
+@exported_by("pyswarm.model")
 class HandleOf(Protocol[T_co]):
     """A handle, which is accepted in place of the object that it holds."""
 
@@ -96,6 +98,7 @@ ConfigLike: TypeAlias = str | Config | HandleOf[Config] | ConfigReference | Mapp
 NetworkLike: TypeAlias = str | Network | HandleOf[Network] | NetworkAttachmentConfig
 
 
+@exported_by("pyswarm.model")
 class ServiceOptions(TypedDict, total=False):
     """The keywords of ``services.create``, ``services.apply`` and :func:`service_spec`.
 
@@ -104,33 +107,33 @@ class ServiceOptions(TypedDict, total=False):
 
     # If two keywords set the same field, the one that is declared later wins.
 
-    image: Annotated[str, container("image", trimmed)]
+    image: Annotated[str, in_container("image", trimmed)]
     """The image. The default, ``"host"``, runs a program that is installed on the node."""
-    command: Annotated[Sequence[str | PathLike[str]], container("command")]
+    command: Annotated[Sequence[str | PathLike[str]], in_container("command")]
     """The program and its arguments. It replaces the image's entrypoint."""
-    args: Annotated[Sequence[str | PathLike[str]], container("args")]
+    args: Annotated[Sequence[str | PathLike[str]], in_container("args")]
     """Further arguments. They replace the image's command."""
-    env: Annotated[Environment, container("env", environment)]
+    env: Annotated[Environment, in_container("env", environment)]
     """Environment variables: a mapping or ``KEY=VALUE`` strings. None takes the node's value."""
-    workdir: Annotated[str | PathLike[str], container("dir")]
+    workdir: Annotated[str | PathLike[str], in_container("dir")]
     """docker-py's name for ``dir``."""
-    dir: Annotated[str | PathLike[str], container("dir")]
+    dir: Annotated[str | PathLike[str], in_container("dir")]
     """The working directory."""
-    user: Annotated[str, container("user", trimmed)]
+    user: Annotated[str, in_container("user", trimmed)]
     """The user that runs the program: ``NAME``, ``UID`` or ``UID:GID``."""
-    groups: Annotated[Sequence[str], container("groups", trimmed)]
+    groups: Annotated[Sequence[str], in_container("groups", trimmed)]
     """Supplementary groups of the user."""
-    hostname: Annotated[str, container("hostname", trimmed)]
+    hostname: Annotated[str, in_container("hostname", trimmed)]
     """The host name of each task. It may be a template."""
     labels: Annotated[Mapping[str, str], LABELS]
     """Labels of the service."""
-    container_labels: Annotated[Mapping[str, str], container("labels")]
+    container_labels: Annotated[Mapping[str, str], in_container("labels")]
     """Labels of its containers."""
-    mounts: Annotated[Sequence[str | Mount], container("mounts", each("mounts", parse_mount))]
+    mounts: Annotated[Sequence[str | Mount], in_container("mounts", each("mounts", parse_mount))]
     """Volumes and bind mounts, such as ``"data:/var/lib/data"`` or ``"./site:/srv:ro"``."""
-    secrets: Annotated[Sequence[SecretLike], container("secrets", each("secrets", secret))]
+    secrets: Annotated[Sequence[SecretLike], in_container("secrets", each("secrets", secret))]
     """Secrets that tasks receive as files: names, handles or ``"source=NAME,target=FILE"``."""
-    configs: Annotated[Sequence[ConfigLike], container("configs", each("configs", config))]
+    configs: Annotated[Sequence[ConfigLike], in_container("configs", each("configs", config))]
     """Configs that tasks receive as files, in the same forms as ``secrets``."""
     networks: Annotated[Sequence[NetworkLike], sets("task.networks", each("networks", network))]
     """The networks that tasks are attached to: names, ids or handles."""
@@ -138,40 +141,42 @@ class ServiceOptions(TypedDict, total=False):
     """Published ports, such as ``"8080:80"``, ``"53/udp"`` or ``"80:80@host"``."""
     endpoint_mode: Annotated[EndpointMode | str, ENDPOINT]
     """``"vip"`` (the default) gives the service a virtual IP; ``"dnsrr"`` resolves to its tasks."""
-    stop_signal: Annotated[str, container("stop_signal", trimmed)]
+    stop_signal: Annotated[str, in_container("stop_signal", trimmed)]
     """The signal that asks a task to stop. The default is SIGTERM."""
-    stop_grace_period: Annotated[Duration, container("stop_grace_period", optional(parse_duration))]
+    stop_grace_period: Annotated[
+        Duration, in_container("stop_grace_period", optional(parse_duration))
+    ]
     """How long a task may take to stop before it is killed. The default is 10 seconds."""
     healthcheck: Annotated[
         Healthcheck | Mapping[str, object] | str,
-        container("healthcheck", optional(parse_healthcheck)),
+        in_container("healthcheck", optional(parse_healthcheck)),
     ]
     """A shell command, or the fields of ``Healthcheck``. ``"NONE"`` disables the image's check."""
-    tty: Annotated[bool, container("tty")]
+    tty: Annotated[bool, in_container("tty")]
     """Whether tasks get a pseudo-terminal."""
-    open_stdin: Annotated[bool, container("open_stdin")]
+    open_stdin: Annotated[bool, in_container("open_stdin")]
     """Whether standard input stays open."""
-    read_only: Annotated[bool, container("read_only")]
+    read_only: Annotated[bool, in_container("read_only")]
     """Whether the root file system is read-only."""
-    init: Annotated[bool, container("init")]
+    init: Annotated[bool, in_container("init")]
     """Whether an init process forwards signals and reaps child processes."""
-    hosts: Annotated[Sequence[str], container("hosts", trimmed)]
+    hosts: Annotated[Sequence[str], in_container("hosts", trimmed)]
     """Additional lines of ``/etc/hosts``: ``"ADDRESS NAME"``."""
-    cap_add: Annotated[Sequence[str], container("capability_add")]
+    cap_add: Annotated[Sequence[str], in_container("capability_add")]
     """Linux capabilities to add."""
-    cap_drop: Annotated[Sequence[str], container("capability_drop")]
+    cap_drop: Annotated[Sequence[str], in_container("capability_drop")]
     """Linux capabilities to drop."""
-    sysctls: Annotated[Mapping[str, str], container("sysctls")]
+    sysctls: Annotated[Mapping[str, str], in_container("sysctls")]
     """Kernel parameters of each task's namespaces."""
-    dns: Annotated[DNSConfig, container("dns")]
+    dns: Annotated[DNSConfig, in_container("dns")]
     """Name servers, search domains and resolver options."""
-    ulimits: Annotated[Sequence[Ulimit], container("ulimits")]
+    ulimits: Annotated[Sequence[Ulimit], in_container("ulimits")]
     """Resource limits of the process, as in setrlimit(2)."""
-    privileges: Annotated[Privileges, container("privileges")]
+    privileges: Annotated[Privileges, in_container("privileges")]
     """Settings for seccomp, AppArmor and SELinux, and ``no_new_privileges``."""
-    oom_score_adj: Annotated[int, container("oom_score_adj")]
+    oom_score_adj: Annotated[int, in_container("oom_score_adj")]
     """From -1000 to 1000. When memory runs out, the kernel kills higher scores first."""
-    isolation: Annotated[str, container("isolation", trimmed)]
+    isolation: Annotated[str, in_container("isolation", trimmed)]
     """The isolation technology of Windows containers."""
     mode: Annotated[str | ServiceMode, MODE]
     """``"replicated"`` (the default), ``"global"``, ``"replicated-job"`` or ``"global-job"``."""
@@ -179,34 +184,35 @@ class ServiceOptions(TypedDict, total=False):
     """The number of tasks, or the number of completions of a job. The default is 1."""
     max_concurrent: Annotated[int, MODE]
     """How many tasks of a replicated job run at once. The default is all of them."""
-    constraints: Annotated[Sequence[str], placement("constraints")]
+    constraints: Annotated[Sequence[str], in_placement("constraints")]
     """Conditions that a node must meet, such as ``"node.labels.zone==east"``."""
     preferences: Annotated[
-        Sequence[str | Preference], placement("preferences", each("preferences", parse_preference))
+        Sequence[str | Preference],
+        in_placement("preferences", each("preferences", parse_preference)),
     ]
     """Labels to spread tasks over, such as ``"spread=node.labels.zone"``."""
-    max_replicas_per_node: Annotated[int, placement("max_replicas")]
+    max_replicas_per_node: Annotated[int, in_placement("max_replicas")]
     """The largest number of tasks on one node. The default, 0, sets no limit."""
     platforms: Annotated[
-        Sequence[str | Platform], placement("platforms", each("platforms", parse_platform))
+        Sequence[str | Platform], in_placement("platforms", each("platforms", parse_platform))
     ]
     """The platforms that tasks may run on, such as ``"linux/amd64"``."""
-    cpu: Annotated[float | str, resources("nano_cpus", parse_cpus, "limits", "reservations")]
+    cpu: Annotated[float | str, in_resources("nano_cpus", parse_cpus, "limits", "reservations")]
     """Sets both ``limit_cpu`` and ``reserve_cpu``."""
-    memory: Annotated[Size, resources("memory_bytes", parse_bytes, "limits", "reservations")]
+    memory: Annotated[Size, in_resources("memory_bytes", parse_bytes, "limits", "reservations")]
     """Sets both ``limit_memory`` and ``reserve_memory``."""
-    reserve_cpu: Annotated[float | str, resources("nano_cpus", parse_cpus, "reservations")]
+    reserve_cpu: Annotated[float | str, in_resources("nano_cpus", parse_cpus, "reservations")]
     """The number of CPUs that a node must have free for each task."""
-    reserve_memory: Annotated[Size, resources("memory_bytes", parse_bytes, "reservations")]
+    reserve_memory: Annotated[Size, in_resources("memory_bytes", parse_bytes, "reservations")]
     """The memory that a node must have free for each task."""
     generic: Annotated[
         Mapping[str, int] | Sequence[GenericResource],
-        resources("generic", generic_resources, "reservations"),
+        in_resources("generic", generic_resources, "reservations"),
     ]
     """Other resources that each task reserves, such as ``{"gpu": 1}``."""
-    limit_cpu: Annotated[float | str, resources("nano_cpus", parse_cpus, "limits")]
+    limit_cpu: Annotated[float | str, in_resources("nano_cpus", parse_cpus, "limits")]
     """The largest number of CPUs that a task may use."""
-    limit_memory: Annotated[Size, resources("memory_bytes", parse_bytes, "limits")]
+    limit_memory: Annotated[Size, in_resources("memory_bytes", parse_bytes, "limits")]
     """The most memory that a task may use."""
     limit_pids: Annotated[int, sets("task.resources.limits.pids")]
     """The largest number of processes in a task."""

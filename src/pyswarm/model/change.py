@@ -20,6 +20,7 @@ from typing import Annotated, Any, TypeAlias, TypedDict, get_type_hints
 import attrs
 
 from pyswarm.errors import InvalidArgument, NotFound
+from pyswarm.exports import exported_by
 from pyswarm.keywords import unknown_keyword
 from pyswarm.model.build import (
     KEYWORDS,
@@ -173,6 +174,7 @@ class ChangeForms(TypedDict, total=False):
     """Kinds of generic resources to stop reserving."""
 
 
+@exported_by("pyswarm.model")
 class ServiceChanges(ServiceOptions, ChangeForms, total=False):
     """The keywords of ``service.update``: those of a new service, the add and remove options, and
     short names for the settings of the rolling update."""

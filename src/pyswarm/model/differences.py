@@ -14,6 +14,7 @@ from typing import Any
 
 import attrs
 
+from pyswarm.exports import exported_by
 from pyswarm.model.references import named
 from pyswarm.model.specs import (
     ConfigReference,
@@ -29,6 +30,7 @@ OMITTED = ("task", "container", "mode", "endpoint", "resources")
 IN_ORDER = ("command", "args", "test")  # lists whose order matters; they are shown whole
 
 
+@exported_by("pyswarm")
 @attrs.frozen
 class Difference:
     """A change of one field, or of one entry of a list or mapping; "" if it was or is absent."""

@@ -7,9 +7,11 @@ from typing import Literal
 
 import attrs
 
+from pyswarm.exports import exported_by
 from pyswarm.model.specs import Healthcheck
 
 
+@exported_by("pyswarm.executors")
 @attrs.frozen
 class Image:
     """An image, with the defaults for tasks whose service sets nothing else."""
@@ -25,6 +27,7 @@ class Image:
     """The name that services use; optional if the executor lists its images by name."""
 
 
+@exported_by("pyswarm.executors")
 @attrs.frozen
 class Volume:
     """A directory that outlives its tasks. ``path`` is its location on the host."""
@@ -40,6 +43,7 @@ class Volume:
     in_use: bool = False
 
 
+@exported_by("pyswarm.executors")
 @attrs.frozen
 class TaskFile:
     """A secret or config as a file. ``path`` is absolute and normalised (no ``..``)."""
@@ -55,6 +59,7 @@ class TaskFile:
     """The id of the secret or config; "" if only its name within the task matters."""
 
 
+@exported_by("pyswarm.executors")
 @attrs.frozen(kw_only=True)
 class Command:
     """A command to run within a task (``docker exec``)."""

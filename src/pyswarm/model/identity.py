@@ -8,9 +8,12 @@ from __future__ import annotations
 
 import attrs
 
+from pyswarm.exports import exported_by
+
 from .states import Role
 
 
+@exported_by("pyswarm.model")
 @attrs.frozen
 class Identity:
     """A node in its role in a swarm."""

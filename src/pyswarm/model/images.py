@@ -14,6 +14,7 @@ from functools import lru_cache
 import attrs
 
 from pyswarm.errors import InvalidArgument
+from pyswarm.exports import exported_by
 
 HUB = "docker.io"
 OFFICIAL = "library/"
@@ -30,6 +31,7 @@ _id = re.compile(r"[a-f0-9]{64}")
 _sizes = {"sha256": 64, "sha384": 96, "sha512": 128}
 
 
+@exported_by("pyswarm.model")
 @attrs.frozen
 class ImageReference:
     """A reference to one image. ``tag`` and ``digest`` are empty if they are not given."""

@@ -72,17 +72,17 @@ def sets(path: str, convert: Convert = _unchanged) -> Rule:
     return _converting(convert, tuple(path.split(".")))
 
 
-def container(field: str, convert: Convert = _unchanged) -> Rule:
+def in_container(field: str, convert: Convert = _unchanged) -> Rule:
     """Return the rule for a field of ``ContainerSpec``."""
     return sets(f"task.container.{field}", convert)
 
 
-def placement(field: str, convert: Convert = _unchanged) -> Rule:
+def in_placement(field: str, convert: Convert = _unchanged) -> Rule:
     """Return the rule for a field of ``Placement``."""
     return sets(f"task.placement.{field}", convert)
 
 
-def resources(field: str, convert: Convert, *parts: str) -> Rule:
+def in_resources(field: str, convert: Convert, *parts: str) -> Rule:
     """Return the rule for a field of the task's ``limits``, its ``reservations``, or both."""
     return _converting(convert, *(("task", "resources", part, field) for part in parts))
 

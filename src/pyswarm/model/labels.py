@@ -18,7 +18,7 @@ class FrozenDict(dict[K, V]):
 
     __slots__ = ()
 
-    def _refuse(self, *_: Any, **__: Any) -> NoReturn:
+    def _refuse(self, *_: object, **__: object) -> NoReturn:
         raise TypeError("labels and options are immutable: make a new dict from them")
 
     if not TYPE_CHECKING:

@@ -14,6 +14,7 @@ from collections.abc import Iterable
 import attrs
 
 from pyswarm.errors import DeadlineExceeded
+from pyswarm.exports import exported_by
 from pyswarm.model import (
     Availability,
     NodeState,
@@ -26,6 +27,7 @@ from pyswarm.model import (
     UpdateOrder,
 )
 from pyswarm.model.backoff import ended_by_itself
+from pyswarm.model.serializable import Serializable, Variant
 from pyswarm.model.step_notes import split
 from pyswarm.node.waiting import lasting_obstacles, waits_for_place
 from pyswarm.orchestrator.approval import waits_for_person
@@ -62,16 +64,18 @@ START_FIRST_HINT = (
 )
 
 
+@exported_by("pyswarm")
 @attrs.frozen
-class Converged:
+class Converged(Variant):
     """Every slot has its running task, of the current spec; a job has its completions."""
 
     service: Service
     tasks: tuple[Task, ...]
 
 
+@exported_by("pyswarm")
 @attrs.frozen
-class Failed:
+class Failed(Variant):
     """The service cannot converge: ``reason`` says why, ``tasks`` names the failed ones."""
 
     service: Service
@@ -79,8 +83,9 @@ class Failed:
     tasks: tuple[Task, ...] = ()
 
 
+@exported_by("pyswarm")
 @attrs.frozen
-class Blocked:
+class Blocked(Variant):
     """Only a change can help the service, and ``reason`` says what it waits for.
 
     ``tasks`` are those that find no node or address, with one of ``explanations`` for each distinct
@@ -96,8 +101,9 @@ class Blocked:
 Outcome = Converged | Failed | Blocked
 
 
+@exported_by("pyswarm")
 @attrs.frozen
-class Progress:
+class Progress(Serializable):
     """A service's progress: slots wanted, slots done, and why the others wait."""
 
     wanted: int

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Any
 
+from pyswarm.exports import exported_by
 from pyswarm.machine import frozen
 from pyswarm.model import Identity, Request
 from pyswarm.node.calls import Barrier
@@ -93,6 +94,7 @@ class FromExecutor:
     event: Any
 
 
+@exported_by("pyswarm")
 @frozen
 class SessionBroken:
     """The connection to the node at ``addr`` broke or failed, for this ``reason`` ("": the same as

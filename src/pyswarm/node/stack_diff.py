@@ -15,6 +15,7 @@ import attrs
 
 from pyswarm.compose.stack import IMAGE
 from pyswarm.env import Rng
+from pyswarm.exports import exported_by
 from pyswarm.model import Service, Task
 from pyswarm.model.differences import Difference, differences
 from pyswarm.model.references import with_names, with_networks
@@ -26,6 +27,7 @@ from pyswarm.model.requests import (
     UpdateSecret,
     UpdateService,
 )
+from pyswarm.model.serializable import Serializable
 from pyswarm.model.strings import printable_lines
 from pyswarm.node.batch import about
 from pyswarm.node.whatif import WhatIf, what_if
@@ -35,8 +37,9 @@ from pyswarm.secretstore import version_of
 from pyswarm.store import Reader, Store
 
 
+@exported_by("pyswarm")
 @attrs.frozen
-class StackChange:
+class StackChange(Serializable):
     """The change of one network, secret, config or service, called ``name`` in the swarm.
 
     ``starts`` and ``stops`` have the node of each task that starts or stops at once, ``later`` has
@@ -79,8 +82,9 @@ def _is_later(name: str) -> bool:
     return version_of(name)[1] > 1
 
 
+@exported_by("pyswarm")
 @attrs.frozen
-class StackDiff:
+class StackDiff(Serializable):
     """All changes of a deployment. The object is false if there are none."""
 
     stack: str

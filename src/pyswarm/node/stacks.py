@@ -20,6 +20,7 @@ import attrs
 from pyswarm.compose import Stack
 from pyswarm.compose.stack import NAMESPACE
 from pyswarm.errors import NotFound
+from pyswarm.exports import exported_by
 from pyswarm.model import Config, Network, Sealed, Secret, Service, ServiceSpec, TaskSpec
 from pyswarm.model.differences import Difference, differences
 from pyswarm.model.references import (
@@ -46,6 +47,7 @@ from pyswarm.model.requests import (
     UpdateSecret,
     UpdateService,
 )
+from pyswarm.model.serializable import Serializable
 from pyswarm.node.stack_record import undo_plan
 from pyswarm.orchestrator.task import has_ended, is_wanted
 from pyswarm.secretstore import Kind, version_of
@@ -56,8 +58,9 @@ PAYLOAD_KINDS: tuple[Kind, Kind] = ("secret", "config")
 SERVICE_STEPS = (CreateService, UpdateService, RemoveService)
 
 
+@exported_by("pyswarm")
 @attrs.frozen
-class DeployedStack:
+class DeployedStack(Serializable):
     """The objects of a stack in the swarm, in order of creation."""
 
     name: str

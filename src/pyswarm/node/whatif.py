@@ -15,6 +15,7 @@ import attrs
 
 from pyswarm.env import Rng
 from pyswarm.errors import InvalidArgument, NotFound
+from pyswarm.exports import exported_by
 from pyswarm.model import (
     Availability,
     Node,
@@ -34,6 +35,7 @@ from pyswarm.model.requests import (
     UpdateNode,
     UpdateService,
 )
+from pyswarm.model.serializable import Json, Serializable, to_json
 from pyswarm.model.strings import printable_lines
 from pyswarm.node import control
 from pyswarm.node.context import Context
@@ -44,7 +46,7 @@ from pyswarm.node.rebalancing import better_places
 from pyswarm.node.reconcilers import Reconcilers
 from pyswarm.orchestrator.order import RECONCILERS, rebuild
 from pyswarm.orchestrator.place import Placer
-from pyswarm.scheduler import Scheduler
+from pyswarm.scheduler import Scheduler, plan_to_dict
 from pyswarm.scheduler.constraint import Constraint
 from pyswarm.scheduler.plan import PendingTask, Plan
 from pyswarm.scheduler.policy import MakeScheduler
@@ -60,17 +62,20 @@ class _Nodes:
         self.__attrs_init__(nodes, (where,) if isinstance(where, str) else tuple(where))
 
 
+@exported_by("pyswarm")
 @attrs.frozen(init=False)
 class Drain(_Nodes):
     """These nodes are drained: ``Drain("node-2", "node-3")``, or all that satisfy constraints:
     ``Drain(where="node.labels.rack==3")``."""
 
 
+@exported_by("pyswarm")
 @attrs.frozen(init=False)
 class Lose(_Nodes):
     """These nodes go down: ``Lose("node-2")``, or a rack: ``Lose(where="node.labels.rack==3")``."""
 
 
+@exported_by("pyswarm")
 @attrs.frozen
 class AddService:
     """A service is created."""
@@ -78,6 +83,7 @@ class AddService:
     spec: ServiceSpec
 
 
+@exported_by("pyswarm")
 @attrs.frozen
 class ChangeService:
     """The service with the name in ``spec`` gets this spec."""
@@ -85,6 +91,7 @@ class ChangeService:
     spec: ServiceSpec
 
 
+@exported_by("pyswarm")
 @attrs.frozen
 class Remove:
     """A service is removed."""
@@ -92,6 +99,7 @@ class Remove:
     service: str
 
 
+@exported_by("pyswarm")
 @attrs.frozen
 class Scale:
     """A replicated service gets another number of replicas."""
@@ -100,6 +108,7 @@ class Scale:
     replicas: int
 
 
+@exported_by("pyswarm")
 @attrs.frozen
 class Rebalance:
     """Tasks of these services (by default, of all) move to the nodes where they would be placed
@@ -141,8 +150,9 @@ def _is_constraint(word: str) -> bool:
     return any(sign in word for sign in ("==", "!=", "<", ">", " "))
 
 
+@exported_by("pyswarm")
 @attrs.frozen
-class WhatIf:
+class WhatIf(Serializable):
     """The predicted effects. ``changes`` are all writes, each with its reason."""
 
     changes: tuple[Change, ...]
@@ -169,6 +179,18 @@ class WhatIf:
             and change.old.desired_state <= TaskState.RUNNING
             and (change.new is None or change.new.desired_state > TaskState.RUNNING)
         )
+
+    def to_dict(self) -> dict[str, Json]:
+        """Return plain JSON data, with ``placement`` as in ``pyswarm plan --json``."""
+        return {
+            "changes": [
+                {"kind": one.kind, "old": to_json(one.old), "new": to_json(one.new)}
+                for one in self.changes
+            ],
+            "placement": plan_to_dict(self.placement),
+            "warning": self.warning,
+            "leaving": to_json(self.leaving),
+        }
 
     def _repr_html_(self) -> str:
         return self.placement._repr_html_()

@@ -14,6 +14,7 @@ from typing import Any
 import attrs
 
 from pyswarm.errors import InvalidArgument
+from pyswarm.exports import exported_by
 from pyswarm.machine import Reason
 from pyswarm.model.limits import REPLICAS
 from pyswarm.model.objects import Service
@@ -24,6 +25,7 @@ TOLERANCE = 0.1  # a use that differs from the target by at most this fraction c
 _CPU = 1e9
 
 
+@exported_by("pyswarm")
 @attrs.frozen
 class Load:
     """The facts about a service that its rule receives."""

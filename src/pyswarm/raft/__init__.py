@@ -8,6 +8,10 @@ member does: ``election``, ``leadership``, ``replication``, ``follower``, ``memb
 from one member's disk.
 """
 
+from pyswarm.env import Rng
+from pyswarm.exports import export_classes
+from pyswarm.raft.entry import Start, Starts
+
 from .config import TICK_SECONDS, RaftConfig
 from .configuration import (
     AddMember,
@@ -34,11 +38,13 @@ from .wire import decode, encode
 
 # fmt: off
 __all__ = [
-    "AddMember", "Configuration", "DemoteMember", "DiskLost", "Entry", "EntryKind",
-    "FollowerStatus", "ForcedCluster", "HardState", "Member", "MemberID", "MembershipChange",
-    "Message", "Pipeline", "ProgressState", "PromoteMember", "RaftConfig", "Reachability",
-    "Ready", "RemoveMember", "Replica", "Role", "SNAPSHOT_CHUNK_BYTES_MAX", "SlicePacker",
-    "Snapshot", "Status", "TICK_SECONDS", "UpdateMember", "decode", "encode",
+    "SNAPSHOT_CHUNK_BYTES_MAX", "TICK_SECONDS", "AddMember", "Configuration", "DemoteMember",
+    "DiskLost", "Entry", "EntryKind", "FollowerStatus", "ForcedCluster", "HardState", "Member",
+    "MemberID", "MembershipChange", "Message", "Pipeline", "ProgressState", "PromoteMember",
+    "RaftConfig", "Reachability", "Ready", "RemoveMember", "Replica", "Rng", "Role", "SlicePacker",
+    "Snapshot", "Start", "Starts", "Status", "UpdateMember", "decode", "encode",
     "force_new_cluster", "latest_configuration", "new_epoch", "split_chunks", "unpack_slices",
 ]
+
+export_classes(globals())
 # fmt: on

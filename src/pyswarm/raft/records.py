@@ -41,6 +41,7 @@ import attrs
 import msgpack
 
 from pyswarm.errors import FailedPrecondition
+from pyswarm.exports import exported_by
 from pyswarm.raft.configuration import decode_configuration, encode_configuration
 from pyswarm.raft.entry import Entry, EntryKind, HardState, Start, Starts
 from pyswarm.raft.snapshot import Snapshot
@@ -98,10 +99,12 @@ SNAPSHOT = FileKind(b"PYSWMSNP")
 JOURNAL = FileKind(b"PYSWMSTA")
 
 
+@exported_by("pyswarm.storage")
 class DamagedRecords(FailedPrecondition):
     """Data that was written and synced cannot be read: the disk, or a person, changed it."""
 
 
+@exported_by("pyswarm.storage")
 class NewerFormat(FailedPrecondition):
     """The file was written by a later version of pyswarm."""
 

@@ -8,15 +8,20 @@ and ``metrics``.
 
 from __future__ import annotations
 
+from pyswarm.exports import export_classes
 from pyswarm.raft import DiskLost
 from pyswarm.raft.pipeline import RETRY_SECONDS as DISK_RETRY_SECONDS
 from pyswarm.raftnode.lifecycle import run_raft
+from pyswarm.raftnode.metrics import RaftMetrics
 from pyswarm.raftnode.node import PROPOSE_SECONDS, SNAPSHOT_ENTRIES, RaftNode
 from pyswarm.raftnode.outcomes import RETRY_SECONDS
 from pyswarm.raftnode.statemachine import SlicedStateMachine, StateMachine
-from pyswarm.raftnode.transport import MemoryTransport, TcpTransport
+from pyswarm.raftnode.transport import MemoryTransport, RaftTransport, TcpTransport
 
 __all__ = [
     "DISK_RETRY_SECONDS", "PROPOSE_SECONDS", "RETRY_SECONDS", "SNAPSHOT_ENTRIES", "DiskLost",
-    "MemoryTransport", "RaftNode", "SlicedStateMachine", "StateMachine", "TcpTransport", "run_raft",
+    "MemoryTransport", "RaftMetrics", "RaftNode", "RaftTransport", "SlicedStateMachine",
+    "StateMachine", "TcpTransport", "run_raft",
 ]  # fmt: skip
+
+export_classes(globals())

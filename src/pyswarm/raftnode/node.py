@@ -37,6 +37,7 @@ from pyswarm.ioutil.waiter import IdleHook, Waiter, Wakeup, checked_timeout
 from pyswarm.raft import (
     TICK_SECONDS,
     AddMember,
+    Configuration,
     DiskLost,
     Entry,
     EntryKind,
@@ -196,7 +197,9 @@ class RaftNode:
                 raise
         return await self._within(timeout, partial(self._propose_once, command))
 
-    async def change(self, change: MembershipChange, *, timeout: float = PROPOSE_SECONDS) -> Any:
+    async def change(
+        self, change: MembershipChange, *, timeout: float = PROPOSE_SECONDS
+    ) -> Configuration:
         """Change the membership, on the leader; return the ``Configuration`` once it is committed.
 
         A learner that is to vote is given ``timeout`` seconds to catch up with the log. Raises
@@ -215,14 +218,15 @@ class RaftNode:
         if type(change) is AddMember and self.is_leader:  # newcomers learn addresses from the log
             for moved in self._peers.moved():
                 await self._within(timeout, partial(once, moved))
-        return await self._within(timeout, partial(once, change))
+        committed: Configuration = await self._within(timeout, partial(once, change))
+        return committed
 
     def _is_behind(self, id: MemberID) -> bool:
         """Return whether a learner lags, as far as the leader knows."""
         learning = self.is_leader and id in self.replica.configuration.learners
         return learning and id not in self.replica.caught_up()
 
-    async def promote(self, id: MemberID, *, timeout: float = PROPOSE_SECONDS) -> Any:
+    async def promote(self, id: MemberID, *, timeout: float = PROPOSE_SECONDS) -> Configuration:
         """Make a learner a voter, by ``change(PromoteMember(id))``. That completes its joining."""
         return await self.change(PromoteMember(id), timeout=timeout)
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from inspect import iscoroutinefunction
-from typing import Any, Protocol, TypeAlias, runtime_checkable
+from typing import Protocol, TypeAlias, runtime_checkable
 
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.raft import SlicePacker, split_chunks, unpack_slices
@@ -23,7 +23,7 @@ chunk is full, or the whole state."""
 class StateMachine(Protocol):
     """The replicated state. Each member has one; after the same commands, all are equal."""
 
-    def apply(self, command: bytes, /) -> Any:
+    def apply(self, command: bytes, /) -> object:
         """Apply one command, and return its result."""
         ...
 
@@ -41,7 +41,7 @@ class SlicedStateMachine(Protocol):
     """A state machine of any size. A slice should take some milliseconds: peers are answered, and
     commands applied, between one and the next."""
 
-    def apply(self, command: bytes, /) -> Any:
+    def apply(self, command: bytes, /) -> object:
         """Apply one command, and return its result."""
         ...
 

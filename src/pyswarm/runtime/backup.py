@@ -22,7 +22,9 @@ from typing import Any
 import attrs
 
 from pyswarm.errors import FailedPrecondition
+from pyswarm.exports import exported_by
 from pyswarm.ioutil.paths import checked_path
+from pyswarm.model.serializable import Serializable
 from pyswarm.node import NodeRecord
 from pyswarm.node.record import RECORD
 from pyswarm.raft import Entry, HardState, Snapshot
@@ -48,8 +50,9 @@ class DamagedBackup(FailedPrecondition):
     """A file of the backup is missing, or its size or checksum is wrong."""
 
 
+@exported_by("pyswarm")
 @attrs.frozen(kw_only=True)
-class Backup:
+class Backup(Serializable):
     """The description of a backup."""
 
     path: Path

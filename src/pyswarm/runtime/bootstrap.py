@@ -54,15 +54,13 @@ from pyswarm.runtime.location import (
 )
 from pyswarm.runtime.network import MemoryNetwork, Network
 from pyswarm.runtime.node_disk import Disk, RecoveredState, open_disk
+from pyswarm.runtime.node_options import JoinOptions, StateDir as StateDir
 from pyswarm.runtime.recovery import Resuming, check_not_backup, make_new_cluster
 from pyswarm.runtime.tls import TlsNetwork
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.policy import MakeScheduler, scheduler_maker
 from pyswarm.secretstore import UnlockKey, new_sealing_key
 from pyswarm.storage import FileDirectory, MemoryDirectory
-
-StateDir = str | os.PathLike[str] | MemoryDirectory
-"""Where a node's state is kept: a directory, or one in memory that outlives the node."""
 
 SEED_BYTES = 16
 
@@ -122,16 +120,12 @@ class Settings:
         if self.executor is not None:
             if isinstance(self.executor, type) or not isinstance(self.executor, Executor):
                 raise InvalidArgument(
-                    f"not an executor: {self.executor!r}", hint="see pyswarm.agent.Executor"
+                    f"not an executor: {self.executor!r}", hint="see pyswarm.Executor"
                 )
             check_free(self.executor)
 
 
-OPTIONS = (
-    *("state_dir", "network", "executor", "advertise_addr", "listen_addr", "data_path_addr"),
-    *("availability", "name", "labels", "own_thread", "tune_gc", "observer", "raft"),
-    *("strategy", "filters"),
-)
+OPTIONS: tuple[str, ...] = tuple(JoinOptions.__annotations__)
 """The keyword arguments that all ways to start a node have in common."""
 
 

@@ -12,6 +12,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Protocol
 
 from pyswarm.errors import AlreadyExists, InvalidArgument
+from pyswarm.exports import exported_by
 from pyswarm.model import Identity
 from pyswarm.node import SessionBroken
 
@@ -22,7 +23,8 @@ OnBroken = Callable[[SessionBroken], None]
 """Called when the connection to an address broke or failed, with the reason."""
 
 
-class Endpoint(Protocol):
+@exported_by("pyswarm")
+class TransportEndpoint(Protocol):
     """A node's endpoint in a network."""
 
     @property
@@ -45,17 +47,24 @@ class Endpoint(Protocol):
         ...
 
 
-class Network(Protocol):
-    """Connects nodes."""
+@exported_by("pyswarm")
+class Transport(Protocol):
+    """Carries messages between nodes: the ``network`` argument of ``Cluster.init``."""
 
     def attach(
         self, addr: str | None, identity: Callable[[], Identity | None], receive: Receive
-    ) -> Endpoint:
+    ) -> TransportEndpoint:
         """Return an endpoint at ``addr`` (None: any free address). Raises ``AlreadyExists`` if it
         is taken."""
         ...
 
 
+# Their released names, which the model uses for other classes.
+Network = Transport
+Endpoint = TransportEndpoint
+
+
+@exported_by("pyswarm")
 class MemoryNetwork:
     """Connects the nodes of one process, without sockets.
 

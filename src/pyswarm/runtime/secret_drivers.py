@@ -23,6 +23,7 @@ import trio
 
 from pyswarm.agent import FileSource, TaskRejected
 from pyswarm.errors import NotFound, SwarmError
+from pyswarm.exports import exported_by
 from pyswarm.ioutil.loops import call_user
 from pyswarm.model import Task, TaskSpec
 from pyswarm.model.session import (
@@ -46,6 +47,7 @@ _IN_ORDER = (Assignments, HeartbeatAnswer, SessionChanged, StatusRecorded)
 """Messages that an agent must get in order."""
 
 
+@exported_by("pyswarm")
 @attrs.frozen
 class DriverRequest:
     """The payload that is needed, and the task that needs it: the first on its node."""

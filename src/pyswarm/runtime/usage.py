@@ -13,8 +13,10 @@ import attrs
 import trio
 
 from pyswarm.errors import SwarmError
+from pyswarm.exports import exported_by
 from pyswarm.model import NodeState, Task
 from pyswarm.model.formats import format_of
+from pyswarm.model.serializable import Serializable
 from pyswarm.model.value import value
 from pyswarm.runtime.log_broker import Broker
 from pyswarm.runtime.node import RunningNode
@@ -23,9 +25,10 @@ ANSWER_S = 3.0  # how long a node is waited for: it reads a few files, or asks i
 KNOWN_SINCE = 2  # the format of the first version that answers
 
 
+@exported_by("pyswarm")
 @value
 @attrs.frozen(weakref_slot=False)
-class TaskUsage:
+class TaskUsage(Serializable):
     """The resources that a task uses: CPU seconds since its start, resident bytes, processes."""
 
     task_id: str

@@ -8,6 +8,7 @@ objects of :mod:`pyswarm.model`. To see how it works, read ``node`` (what is kno
 
 from __future__ import annotations
 
+from pyswarm.exports import export_classes
 from pyswarm.scheduler.constraint import Constraint
 from pyswarm.scheduler.explain import Candidate, Explainer, Explanation, Rejected, explain
 from pyswarm.scheduler.filters import FILTERS, Filter
@@ -15,12 +16,15 @@ from pyswarm.scheduler.group import TaskGroup
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.plan import Assignment, PendingTask, Plan, plan
 from pyswarm.scheduler.planfile import PlanInput, parse_plan, plan_to_dict
+from pyswarm.scheduler.rebalance import Move
 from pyswarm.scheduler.scheduler import Decision, Scheduler
 from pyswarm.scheduler.strategy import STRATEGIES, BinPack, Spread, Strategy
 
 __all__ = [
     "FILTERS", "STRATEGIES", "Assignment", "BinPack", "Candidate", "Constraint", "Decision",
-    "Explainer", "Explanation", "Filter", "NodeInfo", "PendingTask", "Plan", "PlanInput",
+    "Explainer", "Explanation", "Filter", "Move", "NodeInfo", "PendingTask", "Plan", "PlanInput",
     "Rejected", "Scheduler", "Spread", "Strategy", "TaskGroup", "explain", "parse_plan", "plan",
     "plan_to_dict",
 ]  # fmt: skip
+
+export_classes(globals())

@@ -15,6 +15,7 @@ from functools import cached_property
 import attrs
 
 from pyswarm.model.objects import Task
+from pyswarm.model.serializable import Serializable
 from pyswarm.model.states import TaskState
 from pyswarm.model.strings import printable_lines
 from pyswarm.notebook import table
@@ -64,7 +65,7 @@ class Candidate:
 
 
 @attrs.frozen
-class Explanation:
+class Explanation(Serializable):
     """The place of a task, and the reasons for it. ``reason`` is empty if the task is placed.
 
     ``note`` says why a task that has its place does not start or run yet, and why earlier ones

@@ -15,9 +15,11 @@ from pyswarm.ca import RootCA
 from pyswarm.ca.authority import decided
 from pyswarm.ca.rotation import check_desired_root
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
+from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.model import Swarm
 from pyswarm.model.requests import UpdateSwarm
+from pyswarm.model.serializable import Serializable
 from pyswarm.runtime.network import Network
 from pyswarm.runtime.tls import ExternalCA, TlsEndpoint, TlsNetwork
 from pyswarm.runtime.tls.external import probe
@@ -29,8 +31,9 @@ from pyswarm.store import Store
 Pem = bytes | str  # PEM text
 
 
+@exported_by("pyswarm")
 @attrs.frozen
-class RotationProgress:
+class RotationProgress(Serializable):
     """The progress of a root rotation."""
 
     is_done: bool
@@ -46,6 +49,7 @@ class RotationProgress:
     back, or removed."""
 
 
+@exported_by("pyswarm")
 class Rotation(ApiObject, target="rotation"):
     """A rotation under way: :meth:`wait` for its end, or iterate over its steps."""
 

@@ -10,6 +10,7 @@ from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
 import trio
 
 from pyswarm.errors import SwarmError
+from pyswarm.exports import exported_by
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.node.convergence import (
     Blocked as Blocked,
@@ -68,6 +69,7 @@ P = ParamSpec("P")
 S = TypeVar("S", bound=Converging)
 
 
+@exported_by("pyswarm")
 class Chained(Coroutine[Any, Any, None]):
     """A method call of a service that is not awaited yet. It is a coroutine, and can also wait for
     its effect in one expression: ``await web.scale(9).wait_converged(timeout=60)``."""

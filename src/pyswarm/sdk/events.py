@@ -9,13 +9,27 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection
-from typing import Any, Literal
+from typing import Any, Literal, cast, get_args
 
 import attrs
 
 from pyswarm.errors import Compacted, InvalidArgument
+from pyswarm.exports import exported_by
 from pyswarm.machine import Reason
-from pyswarm.model import KINDS, RootCAState, Secret, Swarm
+from pyswarm.model import (
+    Config,
+    Extension,
+    Network,
+    Node,
+    Resource,
+    RootCAState,
+    Secret,
+    Service,
+    Swarm,
+    Task,
+    Volume,
+)
+from pyswarm.model.serializable import Json, Serializable, to_json
 from pyswarm.orchestrator.reasons import sentence
 from pyswarm.sdk.member import Member
 from pyswarm.sdk.streams import Stream
@@ -24,6 +38,7 @@ from pyswarm.store import Change, Commit, Watch
 _FORM = re.compile(r"([0-9a-f]{1,16})-([0-9]{1,19})\Z")
 
 
+@exported_by("pyswarm")
 @attrs.frozen(order=False)
 class Position:
     """The position after the entry ``version`` of the cluster ``epoch``, which programs can store.
@@ -68,25 +83,42 @@ def version_of(after: After, epoch: int) -> int | None:
 
 Action = Literal["create", "update", "remove"]
 
-EVENT_KINDS = tuple(kind for kind in KINDS if kind != "request")
+EventKind = Literal[
+    "swarm",
+    "node",
+    "service",
+    "task",
+    "network",
+    "secret",
+    "config",
+    "volume",
+    "extension",
+    "resource",
+]
 """The kinds of objects that events are about."""
+EventObject = (
+    Swarm | Node | Service | Task | Network | Secret | Config | Volume | Extension | Resource
+)
+
+EVENT_KINDS: tuple[EventKind, ...] = get_args(EventKind)
 
 
+@exported_by("pyswarm")
 @attrs.frozen
-class Event:
+class Event(Serializable):
     """One object changed. ``old`` is None after its creation, ``new`` after its removal."""
 
     version: int
     """The entry that changed it: what ``events(after=…)`` takes."""
     time: float
     """Cluster time of the entry, seconds since the epoch."""
-    kind: str
+    kind: EventKind
     action: Action
     id: str
     name: str
     because: Reason
-    old: Any = attrs.field(repr=False)
-    new: Any = attrs.field(repr=False)
+    old: EventObject | None = attrs.field(repr=False)
+    new: EventObject | None = attrs.field(repr=False)
     is_last: bool = attrs.field(default=True, repr=False)
     """Whether this is the entry's last event of the kinds asked for."""
     epoch: int = attrs.field(default=0, repr=False)
@@ -115,8 +147,20 @@ class Event:
             and getattr(self.old, name) != getattr(self.new, name)
         )
 
+    def to_dict(self) -> dict[str, Json]:
+        """Return the event as plain JSON data, with its ``position`` and ``reason`` as strings."""
+        data = super().to_dict()
+        del data["because"]
+        return data | {
+            "reason": self.reason,
+            "position": str(self.position),
+            "is_last": self.is_last,
+            "old": to_json(self.old),
+            "new": to_json(self.new),
+        }
+
     def __str__(self) -> str:
-        state = f" {self.new.state}" if self.kind in ("task", "node") and self.new else ""
+        state = f" {self.new.state}" if isinstance(self.new, Task | Node) else ""
         return f"{self.kind} {self.name} {self.action}{state}: {self.reason}"
 
 
@@ -137,7 +181,7 @@ def _event(commit: Commit, change: Change, is_last: bool, epoch: int) -> Event:
     return Event(
         commit.version,
         commit.stamp,
-        change.kind,
+        cast("EventKind", change.kind),
         action,
         shown.id,
         name_of(shown),

@@ -7,17 +7,22 @@ committed, and stores the new object in ``value``. Two handles of one object are
 
 from __future__ import annotations
 
+import builtins
 import inspect
-from collections.abc import Awaitable, Callable
-from typing import Any, ClassVar, Generic, TypeVar
+from collections.abc import Awaitable, Callable, Mapping
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, Unpack
 
 from pyswarm.errors import OutOfSequence, SwarmError
+from pyswarm.exports import exported_by
 from pyswarm.model import StoreObject
+from pyswarm.model.serializable import Json
+from pyswarm.node.stacks import DeployedStack
 from pyswarm.notebook import table
 from pyswarm.sdk.member import Member, with_timeout
 from pyswarm.sdk.operations import ApiObject, reads
+from pyswarm.sdk.options import ListFilters
 
-T = TypeVar("T", bound=StoreObject)
+T = TypeVar("T", bound=StoreObject | DeployedStack)
 V = TypeVar("V")
 
 CHANGE_TRIES = 10
@@ -38,6 +43,7 @@ async def retry_on_conflict(
     return await once()
 
 
+@exported_by("pyswarm")
 class Handle(ApiObject, Generic[T]):
     """One object of the swarm. ``value`` is the object as this handle last read it."""
 
@@ -63,10 +69,20 @@ class Handle(ApiObject, Generic[T]):
         value: Any = self.value
         return str(value.spec.name)
 
-    def __getattr__(self, name: str) -> Any:
-        if name.startswith("__") or name == "value":
-            raise AttributeError(name)
-        return getattr(self.value, name)
+    def to_dict(self) -> dict[str, Json]:
+        """Return the object as plain JSON data, with its ``name``. It never contains a secret."""
+        return {"id": self.id, "name": self.name, **self.value.to_dict()}
+
+    if not TYPE_CHECKING:  # type checkers read the annotations of each subclass instead
+
+        def __getattr__(self, name: str) -> object:
+            if not name.startswith("_") and name != "value" and hasattr(self.value, name):
+                return getattr(self.value, name)
+            return object.__getattribute__(self, name)  # raises the usual error
+
+        def __dir__(self) -> list[str]:
+            forwarded = (name for name in dir(self.value) if not name.startswith("_"))
+            return sorted({*super().__dir__(), *forwarded})
 
     @reads
     async def refresh(self, *, stale: bool = False) -> T:
@@ -125,6 +141,7 @@ class Handles(list[H]):
         return table(tuple(rows[0]) if rows else (), [tuple(row.values()) for row in rows])
 
 
+@exported_by("pyswarm")
 class Collection(ApiObject, Generic[H]):
     """All objects of one kind. Reads are linearizable, unless ``stale`` is set."""
 
@@ -145,15 +162,16 @@ class Collection(ApiObject, Generic[H]):
         """
         return self._wrap(await self._member.find(self.handle.kind, reference, stale=stale))
 
-    @reads
-    async def list(self, *, stale: bool = False, **filters: Any) -> list[H]:
-        """Return the objects that match every filter; the values of one filter are alternatives.
-
-        Common filters: ``id``, ``name`` (prefixes), ``label`` (``"key"`` or ``"key=value"``); the
-        others are in :func:`pyswarm.node.lookup.list_objects`. Raises ``InvalidArgument``.
-        """
-        found = await self._member.list(self.handle.kind, filters, stale=stale)
+    async def _list(self, filters: Mapping[str, object], stale: bool) -> builtins.list[H]:
+        found = await self._member.list(self.handle.kind, dict(filters), stale=stale)
         return Handles(self._wrap(value) for value in found)
+
+    @reads
+    async def list(
+        self, *, stale: bool = False, **filters: Unpack[ListFilters]
+    ) -> builtins.list[H]:
+        """Return the objects that match every filter; the values of one filter are alternatives."""
+        return await self._list(filters, stale)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__}>"

@@ -15,8 +15,10 @@ import trio
 
 from pyswarm.agent import LogLine
 from pyswarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable, Unimplemented
+from pyswarm.exports import exported_by
 from pyswarm.model import NodeState, Task, TaskState, parse_duration
 from pyswarm.model.objects import NO_READING
+from pyswarm.model.serializable import Json, Serializable
 from pyswarm.runtime.log_broker import Lines, LogQuery
 from pyswarm.sdk.member import Member
 from pyswarm.sdk.streams import Stream
@@ -98,8 +100,9 @@ INCOMPLETE = (
 BATCHES_AHEAD = 4  # batches fetched before the reader asks for them
 
 
+@exported_by("pyswarm")
 @attrs.frozen
-class TaskLine:
+class TaskLine(Serializable):
     """One line that a task wrote. ``time`` is seconds since the epoch, by its node's clock.
 
     ``str`` gives the line itself, after its time and source if these were asked for.
@@ -119,6 +122,10 @@ class TaskLine:
     def text(self) -> str:
         """The line as text; bytes that are not UTF-8 are marked."""
         return self.data.decode(errors="replace")
+
+    def to_dict(self) -> dict[str, Json]:
+        """Return plain JSON data: ``text`` is the line, and ``data`` its bytes in base64."""
+        return {**super().to_dict(), "text": self.text}
 
     def __str__(self) -> str:
         words = [rfc3339(self.time)] if self.timestamps else []
@@ -241,6 +248,7 @@ class _Reading:
             self._send.close()
 
 
+@exported_by("pyswarm")
 class LogOptions(TypedDict, total=False):
     """The keywords of ``logs``, as Docker names them."""
 

@@ -2,24 +2,39 @@
 
 from __future__ import annotations
 
-from typing import Any
+import builtins
+from collections.abc import Mapping
+from typing import Unpack
 
 import attrs
 
 from pyswarm.errors import InvalidArgument
+from pyswarm.exports import exported_by
 from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec
 from pyswarm.model.requests import CreateNetwork, RemoveNetwork
 from pyswarm.model.strings import trimmed
 from pyswarm.sdk.handles import Collection, Handle
-from pyswarm.sdk.operations import writes
+from pyswarm.sdk.operations import reads, writes
+from pyswarm.sdk.options import NetworkFilters, NetworkOptions
 
 
+@exported_by("pyswarm")
 class NetworkHandle(Handle[Network], target="network"):
     """One network. Networks cannot be changed, only removed."""
 
     kind = "network"
     warnings: tuple[str, ...] = ()
     """The settings that have no effect, on the handle that ``create`` returned."""
+
+    # The attributes of ``value``, which the handle forwards.
+    spec: NetworkSpec
+    version: int
+    created_at: float
+    updated_at: float
+    ipam: tuple[IPAMConfig, ...]
+    driver_state: Mapping[str, str]
+    pending_delete: bool
+    is_encrypted: bool
 
     @property
     def subnets(self) -> tuple[str, ...]:
@@ -32,10 +47,18 @@ class NetworkHandle(Handle[Network], target="network"):
         await self._member.request(RemoveNetwork(self.id))
 
 
+@exported_by("pyswarm")
 class Networks(Collection[NetworkHandle], target="networks"):
     """``cluster.networks``."""
 
     handle = NetworkHandle
+
+    @reads
+    async def list(
+        self, *, stale: bool = False, **filters: Unpack[NetworkFilters]
+    ) -> builtins.list[NetworkHandle]:
+        """Return the networks that match every filter (see :class:`NetworkFilters`)."""
+        return await self._list(filters, stale)
 
     @writes
     async def create(
@@ -45,7 +68,7 @@ class Networks(Collection[NetworkHandle], target="networks"):
         subnet: str = "",
         gateway: str = "",
         ip_range: str = "",
-        **fields: Any,
+        **fields: Unpack[NetworkOptions],
     ) -> NetworkHandle:
         """Create a network from a spec, or from a name and fields of ``NetworkSpec``.
 
@@ -58,18 +81,10 @@ class Networks(Collection[NetworkHandle], target="networks"):
                 subnet, gateway, ip_range = trimmed((subnet, gateway, ip_range))
                 config = IPAMConfig(subnet=subnet, gateway=gateway, range=ip_range)
                 fields["ipam"] = IPAMOptions(configs=(config,))
-            spec = network_spec(spec, fields)
+            spec = NetworkSpec(spec, **fields)
         elif fields or subnet or gateway or ip_range:
             raise InvalidArgument("give a spec, or a name and fields, not both")
         spec = attrs.evolve(spec, name=trimmed(spec.name))
         handle = self._wrap(await self._member.request(CreateNetwork(spec)))
         handle.warnings = self._member.ignored_settings(spec)
         return handle
-
-
-def network_spec(name: str, fields: dict[str, Any]) -> NetworkSpec:
-    """Return a spec from keyword arguments. Raises ``InvalidArgument`` for an unknown one."""
-    try:
-        return NetworkSpec(name=name, **fields)
-    except TypeError as problem:
-        raise InvalidArgument(f"network {name}: {problem}") from None

@@ -2,13 +2,27 @@
 
 from __future__ import annotations
 
+import builtins
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, Unpack
 
 import attrs
 
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound
-from pyswarm.model import Availability, Node, NodeSpec, NodeState, Role, Task, UpdateOrder
+from pyswarm.exports import exported_by
+from pyswarm.model import (
+    Availability,
+    Certificate,
+    ManagerStatus,
+    NetworkAttachment,
+    Node,
+    NodeDescription,
+    NodeSpec,
+    NodeState,
+    Role,
+    Task,
+    UpdateOrder,
+)
 from pyswarm.model.draining import DRAIN_ORDER
 from pyswarm.model.requests import RemoveNode, UpdateNode
 from pyswarm.node.waiting import lasting_obstacles
@@ -18,14 +32,32 @@ from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.sdk.handles import Collection, Handle
 from pyswarm.sdk.operations import reads, writes
+from pyswarm.sdk.options import NodeChanges, NodeFilters, TaskFilters
 from pyswarm.sdk.tasks import TaskHandle, Tasks
 from pyswarm.store import Reader
 
 
+@exported_by("pyswarm")
 class NodeHandle(Handle[Node], target="node"):
     """One node of the swarm. ``name`` is its hostname."""
 
     kind = "node"
+
+    # The attributes of ``value``, which the handle forwards.
+    spec: NodeSpec
+    version: int
+    created_at: float
+    updated_at: float
+    hostname: str
+    role: Role
+    description: NodeDescription | None
+    state: NodeState
+    message: str
+    addr: str
+    manager: ManagerStatus | None
+    certificate: Certificate | None
+    attachments: tuple[NetworkAttachment, ...]
+    down_at: float
 
     @property
     def name(self) -> str:
@@ -116,7 +148,7 @@ class NodeHandle(Handle[Node], target="node"):
         await self._put(kept)
 
     @writes
-    async def update(self, **fields: Any) -> None:
+    async def update(self, **fields: Unpack[NodeChanges]) -> None:
         """Change fields of ``NodeSpec``: ``labels`` (all of them), ``availability``,
         ``desired_role``, ``name``. Raises ``InvalidArgument``, ``FailedPrecondition``."""
         await self._put(lambda spec: fields)
@@ -124,7 +156,7 @@ class NodeHandle(Handle[Node], target="node"):
     async def _put(self, fields: Callable[[NodeSpec], Mapping[str, Any]]) -> None:
         """Change the fields that ``fields`` returns for the current spec."""
         await self._change(
-            lambda one: UpdateNode(one.id, one.version, changed_spec(one.spec, fields(one.spec)))
+            lambda one: UpdateNode(one.id, one.version, attrs.evolve(one.spec, **fields(one.spec)))
         )
 
     @writes
@@ -135,24 +167,25 @@ class NodeHandle(Handle[Node], target="node"):
         await self._member.request(RemoveNode(self.id, force))
 
     @reads
-    async def tasks(self, **filters: Any) -> list[TaskHandle]:
+    async def tasks(
+        self, *, stale: bool = False, **filters: Unpack[TaskFilters]
+    ) -> list[TaskHandle]:
         """Return the node's tasks, ended ones included; filters as in ``tasks.list``."""
-        return await Tasks(self._member).list(node=self.id, **filters)
+        return await Tasks(self._member)._list({**filters, "node": self.id}, stale)
 
 
+@exported_by("pyswarm")
 class Nodes(Collection[NodeHandle], target="nodes"):
     """``cluster.nodes``. Nodes are not created here: they join (``Cluster.join``)."""
 
     handle = NodeHandle
 
-
-def changed_spec(spec: NodeSpec, fields: Mapping[str, Any]) -> NodeSpec:
-    """Return ``spec`` with changed values. Raises ``InvalidArgument`` for an unknown field."""
-    known = [field.name for field in attrs.fields(NodeSpec)]
-    for name in fields:
-        if name not in known:
-            raise InvalidArgument(f"a node has no '{name}' to change", hint=", ".join(known))
-    return attrs.evolve(spec, **fields)
+    @reads
+    async def list(
+        self, *, stale: bool = False, **filters: Unpack[NodeFilters]
+    ) -> builtins.list[NodeHandle]:
+        """Return the nodes that match every filter (see :class:`NodeFilters`)."""
+        return await self._list(filters, stale)
 
 
 SHOWN_MAX = 5  # tasks that an error names

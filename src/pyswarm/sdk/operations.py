@@ -26,6 +26,7 @@ from typing import Any, ClassVar, Literal, Protocol, TypeVar, cast, overload
 import attrs
 
 from pyswarm.ioutil.loops import TrioLoop
+from pyswarm.keywords import check_keywords
 
 F = TypeVar("F", bound=Callable[..., Any])
 A = TypeVar("A", bound=Callable[..., Coroutine[Any, Any, Any]])
@@ -149,6 +150,7 @@ def streams(function: F, /) -> F:
 
     @functools.wraps(function)
     def method(self: ApiObject, /, *args: Any, **kwargs: Any) -> Any:
+        _check(self, operation, kwargs)
         remote = self._member.remote
         if remote is not None:
             return remote.open(operation, self, args, kwargs)
@@ -162,12 +164,19 @@ def _dispatching(operation: Operation) -> Callable[..., Any]:
 
     @functools.wraps(function)
     async def method(self: ApiObject, /, *args: Any, **kwargs: Any) -> Any:
+        _check(self, operation, kwargs)
         member = self._member
         if member.remote is None or is_local:
             return await member.loop.run(functools.partial(function, self, *args, **kwargs))
         return await member.loop.run(member.remote.call, operation, self, args, kwargs)
 
     return _declared(method, operation)
+
+
+def _check(target: ApiObject, operation: Operation, keywords: dict[str, Any]) -> None:
+    """Reject a misspelt keyword in the caller's process, before anything is sent."""
+    if keywords:
+        check_keywords(operation.function, keywords, f"{type(target).__name__}.{operation.name}")
 
 
 def _declared(method: F, operation: Operation) -> F:

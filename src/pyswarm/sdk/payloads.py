@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Any, ClassVar
 
 from pyswarm.errors import FailedPrecondition, InvalidArgument
+from pyswarm.exports import exported_by
 from pyswarm.model import Config, ConfigSpec, Driver, Sealed, Secret, SecretSpec
 from pyswarm.model.requests import (
     CreateConfig,
@@ -29,10 +30,17 @@ from pyswarm.secretstore import check_name, check_payload_size
 from pyswarm.templating import check_payload
 
 
+@exported_by("pyswarm")
 class SecretHandle(Handle[Secret], target="secret"):
     """One secret, without its payload."""
 
     kind = "secret"
+
+    # The attributes of ``value``, which the handle forwards.
+    spec: SecretSpec
+    version: int
+    created_at: float
+    updated_at: float
 
     @writes
     async def update(self, *, labels: Mapping[str, str]) -> None:
@@ -45,10 +53,17 @@ class SecretHandle(Handle[Secret], target="secret"):
         await self._member.request(RemoveSecret(self.id))
 
 
+@exported_by("pyswarm")
 class ConfigHandle(Handle[Config], target="config"):
     """One config."""
 
     kind = "config"
+
+    # The attributes of ``value``, which the handle forwards.
+    spec: ConfigSpec
+    version: int
+    created_at: float
+    updated_at: float
 
     @reads
     async def data(self) -> bytes:
@@ -153,6 +168,7 @@ class _Payloads(Collection[H]):
         )
 
 
+@exported_by("pyswarm")
 class Secrets(_Payloads[SecretHandle], target="secrets"):
     """``cluster.secrets``."""
 
@@ -161,6 +177,7 @@ class Secrets(_Payloads[SecretHandle], target="secrets"):
     create_class = CreateSecret
 
 
+@exported_by("pyswarm")
 class Configs(_Payloads[ConfigHandle], target="configs"):
     """``cluster.configs``."""
 

@@ -5,13 +5,16 @@ from __future__ import annotations
 import attrs
 
 from pyswarm.durations import Histogram
+from pyswarm.exports import exported_by
+from pyswarm.model.serializable import Serializable
 from pyswarm.node.membership import holder
 from pyswarm.raft import Status as RaftStatus
 from pyswarm.runtime.node import RunningNode
 
 
+@exported_by("pyswarm")
 @attrs.frozen
-class Follower:
+class Follower(Serializable):
     """Another manager, as the leader sees it."""
 
     node_id: str
@@ -26,8 +29,9 @@ class Follower:
     """Seconds since it last answered; None: not in this term."""
 
 
+@exported_by("pyswarm")
 @attrs.frozen(kw_only=True)
-class LogStatus:
+class LogStatus(Serializable):
     """One manager's replica of the log. Indexes count entries."""
 
     member_id: int

@@ -7,9 +7,11 @@ from collections.abc import Sequence
 import attrs
 
 from pyswarm.errors import DeadlineExceeded
+from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.model import TaskState
 from pyswarm.model.requests import MoveTasks
+from pyswarm.model.serializable import Serializable
 from pyswarm.node.rebalancing import better_places
 from pyswarm.node.waiting import lasting_obstacles
 from pyswarm.orchestrator.moves import successors
@@ -20,8 +22,9 @@ from pyswarm.sdk.member import Member
 from pyswarm.store import Reader, Store
 
 
+@exported_by("pyswarm")
 @attrs.frozen
-class Rebalanced:
+class Rebalanced(Serializable):
     """The result of a rebalance: all moves that were planned, and those that were made.
 
     ``failure`` says why it stopped early; it is "" if it did not. After a dry run nothing was made.

@@ -14,7 +14,9 @@ import attrs
 
 from pyswarm.dispatch.network_table import service_on, task_on
 from pyswarm.errors import NotFound, Unavailable
+from pyswarm.exports import exported_by
 from pyswarm.model import Service
+from pyswarm.model.serializable import Serializable
 from pyswarm.model.session import NetworkNews
 from pyswarm.model.strings import trimmed
 from pyswarm.network import Asker, Names, NetworksView, answer
@@ -25,8 +27,9 @@ from pyswarm.store import Reader
 COMPARED_MAX = 1000  # names that are compared with a wrong one
 
 
+@exported_by("pyswarm")
 @attrs.frozen(repr=False)
-class Resolved:
+class Resolved(Serializable):
     """The addresses of a name. ``addresses`` is empty if no task runs and is healthy.
 
     They can be connected to from here if this node has a task on the network that shares the host's

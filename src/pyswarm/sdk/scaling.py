@@ -15,6 +15,7 @@ import attrs
 import trio
 
 from pyswarm.errors import InvalidArgument, NotFound, Unimplemented
+from pyswarm.exports import exported_by
 from pyswarm.ioutil.errorgroups import beside
 from pyswarm.ioutil.loops import call_user
 from pyswarm.ioutil.observe import log_event
@@ -31,6 +32,7 @@ from pyswarm.sdk.operations import ApiObject, local
 from pyswarm.sdk.services import ServiceHandle
 
 
+@exported_by("pyswarm")
 class Autoscaler(ApiObject):
     """A service that is scaled by a rule. ``last`` says what happened last, or what is wrong."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import builtins
 from collections.abc import Iterable, Mapping
 from typing import Any, Unpack
 
@@ -9,8 +10,18 @@ import attrs
 
 from pyswarm.docker.registry.resolver import ImageResolver
 from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequence
+from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock
-from pyswarm.model import Replicated, ReplicatedJob, Service, ServiceSpec, Task
+from pyswarm.model import (
+    Endpoint,
+    JobStatus,
+    Replicated,
+    ReplicatedJob,
+    Service,
+    ServiceSpec,
+    Task,
+    UpdateStatus,
+)
 from pyswarm.model.build import ServiceOptions, service_spec
 from pyswarm.model.change import ServiceChanges, changed, form_networks
 from pyswarm.model.references import (
@@ -34,6 +45,7 @@ from pyswarm.sdk.handles import Collection, Handle, retry_on_conflict
 from pyswarm.sdk.logs import LogOptions, TaskLine, read_logs
 from pyswarm.sdk.member import Member
 from pyswarm.sdk.operations import reads, streams, writes
+from pyswarm.sdk.options import ServiceFilters, TaskFilters
 from pyswarm.sdk.pinning import pin_image
 from pyswarm.sdk.sources import resolve_host_paths, with_host_paths
 from pyswarm.sdk.streams import Stream
@@ -42,12 +54,26 @@ from pyswarm.sdk.update_status import UpdateSource, UpdateStep
 from pyswarm.store import Reader, Store
 
 
+@exported_by("pyswarm")
 class ServiceHandle(Handle[Service], target="service"):
     """One service."""
 
     kind = "service"
     warnings: tuple[str, ...] = ()
     """Warnings of the last request that set the spec, as in Docker's ``Warnings``."""
+
+    # The attributes of ``value``, which the handle forwards.
+    spec: ServiceSpec
+    version: int
+    created_at: float
+    updated_at: float
+    spec_version: int
+    previous_spec: ServiceSpec | None
+    previous_spec_version: int
+    endpoint: Endpoint | None
+    update_status: UpdateStatus | None
+    job_status: JobStatus | None
+    pending_delete: bool
 
     def _cells(self) -> dict[str, object]:
         container, mode = self.value.spec.task.container, self.value.spec.mode
@@ -88,7 +114,7 @@ class ServiceHandle(Handle[Service], target="service"):
 
         ``update(image="v2", parallelism=2)`` changes the present spec, also if others set it, and
         so do Docker's forms: ``env_add``, ``label_rm``, ``publish_add``, ``secret_rm``,
-        ``force=True`` … (:class:`pyswarm.model.change.ChangeForms`). A
+        ``force=True`` … (:class:`pyswarm.model.ServiceChanges`). A
         whole ``spec`` replaces what this handle last saw, and is refused (``OutOfSequence``) if
         somebody set another one meanwhile: ``await service.refresh()`` and decide anew.
         """
@@ -157,9 +183,11 @@ class ServiceHandle(Handle[Service], target="service"):
         await self._member.request(RemoveService(self.id))
 
     @reads
-    async def tasks(self, **filters: Any) -> list[TaskHandle]:
+    async def tasks(
+        self, *, stale: bool = False, **filters: Unpack[TaskFilters]
+    ) -> list[TaskHandle]:
         """Return the service's tasks, ended ones included; filters as in ``tasks.list``."""
-        return await Tasks(self._member).list(service=self.id, **filters)
+        return await Tasks(self._member)._list({**filters, "service": self.id}, stale)
 
     @reads
     async def running(self) -> list[TaskHandle]:
@@ -243,22 +271,34 @@ class ServiceHandle(Handle[Service], target="service"):
         return read_logs(self._member, those, options)
 
 
+@exported_by("pyswarm")
 class Services(Collection[ServiceHandle], target="services"):
     """``cluster.services``."""
 
     handle = ServiceHandle
 
+    @reads
+    async def list(
+        self, *, stale: bool = False, **filters: Unpack[ServiceFilters]
+    ) -> builtins.list[ServiceHandle]:
+        """Return the services that match every filter (see :class:`ServiceFilters`)."""
+        return await self._list(filters, stale)
+
     @writes(prepare=resolve_host_paths)
     async def create(
-        self, spec: ServiceSpec | str | None = None, **options: Unpack[ServiceOptions]
+        self,
+        spec: ServiceSpec | str | None = None,
+        *,
+        name: str = "",
+        **options: Unpack[ServiceOptions],
     ) -> ServiceHandle:
         """Create a service from a spec, or from a name and keywords (see
-        :class:`pyswarm.model.build.ServiceOptions`); its tasks are made in the same commit.
+        :class:`pyswarm.model.ServiceOptions`); its tasks are made in the same commit.
 
         Secrets, configs and networks may be given by name. Raises ``InvalidArgument``,
         ``AlreadyExists``, ``NotFound`` (a network), ``FailedPrecondition``.
         """
-        wanted = await resolved(self._member, _spec(spec, options))
+        wanted = await resolved(self._member, _spec(spec, name, options))
         wanted, warnings = await pin_image(self._member, wanted)
         return self._made(await self._member.request(CreateService(wanted)), warnings)
 
@@ -278,10 +318,14 @@ class Services(Collection[ServiceHandle], target="services"):
 
     @writes(prepare=resolve_host_paths)
     async def apply(
-        self, spec: ServiceSpec | str | None = None, **options: Unpack[ServiceOptions]
+        self,
+        spec: ServiceSpec | str | None = None,
+        *,
+        name: str = "",
+        **options: Unpack[ServiceOptions],
     ) -> ServiceHandle:
         """Create the service, or update the one of that name to exactly this spec."""
-        wanted = _spec(spec, options)
+        wanted = _spec(spec, name, options)
         errors = (AlreadyExists, NotFound, OutOfSequence)  # it was created or removed meanwhile
         return await retry_on_conflict(lambda: self._apply(wanted), errors)
 
@@ -304,13 +348,14 @@ def _check_count(replicas: int) -> None:
     Replicated(replicas)  # the model's own check, before anything is sent
 
 
-def _spec(spec: ServiceSpec | str | None, options: Any) -> ServiceSpec:
+def _spec(spec: ServiceSpec | str | None, name: str, options: Any) -> ServiceSpec:
+    if name and spec is not None:
+        raise InvalidArgument("give the name once: as the first argument, or as name=")
     if isinstance(spec, ServiceSpec):
         if options:
             raise InvalidArgument("give a spec, or a name and keywords, not both")
         return attrs.evolve(with_host_paths(spec), name=trimmed(spec.name))
-    name = spec if spec is not None else options.pop("name", "")
-    return service_spec(name, **with_host_paths(options))
+    return service_spec(spec or name, **with_host_paths(options))
 
 
 async def resolved(member: Member, spec: ServiceSpec) -> ServiceSpec:

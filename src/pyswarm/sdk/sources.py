@@ -14,6 +14,7 @@ import attrs
 import trio
 
 from pyswarm.errors import InvalidArgument
+from pyswarm.exports import exported_by
 from pyswarm.ioutil.loops import call_user
 from pyswarm.model import Mount, MountType, ServiceSpec
 from pyswarm.model.parse import parse_mount
@@ -22,7 +23,8 @@ from pyswarm.secretstore import Kind
 from pyswarm.secretstore.rules import DATA_BYTES_LIMIT
 
 
-class Reader(Protocol):
+@exported_by("pyswarm")
+class PayloadReader(Protocol):
     """A source of a payload: an open file, a pipe or a stream of bytes (or text)."""
 
     def read(self, size: int, /) -> bytes | str | Awaitable[bytes | str]:
@@ -30,7 +32,7 @@ class Reader(Protocol):
         ...
 
 
-Source = bytes | bytearray | memoryview | str | os.PathLike[str] | Reader
+Source = bytes | bytearray | memoryview | str | os.PathLike[str] | PayloadReader
 """Text is the payload itself (as UTF-8); a file is given as a ``pathlib.Path``."""
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, Unpack
 
 import attrs
 
@@ -20,8 +20,9 @@ from pyswarm.errors import (
     OutOfSequence,
     SwarmError,
 )
+from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock
-from pyswarm.model import Service
+from pyswarm.model import Config, Network, Secret, Service
 from pyswarm.model.requests import (
     CreateConfig,
     CreateSecret,
@@ -34,6 +35,7 @@ from pyswarm.model.requests import (
     Together,
     UpdateService,
 )
+from pyswarm.model.serializable import Serializable
 from pyswarm.model.strings import trimmed
 from pyswarm.node.convergence import (
     Blocked,
@@ -65,6 +67,7 @@ from pyswarm.sdk.deployment import (
 from pyswarm.sdk.handles import CHANGE_TRIES, Collection, Handle, retry_on_conflict
 from pyswarm.sdk.member import Member
 from pyswarm.sdk.operations import reads, writes
+from pyswarm.sdk.options import ListFilters
 from pyswarm.sdk.services import ServiceHandle
 from pyswarm.sdk.tasks import TaskHandle
 from pyswarm.store import Reader, Store
@@ -79,8 +82,9 @@ FASTER = (AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSeq
 """Errors of a request which may mean that somebody changed the stack after it was read."""
 
 
+@exported_by("pyswarm")
 @attrs.frozen
-class StackOutcome:
+class StackOutcome(Serializable):
     """The outcomes of a stack's services, in order of their creation."""
 
     stack: str
@@ -113,7 +117,8 @@ def _why(problem: Failed | Blocked) -> str:
     return "; ".join([problem.reason, *errors])
 
 
-class StackHandle(Handle[Any], target="stack"):
+@exported_by("pyswarm")
+class StackHandle(Handle[DeployedStack], target="stack"):
     """One stack: all objects that have its label."""
 
     kind = "stack"
@@ -121,10 +126,15 @@ class StackHandle(Handle[Any], target="stack"):
     """Settings in the files of the last deployment that swarm mode does not have, and images that
     could not be pinned."""
 
+    # The attributes of ``value``, which the handle forwards.
+    networks: tuple[Network, ...]
+    secrets: tuple[Secret, ...]
+    configs: tuple[Config, ...]
+
     @property
     def name(self) -> str:
         """The stack's name."""
-        return str(self.value.name)
+        return self.value.name
 
     def __repr__(self) -> str:
         return f"<StackHandle {self.name}>"
@@ -307,6 +317,7 @@ async def _read_files(_: Stacks, arguments: dict[str, Any]) -> None:
     arguments["files"] = await with_credentials(stack) if has_auth else stack
 
 
+@exported_by("pyswarm")
 class Stacks(Collection[StackHandle], target="stacks"):
     """``cluster.stacks``."""
 
@@ -440,7 +451,9 @@ class Stacks(Collection[StackHandle], target="stacks"):
         )
 
     @reads
-    async def list(self, *, stale: bool = False, **filters: Any) -> list[StackHandle]:
+    async def list(
+        self, *, stale: bool = False, **filters: Unpack[ListFilters]
+    ) -> list[StackHandle]:
         """Return all stacks by name, also those of the docker CLI."""
         if filters:
             raise InvalidArgument("stacks have no filters")

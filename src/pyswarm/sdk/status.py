@@ -7,15 +7,18 @@ from collections.abc import Mapping
 import attrs
 
 from pyswarm.durations import Histogram
+from pyswarm.exports import exported_by
 from pyswarm.model import Role
+from pyswarm.model.serializable import Serializable
 from pyswarm.raft import Role as RaftRole
 from pyswarm.runtime.node import RunningNode
 from pyswarm.sdk.member import Member
 from pyswarm.sdk.raft_status import LogStatus, log_status
 
 
+@exported_by("pyswarm")
 @attrs.frozen
-class ManagerState:
+class ManagerState(Serializable):
     """One manager, as this node sees it."""
 
     node_id: str
@@ -26,8 +29,9 @@ class ManagerState:
     """``reachable``, ``unreachable`` or ``unknown``; only the leader knows of the others."""
 
 
+@exported_by("pyswarm")
 @attrs.frozen(kw_only=True)
-class Status:
+class Status(Serializable):
     """One node's view of itself and its swarm. Fields that a worker cannot know are empty."""
 
     node_id: str

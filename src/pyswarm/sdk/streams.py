@@ -15,6 +15,7 @@ from typing import Generic, Protocol, Self, TypeVar
 import trio
 
 from pyswarm.errors import Cancelled
+from pyswarm.exports import exported_by
 from pyswarm.ioutil.loops import STOPPED, TrioLoop
 
 T = TypeVar("T")
@@ -37,6 +38,7 @@ class Source(Protocol[T_co]):
         ...
 
 
+@exported_by("pyswarm")
 class Stream(Generic[T]):
     """An asynchronous iterator, and a context manager that closes it.
 

@@ -144,22 +144,11 @@ async def rotate_join_token(member: Member, role: Role | str) -> str:
 
 
 RAFT_SETTINGS = ("snapshot_interval", "keep_old_snapshots", "log_entries_for_slow_followers")
-SETTINGS = (
-    *("labels", "task_history_retention_limit", "heartbeat_period", "default_log_driver"),
-    *("node_cert_expiry", "autolock"),
-    *RAFT_SETTINGS,
-)
-"""The settings that ``update`` takes: fields of ``SwarmSpec``, of its ``raft`` and of its
-``ca``."""
+"""The keywords of ``update`` that are fields of ``RaftSettings``."""
 
 
 async def update(member: Member, settings: Mapping[str, Any]) -> Swarm:
     """Change settings of the swarm. Returns the new swarm object, without its keys."""
-    for name in settings:
-        if name not in SETTINGS:
-            raise InvalidArgument(
-                f"the swarm has no setting '{name}'", hint=f"it has {', '.join(SETTINGS)}"
-            )
     _changed(SwarmSpec(), settings)
     written = await change_swarm(
         member,
@@ -198,7 +187,9 @@ async def plan(member: Member, changes: Hypothesis | Sequence[Hypothesis]) -> Wh
     return await member.read(ask)
 
 
-async def explain(member: Member, what: Handle[Any] | Task | Service | str) -> Any:
+async def explain(
+    member: Member, what: Handle[Any] | Task | Service | str
+) -> Explanation | tuple[Explanation, ...]:
     """Explain the placement of a task; of a service, that of each of its tasks."""
     id = what if isinstance(what, str) else what.id
     make, now = member.make_scheduler, SystemClock().realtime()

@@ -2,10 +2,24 @@
 
 from __future__ import annotations
 
-from typing import Any, Unpack
+import builtins
+from collections.abc import Mapping
+from typing import Unpack
 
+from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock
-from pyswarm.model import Task, TaskState
+from pyswarm.model import (
+    Endpoint,
+    GenericResource,
+    LogDriver,
+    NetworkAttachment,
+    PortConfig,
+    Task,
+    TaskOrigin,
+    TaskSpec,
+    TaskState,
+    TaskStatus,
+)
 from pyswarm.model.requests import RemoveTask
 from pyswarm.node.explain import explain_task
 from pyswarm.orchestrator.event_messages import hindrance
@@ -13,14 +27,47 @@ from pyswarm.scheduler.explain import Explanation
 from pyswarm.sdk.handles import Collection, Handle
 from pyswarm.sdk.logs import LogOptions, TaskLine, read_logs
 from pyswarm.sdk.operations import reads, streams, writes
+from pyswarm.sdk.options import TaskFilters
 from pyswarm.sdk.streams import Stream
 from pyswarm.store import Store
 
 
+@exported_by("pyswarm")
 class TaskHandle(Handle[Task], target="task"):
     """One task. ``name`` is ``service.slot.id``."""
 
     kind = "task"
+
+    # The attributes of ``value``, which the handle forwards.
+    spec: TaskSpec
+    version: int
+    created_at: float
+    updated_at: float
+    service_id: str
+    service_name: str
+    service_labels: Mapping[str, str]
+    spec_version: int
+    slot: int
+    node_id: str
+    desired_state: TaskState
+    state: TaskState
+    status: TaskStatus
+    message: str
+    err: str
+    status_at: float
+    running_at: float
+    container_id: str
+    pid: int
+    exit_code: int
+    port_status: tuple[PortConfig, ...]
+    origin: TaskOrigin
+    replaces: str
+    networks: tuple[NetworkAttachment, ...]
+    endpoint: Endpoint | None
+    log_driver: LogDriver | None
+    assigned_generic: tuple[GenericResource, ...]
+    job_iteration: int | None
+    takes_traffic: bool
 
     @property
     def name(self) -> str:
@@ -64,14 +111,23 @@ class TaskHandle(Handle[Task], target="task"):
         await self._member.request(RemoveTask(self.id))
 
 
+@exported_by("pyswarm")
 class Tasks(Collection[TaskHandle], target="tasks"):
-    """``cluster.tasks``. Filters of ``list`` beside the common ones: ``service``, ``node``,
-    ``desired_state`` (running, shutdown, accepted), ``state``, ``slot``."""
+    """``cluster.tasks``: the tasks of all services."""
 
     handle = TaskHandle
 
     @reads
-    async def running(self, **filters: Any) -> list[TaskHandle]:
+    async def running(
+        self, *, stale: bool = False, **filters: Unpack[TaskFilters]
+    ) -> builtins.list[TaskHandle]:
         """Return the tasks that run and should run."""
-        found = await self.list(**filters)
+        found = await self._list(filters, stale)
         return [task for task in found if task.is_running]
+
+    @reads
+    async def list(
+        self, *, stale: bool = False, **filters: Unpack[TaskFilters]
+    ) -> builtins.list[TaskHandle]:
+        """Return the tasks that match every filter (see :class:`TaskFilters`)."""
+        return await self._list(filters, stale)

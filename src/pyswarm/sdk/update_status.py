@@ -12,7 +12,9 @@ from math import ceil
 import attrs
 import trio
 
+from pyswarm.exports import exported_by
 from pyswarm.model import Service, Task, TaskState, UpdateState
+from pyswarm.model.serializable import Serializable
 from pyswarm.node.convergence import Blocked, Converged, Failed, Outcome, Watcher, monitor_left
 from pyswarm.orchestrator.rollout import Rollout
 from pyswarm.orchestrator.task import has_ended, is_wanted, slot_key
@@ -23,8 +25,9 @@ VERIFY_EVERY_S = 1.0  # the interval of steps while only time passes
 SLOTS_SHOWN_MAX = 20  # slots that a step names at most
 
 
+@exported_by("pyswarm")
 @attrs.frozen
-class SlotStep:
+class SlotStep(Serializable):
     """One slot: its name (``web.3``), the state of its newest task, and that task's error."""
 
     name: str
@@ -32,8 +35,9 @@ class SlotStep:
     error: str = ""
 
 
+@exported_by("pyswarm")
 @attrs.frozen
-class UpdateStep:
+class UpdateStep(Serializable):
     """The progress of an update. ``done`` of ``total`` slots run the new spec; ``failures`` counts
     the tasks that failed so far.
     """

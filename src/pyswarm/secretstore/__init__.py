@@ -6,6 +6,8 @@ may refer to), ``files`` (the files in a task) and ``store`` (all of it for use 
 Importing this package does not load ``cryptography``.
 """
 
+from pyswarm.exports import export_classes
+
 from .errors import InvalidUnlockKey, PayloadDamaged, UnknownSealingKey
 from .files import TaskFile, config_path, files_for_task, secret_path
 from .references import check_references
@@ -29,3 +31,5 @@ __all__ = [
     "check_only_labels_changed", "check_payload_size", "check_references", "config_path",
     "files_for_task", "in_use_error", "new_sealing_key", "secret_path", "version_of",
 ]  # fmt: skip
+
+export_classes(globals())

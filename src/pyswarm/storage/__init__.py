@@ -5,6 +5,7 @@ those on disk: ``files``, ``writer``, ``keys``, ``wal``, ``snapshots``, ``filest
 ``statefile`` and ``directory``. The format of the files is in :mod:`pyswarm.raft.records`.
 """
 
+from pyswarm.exports import export_classes
 from pyswarm.storage.directory import FileDirectory, StateDirectory
 from pyswarm.storage.errors import (
     DamagedRecords,
@@ -19,16 +20,28 @@ from pyswarm.storage.errors import (
     WrongDataKey,
     WrongUnlockKey,
 )
+from pyswarm.storage.files import Files
 from pyswarm.storage.filestorage import FileStorage
 from pyswarm.storage.keys import KeyRing
-from pyswarm.storage.memory import MemoryDirectory, MemoryStorage
-from pyswarm.storage.protocol import Batch, BlobStorage, Done, Identity, LogStorage, Recovered
+from pyswarm.storage.memory import MemoryDirectory, MemoryState, MemoryStorage
+from pyswarm.storage.protocol import (
+    Batch,
+    BlobStorage,
+    Done,
+    Identity,
+    LogStorage,
+    Recovered,
+    SyncTimes,
+)
 from pyswarm.storage.statefile import StateFile
 from pyswarm.storage.writer import DiskThread
 
 __all__ = [
-    "Batch", "BlobStorage", "DamagedRecords", "DirectoryInUse", "DiskThread", "DiskFull", "Done",
-    "FileDirectory", "FileStorage", "Identity", "KeyRing", "LogStorage", "MemoryDirectory",
-    "MemoryStorage", "MissingFile", "NewerFormat", "OtherNode", "ReadFailed", "Recovered",
-    "StateDirectory", "StateFile", "StorageLocked", "WriteFailed", "WrongDataKey", "WrongUnlockKey",
+    "Batch", "BlobStorage", "DamagedRecords", "DirectoryInUse", "DiskFull", "DiskThread", "Done",
+    "FileDirectory", "FileStorage", "Files", "Identity", "KeyRing", "LogStorage", "MemoryDirectory",
+    "MemoryState", "MemoryStorage", "MissingFile", "NewerFormat", "OtherNode", "ReadFailed",
+    "Recovered", "StateDirectory", "StateFile", "StorageLocked", "SyncTimes", "WriteFailed",
+    "WrongDataKey", "WrongUnlockKey",
 ]  # fmt: skip
+
+export_classes(globals())

@@ -8,9 +8,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple, TypeAlias
 
+from pyswarm.exports import exported_by
 from pyswarm.machine import Reason
 
 
+@exported_by("pyswarm")
 class Change(NamedTuple):
     """One object before and after: ``old`` is None if it was created, ``new`` if it was deleted."""
 

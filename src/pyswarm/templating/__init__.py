@@ -6,6 +6,8 @@ to jinja2's), ``engine`` (runs templates within limits) and ``task`` (the placeh
 service). :func:`expand` can be used alone. Importing this package does not load jinja2.
 """
 
+from pyswarm.exports import export_classes
+
 from .engine import STEPS_MAX, Lookup, check, expand
 from .errors import TemplateError
 from .formats import OUTPUT_MAX
@@ -25,3 +27,5 @@ __all__ = [
     "check_container", "check_payload", "expand", "expand_container", "expand_payload",
     "expand_task", "task_context",
 ]  # fmt: skip
+
+export_classes(globals())

@@ -9,16 +9,21 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from pyswarm.exports import on_first_use
+
 if TYPE_CHECKING:
-    from .local import LocalSwarm
+    from pyswarm.testing.behaviours import Behaviours
+    from pyswarm.testing.local import LocalSwarm, LocalSwarmOptions, RestartOptions
 
-__all__ = ["LocalSwarm"]
+__all__ = [
+    "Behaviours", "LocalSwarm", "LocalSwarmOptions", "RestartOptions",
+]  # fmt: skip
 
-
-def __getattr__(name: str) -> object:
-    """Import ``LocalSwarm``, and with it the runtime, only on first use."""
-    if name == "LocalSwarm":
-        from .local import LocalSwarm
-
-        return LocalSwarm
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+if not TYPE_CHECKING:  # type checkers would accept every misspelt name
+    __getattr__ = on_first_use(
+        __name__,
+        {
+            "pyswarm.testing.behaviours": "Behaviours",
+            "pyswarm.testing.local": "LocalSwarm LocalSwarmOptions RestartOptions",
+        },
+    )

@@ -11,9 +11,11 @@ import trio
 import trio.testing
 
 from pyswarm.agent import TaskContext
+from pyswarm.exports import exported_by
 from pyswarm.model.specs import ContainerSpec, Healthcheck
 
 
+@exported_by("pyswarm.testing")
 class Behaviours(Protocol):
     """The tasks that the checks need, in the form that an executor takes."""
 

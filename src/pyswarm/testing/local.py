@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, Unpack
 
 import trio
 
@@ -20,11 +20,15 @@ from pyswarm.agent import Executor
 from pyswarm.cluster import Cluster
 from pyswarm.errors import DeadlineExceeded, InvalidArgument, NotStarted
 from pyswarm.executors import CallableExecutor
+from pyswarm.exports import exported_by
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.loops import TrioLoop, trio_loop
 from pyswarm.ioutil.startable import Closeable, Startable
 from pyswarm.ioutil.waiter import checked_timeout
+from pyswarm.keywords import check_keywords, checks_keywords
 from pyswarm.runtime import MemoryNetwork
+from pyswarm.runtime.network import Transport
+from pyswarm.runtime.node_options import SharedOptions
 from pyswarm.sdk.operations import ApiObject, InProcess, local
 from pyswarm.storage import MemoryDirectory
 
@@ -40,6 +44,28 @@ is 5 s, too long for tests."""
 StateOf = Path | MemoryDirectory
 
 
+@exported_by("pyswarm.testing")
+class LocalSwarmOptions(SharedOptions, total=False):
+    """Further keywords of :class:`LocalSwarm`, as in ``Cluster.init``."""
+
+    autolock: bool
+    root_cert: str | bytes | None
+    root_key: str | bytes | None
+
+
+@exported_by("pyswarm.testing")
+class RestartOptions(SharedOptions, total=False):
+    """The keywords of :meth:`LocalSwarm.restart`, as in ``Cluster.open``."""
+
+    unlock_key: str | None
+    force_new_cluster: bool
+    network: Transport | None
+    executor: Executor | None
+    advertise_addr: str | None
+    labels: Mapping[str, str] | None
+
+
+@exported_by("pyswarm.testing")
 class LocalSwarm(ApiObject, Closeable):
     """A swarm in this process, for ``async with`` or :meth:`start`, under asyncio or trio.
 
@@ -52,39 +78,39 @@ class LocalSwarm(ApiObject, Closeable):
     ``observer``, ``raft``).
     """
 
+    @checks_keywords
     def __init__(
         self,
         managers: int = 3,
         workers: int = 2,
         *,
         executor: Literal["callable", "process"] | MakeExecutor = "callable",
-        images: Mapping[str, Callable[..., Any]] | None = None,
+        images: Mapping[str, Callable[..., object]] | None = None,
         state_dir: Path | str | None = None,
         labels: Mapping[str, Mapping[str, str]] | None = None,
         default_addr_pools: tuple[str, ...] | None = None,
         subnet_size: int | None = None,
         heartbeat_period: float = HEARTBEAT_S,
-        **options: Any,
+        **options: Unpack[LocalSwarmOptions],
     ) -> None:
         if managers < 1 or workers < 0:
             raise InvalidArgument("a swarm has at least one manager, and no negative workers")
-        self.network = MemoryNetwork()
-        self.names = tuple(f"node-{number}" for number in range(1, managers + workers + 1))
+        self.network: MemoryNetwork = MemoryNetwork()
+        self.names: tuple[str, ...] = tuple(
+            f"node-{number}" for number in range(1, managers + workers + 1)
+        )
         self._manager_count = managers
         self._make_executor = _maker(executor, images or {})
         self._state_dir = None if state_dir is None else Path(state_dir)
         self._states: dict[str, StateOf] = {name: self._new_state(name) for name in self.names}
         self._labels = labels or {}
-        self._pools = {
-            key: value
-            for key, value in (
-                ("default_addr_pools", default_addr_pools),
-                ("subnet_size", subnet_size),
-            )
-            if value is not None
+        given = {**options, "default_addr_pools": default_addr_pools, "subnet_size": subnet_size}
+        shared = SharedOptions.__annotations__
+        self._options = {key: given[key] for key in given if key in shared}
+        self._founder_options: dict[str, Any] = {
+            key: value for key, value in given.items() if key not in shared and value is not None
         }
         self._heartbeat_period = heartbeat_period
-        self._options = options
         self._running: dict[str, _Node] = {}
         self._nursery: trio.Nursery | None = None
         self._loop: TrioLoop | None = None
@@ -145,13 +171,17 @@ class LocalSwarm(ApiObject, Closeable):
         return name
 
     @local
-    async def restart(self, name: str, *, wait: bool = True, **options: Any) -> Cluster:
+    async def restart(
+        self, name: str, *, wait: bool = True, **options: Unpack[RestartOptions]
+    ) -> Cluster:
         """Start a stopped node from its disk; ``wait`` until it is ready. Options (``unlock_key``,
         ``force_new_cluster``) go to ``Cluster.open``.
         """
+        check_keywords(self.restart, options)
         if name in self._running or name not in self._states:
             raise InvalidArgument(f"{name} is no node of this swarm that is down")
-        block = Cluster.open(self._states[name], **{**self._of(name), **options})
+        given: dict[str, Any] = {**self._of(name), **options}
+        block = Cluster.open(self._states[name], **given)
         cluster = await self._start(name, block)
         if wait:
             await cluster.wait_ready(timeout=READY_S)
@@ -199,7 +229,7 @@ class LocalSwarm(ApiObject, Closeable):
 
     async def _found(self) -> None:
         first, *others = self.names
-        options = {**self._of(first), **self._pools, "state_dir": self._states[first]}
+        options = {**self._of(first), **self._founder_options, "state_dir": self._states[first]}
         founder = await self._start(first, Cluster.init(**options))
         await founder.update(heartbeat_period=self._heartbeat_period)
         managers = others[: self._manager_count - 1]

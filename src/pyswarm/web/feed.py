@@ -17,8 +17,9 @@ import trio
 from pyswarm.errors import Compacted, SwarmError, Unavailable
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.errorgroups import leaves
+from pyswarm.model import Node, Service, Task
 from pyswarm.node.whatif import Hypothesis, WhatIf
-from pyswarm.sdk.events import After, Event
+from pyswarm.sdk.events import After, Event, EventKind
 from pyswarm.sdk.status import Status
 from pyswarm.web.overview import KINDS, Overview
 
@@ -32,7 +33,7 @@ class ClusterView(Protocol):
 
     async def status(self) -> Status: ...
 
-    def events(self, after: After = None, *, kinds: Collection[str] | None = None) -> Any: ...
+    def events(self, after: After = None, *, kinds: Collection[EventKind] | None = None) -> Any: ...
 
     async def explain(self, what: Any) -> Any: ...
 
@@ -177,10 +178,10 @@ class Feed:
         self.past.append(event)
         if not is_new:
             return  # the list includes it already
-        if event.new is None:
-            self._overview.remove(event.old)
-        else:
+        if isinstance(event.new, Node | Service | Task):
             self._overview.put(event.new)
+        elif isinstance(event.old, Node | Service | Task):
+            self._overview.remove(event.old)
 
     async def _flush_often(self) -> None:
         while True:

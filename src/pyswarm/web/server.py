@@ -34,6 +34,7 @@ from pyswarm.ioutil.addresses import Address as Place, advertise_address, split
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.httpserver import HttpServer, Streaming
 from pyswarm.ioutil.paths import absolute_path
+from pyswarm.sdk.dashboard import Page as Page
 from pyswarm.web.certificate import server_context
 from pyswarm.web.details import about_service, about_task, what_if
 from pyswarm.web.feed import Feed, FindCluster
@@ -62,13 +63,6 @@ TYPES = {
     ".js": "text/javascript",
     ".svg": "image/svg+xml",
 }
-
-
-@attrs.frozen
-class Page:
-    """A page that is served. ``repr`` hides the token in its address."""
-
-    url: str = attrs.field(repr=lambda url: repr("/".join([*url.split("/")[:3], ""])))
 
 
 class WebServer:

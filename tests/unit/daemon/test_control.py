@@ -15,6 +15,7 @@ import pytest
 import trio
 from click.testing import CliRunner
 
+from first_mistakes import check_first_mistakes
 from pyswarm import Cluster, Daemon, blocking, sdk
 from pyswarm.cli.commands import pyswarm
 from pyswarm.cluster import AddService, Converged, Drain, Scale
@@ -112,6 +113,11 @@ async def test_long_lists_go_in_slices(tmp_path: Path, monkeypatch: pytest.Monke
         listed = await cluster.services.list()
         assert sorted(web.name for web in listed) == [f"web{number}" for number in range(5)]
         await listed[0].scale(1)
+
+
+async def test_first_mistakes_are_explained_as_in_the_nodes_process(tmp_path: Path) -> None:
+    async with a_swarm(tmp_path) as cluster:
+        await check_first_mistakes(cluster)
 
 
 async def test_errors_are_those_of_the_front(tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ from types import ModuleType
 import attrs
 import pytest
 
+from pyswarm.exports import defining_module
 from pyswarm.model import container, identity, objects, progress, requests, session, specs, trust
 from pyswarm.model.objects import Certificate, Swarm
 from pyswarm.model.states import Role
@@ -26,7 +27,7 @@ Numbers = dict[str, dict[str, str]]
 
 def _classes(module: ModuleType) -> list[type]:
     found = [one for one in vars(module).values() if isinstance(one, type) and attrs.has(one)]
-    return [one for one in found if one.__module__ == module.__name__]
+    return [one for one in found if defining_module(one) == module.__name__]
 
 
 def _numbers() -> Numbers:

@@ -20,7 +20,9 @@ from pyswarm.errors import (
     Unauthenticated,
     Unavailable,
 )
+from pyswarm.exports import exported_by
 from pyswarm.model import SwarmSpec
+from pyswarm.model.serializable import Serializable
 
 NO_MANAGER = "This node is not a swarm manager. "
 NEVER_JOINED = (
@@ -52,6 +54,7 @@ LEAVING_LOCKED = (
 DATA_PATH_PORTS = (1024, 49151)  # the ports that Docker allows for the data path
 
 
+@exported_by("pyswarm")
 class HostState(StrEnum):
     """Whether a host is a node of a swarm."""
 
@@ -193,6 +196,7 @@ class UnlockSwarm:
 # -- status
 
 
+@exported_by("pyswarm")
 @attrs.frozen
 class RemoteManager:
     """A manager that this host knows."""
@@ -201,8 +205,9 @@ class RemoteManager:
     addr: str
 
 
+@exported_by("pyswarm")
 @attrs.frozen(kw_only=True)
-class HostStatus:
+class HostStatus(Serializable):
     """The state of a host, as the Engine's ``info`` shows it."""
 
     state: HostState = HostState.INACTIVE

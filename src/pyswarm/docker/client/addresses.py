@@ -23,6 +23,7 @@ import trio
 
 from pyswarm.docker.client.ssh import dial_ssh, ssh_command
 from pyswarm.errors import InvalidArgument, Unavailable
+from pyswarm.exports import exported_by
 from pyswarm.ioutil.paths import absolute_path, absolute_socket_path
 
 PLAIN_PORT, TLS_PORT = 2375, 2376  # Docker's defaults for an address without a port
@@ -30,6 +31,7 @@ DOCKER = "docker"  # as an address: the one that the docker CLI would use
 DEFAULT_CONTEXT = "default"  # the context that stands for no context: the usual sockets
 
 
+@exported_by("pyswarm.executors")
 @attrs.frozen
 class EngineAddress:
     """An engine's address: ``unix:///path``, ``tcp://host:port`` or ``ssh://user@host``.

@@ -27,7 +27,7 @@ import attrs
 import trio
 
 from pyswarm.docker.registry.http import Answer, fetch
-from pyswarm.docker.registry.resolver import Resolved
+from pyswarm.docker.registry.resolver import ResolvedImage
 from pyswarm.errors import (
     FailedPrecondition,
     InvalidArgument,
@@ -37,6 +37,7 @@ from pyswarm.errors import (
     Unauthenticated,
     Unavailable,
 )
+from pyswarm.exports import exported_by
 from pyswarm.model.images import HUB, ImageReference
 from pyswarm.model.resources import Platform
 
@@ -98,6 +99,7 @@ class Credentials:
         return "Basic " + b64encode(f"{self.username}:{self.password}".encode()).decode()
 
 
+@exported_by("pyswarm")
 class RegistryClient:
     """An :class:`~pyswarm.docker.registry.resolver.ImageResolver` that asks the registries.
 
@@ -123,7 +125,7 @@ class RegistryClient:
         self._timeout_s = timeout_s
         self._known: dict[str, Answer] = {}  # by the tag's URL
 
-    async def resolve(self, image: ImageReference, auth: str = "", /) -> Resolved:
+    async def resolve(self, image: ImageReference, auth: str = "", /) -> ResolvedImage:
         """Return the present digest of ``image``, and its platforms, if the registry names them.
 
         Raises ``NotFound`` (no such tag), ``Unauthenticated``, ``PermissionDenied``,
@@ -134,7 +136,7 @@ class RegistryClient:
             return await self._resolve(image, credentials)
         raise Unavailable(f"{image.domain} did not answer within {self._timeout_s:g} s")
 
-    async def _resolve(self, image: ImageReference, credentials: Credentials) -> Resolved:
+    async def _resolve(self, image: ImageReference, credentials: Credentials) -> ResolvedImage:
         host = HUB_ADDRESS if image.domain == HUB else image.domain
         plain = self._is_insecure(host)
         path = f"/v2/{image.path}/manifests/{image.digest or image.tagged.tag}"
@@ -150,7 +152,7 @@ class RegistryClient:
         if said.startswith("sha256:") and said != digest:
             raise Unavailable(f"the manifest does not match its digest {said}")
         media_type = answer.headers.get("content-type", "").partition(";")[0].strip()
-        return Resolved(said, _platforms(answer), media_type, len(answer.body))
+        return ResolvedImage(said, _platforms(answer), media_type, len(answer.body))
 
     async def _manifest(
         self, url: str, image: ImageReference, credentials: Credentials, plain: bool

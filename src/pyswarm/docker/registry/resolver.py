@@ -15,6 +15,7 @@ from typing import Protocol, runtime_checkable
 import attrs
 
 from pyswarm.errors import InvalidArgument, SwarmError
+from pyswarm.exports import exported_by
 from pyswarm.model import ServiceSpec
 from pyswarm.model.images import ImageReference
 from pyswarm.model.references import with_container
@@ -27,8 +28,9 @@ WARNING = "warning"
 warning and its line in the log. It is for resolvers in the user's own process."""
 
 
+@exported_by("pyswarm")
 @attrs.frozen
-class Resolved:
+class ResolvedImage:
     """The present digest of an image, and its platforms (empty: unknown)."""
 
     digest: str
@@ -39,10 +41,11 @@ class Resolved:
     """The manifest's size in bytes."""
 
 
+@exported_by("pyswarm")
 class ImageResolver(Protocol):
     """Returns the digest that a tag stands for. ``auth`` is Docker's ``X-Registry-Auth``."""
 
-    async def resolve(self, image: ImageReference, auth: str = "", /) -> Resolved:
+    async def resolve(self, image: ImageReference, auth: str = "", /) -> ResolvedImage:
         """Return the digest. Raises a :class:`SwarmError` if it cannot be found."""
         ...
 

@@ -9,7 +9,7 @@ from typing import Any
 from pyswarm.docker.api.client import refusal
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal
 from pyswarm.docker.client.logs import read_lines
-from pyswarm.docker.registry.resolver import WARNING, Resolved
+from pyswarm.docker.registry.resolver import WARNING, ResolvedImage
 from pyswarm.errors import SwarmError, Unavailable, Unimplemented
 from pyswarm.model.images import ImageReference
 from pyswarm.model.resources import Platform
@@ -74,7 +74,7 @@ class EngineImages:
     def __init__(self, client: EngineClient) -> None:
         self._client = client
 
-    async def resolve(self, image: ImageReference, auth: str = "") -> Resolved:
+    async def resolve(self, image: ImageReference, auth: str = "") -> ResolvedImage:
         """Return the image's digest and platforms. Raises ``Unavailable`` with the registry's
         message."""
         headers = {AUTH_HEADER: auth} if auth else {}
@@ -86,7 +86,7 @@ class EngineImages:
         found = said["Descriptor"]
         platforms = [_platform(one) for one in said.get("Platforms") or ()]
         media_type, size = found.get("mediaType", ""), found.get("size", 0)
-        return Resolved(found["digest"], tuple(platforms), media_type, size)
+        return ResolvedImage(found["digest"], tuple(platforms), media_type, size)
 
 
 def _platform(said: dict[str, str]) -> Platform:

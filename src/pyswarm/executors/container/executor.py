@@ -55,6 +55,7 @@ from pyswarm.executors.container.watch import EngineWatch
 from pyswarm.executors.credentials import stop_signal
 from pyswarm.executors.field_support import Support
 from pyswarm.executors.images import command_line
+from pyswarm.exports import exported_by
 from pyswarm.model.engine import Command, Image, Volume
 from pyswarm.model.objects import NodeDescription
 from pyswarm.model.resources import GenericResource
@@ -62,6 +63,7 @@ from pyswarm.model.resources import GenericResource
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 
+@exported_by("pyswarm.executors")
 class ContainerExecutor:
     """Runs each task as a container of the engine at ``engine``: an address (``unix:///…``,
     ``tcp://…``), or by default the one that the docker CLI would use.

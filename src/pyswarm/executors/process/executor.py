@@ -57,6 +57,7 @@ from pyswarm.executors.process.sandbox_plan import WORK, SandboxPlan, TaskDirect
 from pyswarm.executors.process.supervised import MARK, Launch, Supervised, exhaustion_is_temporary
 from pyswarm.executors.process.volume_mounts import Hold, VolumeMounts, VolumeUse
 from pyswarm.executors.volume_options import needs_mount, problem_of
+from pyswarm.exports import exported_by
 from pyswarm.ioutil import private_paths
 from pyswarm.ioutil.capabilities import can_make_namespaces, numbers
 from pyswarm.ioutil.paths import absolute_path, checked_path
@@ -101,6 +102,7 @@ class _Task:
     begun: trio.Event = attrs.field(factory=trio.Event)
 
 
+@exported_by("pyswarm.executors")
 class ProcessExecutor:
     """Runs each task as a process of this host. One executor belongs to one node.
 

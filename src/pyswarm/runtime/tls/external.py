@@ -17,6 +17,7 @@ from pyswarm.ca.authority import signer
 from pyswarm.ca.certificate import names_of
 from pyswarm.ca.errors import CertificateRejected, InvalidCertificate
 from pyswarm.errors import SwarmError, Unavailable
+from pyswarm.exports import exported_by
 from pyswarm.model import Identity, Role, RootCAState
 
 SIGN_S = 5.0  # the timeout of an external CA, the same as Docker Swarm's
@@ -27,6 +28,7 @@ class ExternalCAFailed(Unavailable):
     """The external CA did not answer, or returned an unsuitable certificate."""
 
 
+@exported_by("pyswarm")
 @attrs.frozen
 class SigningRequest:
     """A request to an external CA.

@@ -13,6 +13,7 @@ from collections.abc import Callable
 import attrs
 
 from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
+from pyswarm.exports import exported_by
 from pyswarm.ioutil import addresses, fork
 from pyswarm.model import Identity
 from pyswarm.runtime.network import Receive
@@ -23,6 +24,7 @@ from pyswarm.runtime.tls.external import ExternalCA
 BACKLOG = 512  # connections that the kernel queues, enough for many nodes that reconnect at once
 
 
+@exported_by("pyswarm")
 class TlsNetwork:
     """Connects nodes over TCP with mutual TLS 1.3; their certificates come from the swarm's own CA.
 

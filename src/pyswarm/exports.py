@@ -1,0 +1,72 @@
+"""Makes the ``__module__`` of a public class name the module that users import it from.
+
+Tracebacks, ``help()``, ``repr(cls)`` and new pickles then show the documented path, and do not
+depend on the file that defines the class. A public package calls :func:`export_classes` for the
+classes that it imports at once. A class that is defined outside its public package, or that is
+imported on first use, has the decorator :func:`exported_by`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import cache
+from importlib import import_module
+from typing import Any, ForwardRef, TypeVar
+
+from pyswarm.moved import released_names
+
+C = TypeVar("C", bound=type)
+
+_defining_modules: dict[type, str] = {}
+
+
+def exported_by(module: str) -> Callable[[C], C]:
+    """Return a class decorator that makes ``module`` the public module of the class."""
+
+    def export(cls: C) -> C:
+        source = _defining_modules[cls] = defining_module(cls)
+        # typing.get_type_hints would look up the names in the public module, which lacks them.
+        annotations = vars(cls).get("__annotations__", {})
+        for name, annotation in annotations.items():
+            if isinstance(annotation, ForwardRef) and annotation.__forward_module__ is None:
+                annotation = annotation.__forward_arg__  # of a named tuple
+            if isinstance(annotation, str):
+                annotations[name] = _reference(annotation, source)
+        cls.__module__ = module
+        return cls
+
+    return export
+
+
+def export_classes(namespace: Mapping[str, Any]) -> None:
+    """Export the classes in ``__all__`` that are defined below the package with these globals."""
+    package = namespace["__name__"]
+    for name in namespace["__all__"]:
+        cls = namespace.get(name)
+        if isinstance(cls, type) and cls.__module__.startswith(f"{package}."):
+            exported_by(package)(cls)
+
+
+def defining_module(cls: type) -> str:
+    """Return the name of the module whose source defines ``cls``."""
+    return _defining_modules.get(cls, cls.__module__)
+
+
+@cache
+def _reference(annotation: str, module: str) -> ForwardRef:
+    return ForwardRef(annotation, is_argument=False, module=module, is_class=True)
+
+
+def on_first_use(package: str, names_by_module: Mapping[str, str]) -> Callable[[str], object]:
+    """Return a ``__getattr__`` for ``package`` that imports each name when it is first used.
+
+    ``names_by_module`` has the names of each module in one string, separated by spaces.
+    """
+    modules = {name: module for module, names in names_by_module.items() for name in names.split()}
+
+    def lookup(name: str) -> object:
+        if name not in modules:
+            return released_names(package)(name)
+        return getattr(import_module(modules[name]), name)
+
+    return lookup

@@ -1,0 +1,70 @@
+"""The keyword arguments that all ways to start a node have in common."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from typing import TypeAlias, TypedDict
+
+from pyswarm.agent import Executor
+from pyswarm.exports import exported_by
+from pyswarm.ioutil.observe import Observer
+from pyswarm.model import Availability
+from pyswarm.raft import RaftConfig
+from pyswarm.runtime.network import Transport
+from pyswarm.scheduler import Filter, Strategy
+from pyswarm.storage import MemoryDirectory
+
+StateDir: TypeAlias = str | os.PathLike[str] | MemoryDirectory
+"""Where a node's state is kept: a directory, or one in memory that outlives the node."""
+
+
+class SharedOptions(TypedDict, total=False):
+    """The keywords of a node that ``LocalSwarm`` also accepts, for all of its nodes."""
+
+    listen_addr: str | None
+    """The address that a ``TlsNetwork`` listens on. The default is 0.0.0.0:2377."""
+    data_path_addr: str | None
+    """The address for the traffic of overlay networks, if it is not the advertised one."""
+    availability: Availability | str | None
+    """Whether a new node takes tasks: ``"active"`` (the default), ``"pause"`` or ``"drain"``."""
+    own_thread: bool
+    """Run the node in a thread of its own under trio too. Under asyncio it always has one."""
+    tune_gc: bool
+    """Freeze long-lived objects, which shortens the garbage collector's pauses in large swarms."""
+    observer: Observer | None
+    """Receives the node's log events and measurements."""
+    raft: RaftConfig | None
+    """Overrides the timing of Raft."""
+    strategy: Strategy | str | None
+    """Ranks nodes for a task while this node leads: ``"spread"``, ``"binpack"`` or an object."""
+    filters: Sequence[Filter] | None
+    """Custom filters that exclude nodes for a task while this node leads."""
+
+
+@exported_by("pyswarm")
+class NodeOptions(SharedOptions, total=False):
+    """The keywords of ``Cluster.init``, ``join``, ``open`` and ``open_or_init``.
+
+    None always selects the default.
+    """
+
+    network: Transport | None
+    """Connects the nodes: a ``MemoryNetwork`` within one process, or a ``TlsNetwork`` between
+    hosts. The default is a ``TlsNetwork`` if there is a ``listen_addr``."""
+    executor: Executor | None
+    """Runs the node's tasks. The default runs processes on Linux, and functions elsewhere."""
+    advertise_addr: str | None
+    """The address at which other nodes reach this one."""
+    name: str | None
+    """The node's host name in the swarm."""
+    labels: Mapping[str, str] | None
+    """Labels that constraints see as ``engine.labels.*``."""
+
+
+@exported_by("pyswarm")
+class JoinOptions(NodeOptions, total=False):
+    """The keywords of ``Cluster.join``."""
+
+    state_dir: StateDir | None
+    """The directory for the node's state. By default the state is kept in memory."""

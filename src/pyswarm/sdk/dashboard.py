@@ -1,0 +1,15 @@
+"""The result of ``cluster.web()``. It is apart from the server, which needs the extra ``web``."""
+
+from __future__ import annotations
+
+import attrs
+
+from pyswarm.exports import exported_by
+
+
+@exported_by("pyswarm")
+@attrs.frozen
+class Page:
+    """The dashboard while it is served. ``repr`` hides the token in its address."""
+
+    url: str = attrs.field(repr=lambda url: repr("/".join([*url.split("/")[:3], ""])))

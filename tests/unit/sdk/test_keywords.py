@@ -1,0 +1,44 @@
+"""A misspelt keyword names the method that was called, and suggests the nearest keyword."""
+
+from __future__ import annotations
+
+import inspect
+
+import attrs
+import pytest
+
+from first_mistakes import MISTAKES, check_first_mistakes, message
+from pyswarm import Cluster, InvalidArgument, LocalSwarm, NetworkSpec, NodeSpec, blocking
+from pyswarm.errors import UnknownKeyword
+from pyswarm.runtime.node_options import JoinOptions
+from pyswarm.scheduler import planfile
+from pyswarm.sdk import options
+from pyswarm.testing import placement
+
+
+async def test_in_the_nodes_process() -> None:
+    async with LocalSwarm(managers=1, workers=0) as swarm:
+        await check_first_mistakes(swarm["node-1"])
+
+
+def test_in_blocking_code() -> None:
+    with blocking.Cluster.init() as cluster:
+        web = cluster.services.create(name="web", replicas=0)
+        for method, wrong, right, call in MISTAKES:
+            with pytest.raises(UnknownKeyword, match=message(method, wrong, right)):
+                call(cluster, web, **{wrong: 1})
+
+
+def test_without_a_near_keyword_the_hint_lists_them() -> None:
+    with pytest.raises(TypeError, match=r"argument 'xyz'\n") as caught:
+        Cluster.connect("unix:///nowhere", xyz=1)
+    assert isinstance(caught.value, InvalidArgument)
+    assert caught.value.hint == "It accepts url, write, certificates."
+
+
+def test_typed_keywords_agree_with_what_reads_them() -> None:
+    assert {*JoinOptions.__annotations__} <= {*inspect.signature(Cluster.init).parameters}
+    assert {*options.NodeChanges.__annotations__} == {*attrs.fields_dict(NodeSpec)}
+    assert {*options.NetworkOptions.__annotations__, "name"} == {*attrs.fields_dict(NetworkSpec)}
+    assert {*placement.NodeKeys.__annotations__, "name"} == {*planfile.NODE_KEYS}
+    assert {*placement.ServiceKeys.__annotations__, "name"} == {*planfile.SERVICE_KEYS}
