@@ -99,7 +99,7 @@ class Loop(ABC):
 
     @abstractmethod
     async def _wait(self, call: _Call, target: Loop, send: Callable[[], object]) -> None:
-        """Call ``send``, then wait in this loop until ``target`` has finished ``call``."""
+        """Call ``send``, wake ``target``, and wait in this loop until it has finished ``call``."""
 
     @abstractmethod
     def interrupter(self) -> Interrupter:
@@ -113,7 +113,11 @@ class Loop(ABC):
         Functions are called in order. This takes no lock, so ``__del__`` may use it.
         """
         self._queue.append((function, refused))
-        if self._is_woken:
+        self._flush()
+
+    def _flush(self) -> None:
+        """Wake the loop for what is in its queue, unless that was done already."""
+        if self._is_woken or not self._queue:
             return
         if os.getpid() != self._pid:
             return  # in a forked child, the wake-up would reach the parent's loop
@@ -137,8 +141,8 @@ class Loop(ABC):
                 return
             refused()
 
-    def _submit(self, call: _Call) -> None:
-        self.soon(partial(self._start, call), call.refuse)
+    def _enqueue(self, call: _Call) -> None:
+        self._queue.append((partial(self._start, call), call.refuse))
 
     def spawn(
         self, function: Callable[..., Awaitable[object]], *args: Any, on_done: Callable[[], object]
@@ -149,7 +153,8 @@ class Loop(ABC):
         """
         call = _Call(function, args)
         call.notify = on_done
-        self._submit(call)
+        self._enqueue(call)
+        self._flush()
         return partial(self.soon, call.cancel)
 
     async def run(self, function: Callable[..., Awaitable[T]], *args: Any) -> T:
@@ -163,7 +168,7 @@ class Loop(ABC):
         if here is self:
             return await function(*args)
         call = _Call(function, args)
-        await here._wait(call, self, partial(self._submit, call))
+        await here._wait(call, self, partial(self._enqueue, call))
         return cast("T", call.result())
 
     def call(self, function: Callable[..., Awaitable[T]], *args: Any) -> T:
@@ -181,7 +186,8 @@ class Loop(ABC):
         done.acquire()
         call.notify = done.release
         try:
-            self._submit(call)
+            self._enqueue(call)
+            self._flush()
             done.acquire()
         except BaseException:
             self.soon(call.cancel)
@@ -237,7 +243,11 @@ _trio_loop = trio.lowlevel.RunVar["TrioLoop"]("pyswarm loop")
 class TrioLoop(Loop):
     """A trio loop. :func:`trio_loop` returns the running one."""
 
-    _token: trio.lowlevel.TrioToken | None = None
+    def __init__(self) -> None:
+        super().__init__()
+        self._token: trio.lowlevel.TrioToken | None = None
+        self._serving = 0
+        self._finished: list[_Call] = []
 
     def _attach(self) -> None:
         """Become the handle of the running trio loop."""
@@ -278,6 +288,8 @@ class TrioLoop(Loop):
             trio.lowlevel.spawn_system_task(self._serve, call, scope, context=call.context)
         except RuntimeError:  # the loop is ending
             call.refuse()
+        else:
+            self._serving += 1
 
     async def _serve(self, call: _Call, scope: trio.CancelScope) -> None:
         try:
@@ -289,12 +301,25 @@ class TrioLoop(Loop):
         except BaseException as error:  # trio would treat it as an internal error
             call.error = error
         finally:
+            self._serving -= 1
+            self._finished.append(call)
+            if len(self._finished) == 1:
+                await self._notify_callers()
+
+    async def _notify_callers(self) -> None:
+        """Notify the callers of all calls that finish in this round of the loop, at once. Waking
+        a thread hands it the GIL, so it would otherwise take the results one by one."""
+        if self._serving:
+            await trio.lowlevel.cancel_shielded_checkpoint()
+        finished, self._finished = self._finished, []
+        for call in finished:
             call.notify()
 
     async def _wait(self, call: _Call, target: Loop, send: Callable[[], object]) -> None:
         done = trio.Event()
         call.notify = partial(self.soon, done.set)
         send()
+        target._flush()
         try:
             await done.wait()
         except BaseException:
@@ -408,6 +433,7 @@ class AsyncioLoop(Loop):
         super().__init__()
         self._loop = loop
         self._tasks: set[asyncio.Task[None]] = set()  # asyncio itself holds weak references
+        self._waiting = 0
 
     @property
     def is_running(self) -> bool:
@@ -445,6 +471,11 @@ class AsyncioLoop(Loop):
 
         call.notify = partial(self.soon, wake)
         send()
+        if self._waiting:  # other tasks may make calls in this round too
+            self._loop.call_soon(target._flush)
+        else:
+            target._flush()
+        self._waiting += 1
         try:
             await future
         except asyncio.CancelledError:
@@ -457,6 +488,8 @@ class AsyncioLoop(Loop):
                     continue
             call.error = None
             raise
+        finally:
+            self._waiting -= 1
 
     def interrupter(self) -> Interrupter:
         return _AsyncioInterrupter()
