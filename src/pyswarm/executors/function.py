@@ -18,7 +18,6 @@ should return. Under trio, ``own_thread=False`` calls both kinds in the node's l
 
 from __future__ import annotations
 
-import inspect
 import logging
 import os
 import platform
@@ -55,6 +54,7 @@ from pyswarm.ioutil.loops import (
     AsyncioLoop,
     Loop,
     LoopThread,
+    call_in_thread,
     is_async,
     resolve,
     trio_loop,
@@ -440,18 +440,10 @@ class _Runner:
 
         loop, adapted = self._async_loop, partial(resolve, function)
         if not is_async(function) and loop is not self._host:
-            loop, adapted = self._own_loop(), partial(self._call_in_thread, function)
+            loop, adapted = self._own_loop(), partial(call_in_thread, loop, function)
         cancel = loop.spawn(work, adapted, on_done=partial(self._host.soon, done))
         self._calls[ended] = cancel
         return cancel
-
-    async def _call_in_thread(self, function: TaskFunction, task: TaskContext) -> object:
-        unlimited = trio.CapacityLimiter(1)  # trio's shared limit would allow only 40 tasks
-        # In a tuple, because trio refuses a thread's result that is a coroutine.
-        (result,) = await trio.to_thread.run_sync(lambda: (function(task),), limiter=unlimited)
-        if inspect.isawaitable(result):  # as from `lambda task: serve(task, 8080)`
-            return await self._async_loop.run(resolve, lambda: result)
-        return result
 
     async def aclose(self) -> None:
         """Cancel everything, and wait for a limited time."""

@@ -7,14 +7,16 @@ loop. Items are fetched in batches, so that a reader in another thread rarely ha
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Generic, Protocol, Self, TypeVar
+from typing import Any, Generic, Protocol, Self, TypeVar
+from weakref import WeakKeyDictionary, WeakSet
 
 import trio
 
-from pyswarm.errors import Cancelled
+from pyswarm.errors import Cancelled, FailedPrecondition
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.loops import STOPPED, TrioLoop
 
@@ -43,7 +45,8 @@ class Stream(Generic[T]):
     """An asynchronous iterator, and a context manager that closes it.
 
     A cancelled read loses no item. Closing the stream ends the iteration of a task that waits for
-    it, and a stream that is dropped closes itself.
+    it. A stream closes itself when it is dropped. Outside ``async with``, it also closes when an
+    asyncio task ends after being cancelled in an ``async for`` over it.
     """
 
     def __init__(self, loop: TrioLoop, source: Source[T]) -> None:
@@ -52,19 +55,50 @@ class Stream(Generic[T]):
         self._items: deque[T] = deque()
         self._is_opened = False
         self._is_closed = False
+        self._is_iterated = self._is_managed = self._is_abandoned = False
         self._readers: list[trio.CancelScope] = []
         self._turn = trio.Lock()
 
     def __aiter__(self) -> Self:
+        self._is_iterated = True
         return self
 
     async def __anext__(self) -> T:
+        if self._is_abandoned:
+            self._resume()
         while not self._is_closed:
             with suppress(IndexError):
                 return self._items.popleft()
-            with self._ending_with_node():
-                await self._loop.run(self._fetch)
+            try:
+                with self._ending_with_node():
+                    await self._loop.run(self._fetch)
+            except asyncio.CancelledError:
+                if self._is_iterated and not self._is_managed:
+                    self._abandon()
+                raise
         raise StopAsyncIteration
+
+    def _abandon(self) -> None:
+        """Close the stream when the current asyncio task ends, unless it is read again before.
+
+        Web frameworks leave the cancellation in a reference cycle, whose traceback would keep the
+        stream open until the next full garbage collection.
+        """
+        task = asyncio.current_task()
+        assert task is not None
+        if task not in _abandoned_by:
+            _abandoned_by[task] = WeakSet()
+            task.add_done_callback(_close_abandoned)
+        _abandoned_by[task].add(self)
+        self._is_abandoned = True
+
+    def _resume(self) -> None:
+        if self._is_closed:
+            raise FailedPrecondition(
+                "this stream was closed because the task that iterated over it was cancelled",
+                hint="to share a stream between tasks, keep it open with `async with`",
+            )
+        self._is_abandoned = False
 
     def _next_blocking(self) -> T:
         """Do what ``anext`` does, for a thread."""
@@ -118,7 +152,7 @@ class Stream(Generic[T]):
         """Stop reading, from any thread. Items that were fetched and not read are dropped."""
         if self._is_closed:
             return
-        self._is_closed = True
+        self._is_closed, self._is_abandoned = True, False
         self._items.clear()
         source, readers = self._source, self._readers
 
@@ -134,6 +168,7 @@ class Stream(Generic[T]):
         self.close()
 
     async def __aenter__(self) -> Self:
+        self._is_managed = True
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -145,3 +180,13 @@ class Stream(Generic[T]):
 
     def __del__(self) -> None:
         self.close()
+
+
+_abandoned_by: WeakKeyDictionary[asyncio.Task[Any], WeakSet[Stream[Any]]] = WeakKeyDictionary()
+
+
+def _close_abandoned(task: asyncio.Task[Any]) -> None:
+    for stream in _abandoned_by.pop(task):
+        if stream._is_abandoned:
+            stream.close()
+            stream._is_abandoned = True  # so that a later read fails rather than ends silently

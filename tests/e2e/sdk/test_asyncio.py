@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from pyswarm import CallableExecutor, Cluster, Converged, LocalSwarm, blocking
-from pyswarm.errors import NotFound, Unavailable
+from pyswarm.errors import FailedPrecondition, NotFound, Unavailable
 from pyswarm.ioutil.startable import Startable
 from pyswarm.raftnode import MemoryTransport, RaftNode, run_raft
 from pyswarm.storage import FileDirectory, Identity
@@ -123,6 +123,22 @@ async def test_a_cancelled_read_loses_no_event(_) -> None:
 
 
 @in_asyncio
+async def test_a_stream_outlives_a_cancelled_task_only_within_a_block(_) -> None:
+    async def names(events) -> list[str]:
+        return [event.name async for event in events]
+
+    async with a_cluster() as cluster, cluster.events(kinds=["config"]) as shared:
+        unowned = cluster.events(kinds=["config"])
+        for events in (shared, unowned):
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(asyncio.create_task(names(events)), 0.01)
+        await cluster.configs.create("config", b"1")
+        assert (await anext(shared)).name == "config"
+        with pytest.raises(FailedPrecondition, match="task that iterated over it was cancelled"):
+            await anext(unowned)
+
+
+@in_asyncio
 async def test_viewers_that_come_and_go_leave_nothing(_) -> None:
     async with a_cluster() as cluster:
         web = await cluster.services.create("web", image="greeter")
@@ -178,7 +194,7 @@ async def test_callbacks_are_coroutines_of_the_application(_) -> None:
     async with a_cluster(worker=worker, indirect=lambda task: worker(task)) as cluster:
         cluster.secrets.register_driver("vault", vault)
         await cluster.secrets.create("key", driver="vault")
-        for image in ("worker",):
+        for image in ("worker", "indirect"):
             service = await cluster.services.create(image, image=image, secrets=["key"])
             assert await secrets.get() == b"from the vault"
             await service.remove()
