@@ -29,6 +29,7 @@ from pyswarm.ioutil.errorgroups import beside
 from pyswarm.ioutil.httpclient import Reply
 
 RETRY_S = 0.5
+ROUNDING_S = 1e-6  # a float cannot hold the nanoseconds of a log time
 SILENCE_FIRST_S, SILENCE_MAX_S = 1.0, 30.0  # before Podman is asked whether the container runs
 BATCH_S, BATCH_BYTES = 0.05, 1 << 20  # of Podman's output, for which it is asked once
 
@@ -57,6 +58,11 @@ async def read_lines(
             batches = log.read(follow=follow)
         try:
             async with aclosing(batches):
+                if log.tail:
+                    for line in await log.read_tail(log.tail, is_final=not follow):
+                        yield line
+                    if not follow:
+                        return
                 async for batch in batches:
                     for line in batch:
                         yield line
@@ -75,7 +81,8 @@ class _Log:
     def __init__(
         self, client: EngineClient, path: str, is_terminal: bool, since: float, tail: int | None
     ) -> None:
-        self._client, self._since, self._tail = client, since, tail
+        self._client, self._since, self.tail = client, since, tail
+        self._size = 0  # of all that was received
         self._another = partial(_Log, client, path, is_terminal)
         # Podman's own route has frames for terminals too. The other puts times inside their lines.
         self._path = f"/libpod{path}" if client.is_podman else path
@@ -86,7 +93,7 @@ class _Log:
         last, since = self.lines.last, f"{self._since:.9f}" if self._since else None
         query = {"stdout": True, "stderr": True, "timestamps": True, "follow": follow} | {
             "since": unix_time(last) if seconds(last) > self._since else since,
-            "tail": None if last else self._tail,
+            "tail": None if last else self.tail,
         }
         async with self._client.open("GET", self._path, query) as reply:
             self.lines.resume()
@@ -96,6 +103,7 @@ class _Log:
         """Yield the lines of one stream."""
         async with self._open(follow=follow) as reply:
             while part := await reply.receive():
+                self._size += len(part)
                 yield self.lines.feed(part)
 
     async def follow(self, goes_on: GoesOn) -> Batches:
@@ -108,8 +116,8 @@ class _Log:
 
     async def follow_podman(self, goes_on: GoesOn) -> Batches:
         """Do the same with Podman."""
-        if self._tail is not None:
-            yield await self._read_tail(self._tail)
+        if self.tail is not None:
+            yield await self.read_tail(self.tail)
         reply: Reply | None = None
         data = b""
         async with AsyncExitStack() as stack:
@@ -132,15 +140,26 @@ class _Log:
                 raise
             yield self.lines.feed(data)  # the log was removed, so nothing better is left
 
-    async def _read_tail(self, count: int) -> Iterable[LogLine]:
-        """Return the last lines. They are read from the start of their first second, since a
-        position is counted from there."""
-        last = await self._another(self._since, count + 1)._read_last(count + 1)
-        if len(last) > count:
-            self._since = max(self._since, last[0].time)
+    async def read_tail(self, count: int, *, is_final: bool = False) -> Iterable[LogLine]:
+        """Return the last lines; with ``is_final``, an unfinished one counts too.
+
+        An engine's ``tail`` counts frames, and a long line has several, so more frames are
+        requested until they hold one line more than is needed. The lines are then read from that
+        line's time on, since a position is counted from there.
+        """
+        frames, size = count + 1, 0
+        while True:
+            end = self._another(self._since, frames)
+            last = await end._read_last(count + 1)
+            if len(last) > count:
+                self._since = max(self._since, last[0].time - ROUNDING_S)
+            if len(last) > count or end._size <= size:
+                break
+            frames, size = 4 * frames, end._size
         whole = self._another(self._since, None)
         last = await whole._read_last(count)
-        self.lines, self._tail = whole.lines, None
+        last.extend(whole.lines.close() if is_final else ())
+        self.lines, self.tail = whole.lines, None
         return last
 
     async def _read_last(self, count: int) -> deque[LogLine]:

@@ -77,6 +77,8 @@ class Lines:
 
     def _take(self, stream: Stream, piece: bytes) -> Iterator[LogLine]:
         time, _, text = piece.partition(b" ")
+        if self._is_raw:  # without frames, each part of a long line repeats the line's time
+            text = text.replace(time + b" ", b"")
         at = time.decode("ascii", "replace")
         if at == self.last and self._repeated:
             self._repeated -= 1

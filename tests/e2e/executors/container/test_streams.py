@@ -11,9 +11,11 @@ import pytest
 import trio
 
 from engines import IMAGE, NAMES, PATIENCE_S, EngineProcess, engine
+from pyswarm.agent import task_context
 from pyswarm.docker.client import logs
 from pyswarm.executors.container import ContainerExecutor
 from pyswarm.ioutil.errorgroups import beside
+from pyswarm.model import ContainerSpec, Task, TaskSpec
 from pyswarm.testing.executors import Bench, ShellBehaviours
 
 SHELL = ShellBehaviours(IMAGE)
@@ -84,6 +86,22 @@ async def test_a_log_stream_is_taken_up_where_it_broke(
     assert [int(line.data) for line in said if line.stream == "stdout"] == list(range(500))
     assert [line.data for line in said if line.stream == "stderr"] == [b"last"]
     assert not cuts, "it broke each time"
+
+
+@pytest.mark.parametrize("tty", [pytest.param(False, marks=pytest.mark.long), True])
+async def test_a_long_line_comes_back_as_it_was_written(
+    an_engine: EngineProcess, tty: bool
+) -> None:
+    long = "€" * 20_000 if an_engine.name == "podman" else "x" * 60_000  # see docs/containers.md
+    container = ContainerSpec(IMAGE, command=("sh", "-c", "echo a; echo $0; echo b", long), tty=tty)
+    task = Task("t1", "s1", TaskSpec(container), service_name="long", slot=1)
+    async with ContainerExecutor(an_engine.address) as executor:
+        await executor.prepare(task_context(task, hostname="here"))
+        await executor.start("t1")
+        await executor.wait("t1")
+        for tail, expected in ((None, ["a", long, "b"]), (2, [long, "b"]), (9, ["a", long, "b"])):
+            assert [x.data.decode() async for x in executor.logs("t1", tail=tail)] == expected
+        await executor.remove("t1")
 
 
 async def test_a_slow_reader_gets_every_line(an_engine: EngineProcess) -> None:
