@@ -17,6 +17,7 @@ from os import PathLike
 from prometheus_client.registry import Collector
 from pyswarm.agent.executor import Executor
 from pyswarm.compose.stack import ExportedStack
+from pyswarm.compose.variables import Dialect
 from pyswarm.docker.api.host_operations import HostStatus
 from pyswarm.docker.registry.resolver import ImageResolver
 from pyswarm.invariants.state import Violation
@@ -875,6 +876,8 @@ class Stacks(Collection[StackHandle]):
         prune: bool = False,
         with_registry_auth: bool = False,
         resolve_image: ResolveImage = 'changed',
+        dialect: Dialect = 'stack',
+        profiles: Sequence[str] | None = None,
     ) -> StackHandle:
         """Deploy what the stack's compose files ask for, in one request: all of it, or nothing.
 
@@ -884,7 +887,8 @@ class Stacks(Collection[StackHandle]):
         are no longer in the files. ``with_registry_auth`` gives the services the credentials that
         the docker CLI keeps for this user; without it they keep theirs. ``resolve_image`` says when
         to ask registries for the present digests: ``always``, for a ``changed`` image, or
-        ``never``.
+        ``never``. ``dialect="compose"`` reads env files, ``.env`` and variables as ``docker
+        compose`` does. ``profiles`` are the active ones, by default those in ``COMPOSE_PROFILES``.
 
         Raises ``InvalidArgument`` with file and line, ``NotFound`` for something external that the
         swarm does not have, and what creating and updating the parts would raise.
@@ -898,6 +902,8 @@ class Stacks(Collection[StackHandle]):
         prune: bool = False,
         with_registry_auth: bool = False,
         resolve_image: ResolveImage = 'changed',
+        dialect: Dialect = 'stack',
+        profiles: Sequence[str] | None = None,
     ) -> StackDiff:
         """Return what :meth:`deploy` would do with the same arguments, without doing it: each field
         that changes, and which tasks would stop and start, and where. ``if changes:`` asks whether

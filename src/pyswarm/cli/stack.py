@@ -20,6 +20,7 @@ from pyswarm.model.strings import CONTROL_CHARACTERS
 
 if TYPE_CHECKING:
     from pyswarm.compose import Stack
+    from pyswarm.compose.variables import Dialect
     from pyswarm.sim.workloads import Production
 
 STDIN = "-"
@@ -42,6 +43,20 @@ ENV_FILES = click.option(
     type=click.Path(exists=True, dir_okay=False),
     help="Lines of NAME=VALUE for the file's variables; the shell's own come first.",
 )
+DIALECT = click.option(
+    "--dialect",
+    type=click.Choice(["stack", "compose"]),
+    default="stack",
+    help="Read env files, .env and variables as docker stack deploy (the default) or as "
+    "docker compose does.",
+)
+PROFILES = click.option(
+    "--profile",
+    "profiles",
+    multiple=True,
+    metavar="NAME",
+    help="Include the services of this profile (repeatable; default: $COMPOSE_PROFILES).",
+)
 
 
 @click.group()
@@ -52,11 +67,19 @@ def stack() -> None:
 @stack.command()
 @FILES
 @ENV_FILES
+@DIALECT
+@PROFILES
 @click.option("--requests", is_flag=True, help="Print the requests to the Docker Engine API.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 @click.argument("name", default="stack")
 def config(
-    files: tuple[str, ...], env_files: tuple[str, ...], requests: bool, as_json: bool, name: str
+    files: tuple[str, ...],
+    env_files: tuple[str, ...],
+    dialect: Dialect,
+    profiles: tuple[str, ...],
+    requests: bool,
+    as_json: bool,
+    name: str,
 ) -> None:
     """Print the files of the stack NAME as one, with all variables replaced.
 
@@ -64,8 +87,8 @@ def config(
     """
     from pyswarm.compose import merge_files
 
-    sources = _sources(files, env_files)
-    found = _load(name, sources)
+    sources = _sources(files, env_files, dialect, profiles)
+    found = _load(name, {**sources, "require_contents": requests})
     if requests:
         print_document(json.dumps(requests_of(found), ensure_ascii=False))
     elif as_json:
@@ -74,12 +97,18 @@ def config(
         print_document(yaml_of(merge_files(**sources)))
 
 
-def read_stack(name: str, files: tuple[str, ...], env_files: tuple[str, ...] = ()) -> Stack:
+def read_stack(
+    name: str,
+    files: tuple[str, ...],
+    env_files: tuple[str, ...] = (),
+    dialect: Dialect = "stack",
+    profiles: tuple[str, ...] = (),
+) -> Stack:
     """Return the stack of the files that a command names. Print warnings; end the command on
     mistakes, and on what a swarm would refuse."""
     from pyswarm.node.stack_rules import RULES
 
-    return _load(name, {**_sources(files, env_files), "rules": RULES})
+    return _load(name, {**_sources(files, env_files, dialect, profiles), "rules": RULES})
 
 
 def production_of(files: tuple[str, ...]) -> Production:
@@ -112,19 +141,23 @@ def _load(name: str, sources: Mapping[str, Any]) -> Stack:
     return found
 
 
-def _sources(files: tuple[str, ...], env_files: tuple[str, ...]) -> dict[str, Any]:
+def _sources(
+    files: tuple[str, ...], env_files: tuple[str, ...], dialect: Dialect, profiles: tuple[str, ...]
+) -> dict[str, Any]:
     """Return the arguments of ``load_stack`` for the files that a command names."""
-    from pyswarm.compose import read_dotenv
+    from pyswarm.compose.dotenv import parse_dotenv
 
     env: dict[str, str] = {}
     for path in env_files:
-        env |= read_dotenv(_read(path), path, {**env, **os.environ})
-    folder = "" if files[0] == STDIN else os.path.dirname(files[0])
+        env |= parse_dotenv(_read(path), path, {**env, **os.environ}, dialect)
+    folder = os.path.abspath("" if files[0] == STDIN else os.path.dirname(files[0]))
     return {
         "files": ["<stdin>" if file == STDIN else file for file in files],
         "env": {**env, **os.environ},
         "read": cache(_read),  # standard input can be read once
-        "folder": os.path.abspath(folder),
+        "folder": folder,
+        "dialect": dialect,
+        "profiles": profiles or None,
     }
 
 

@@ -26,11 +26,20 @@ from pyswarm.cli.output import (
     table,
     write_files,
 )
-from pyswarm.cli.stack import ENV_FILES, FILES, read_stack, stack as stack, yaml_of
+from pyswarm.cli.stack import (
+    DIALECT,
+    ENV_FILES,
+    FILES,
+    PROFILES,
+    read_stack,
+    stack as stack,
+    yaml_of,
+)
 from pyswarm.errors import SwarmError
 from pyswarm.model.strings import printable
 
 if TYPE_CHECKING:
+    from pyswarm.compose.variables import Dialect
     from pyswarm.node.stack_diff import StackDiff
     from pyswarm.sdk.stacks import StackOutcome
 
@@ -61,6 +70,8 @@ TIMEOUT = click.option(
 SOURCE = with_options(
     FILES,
     ENV_FILES,
+    DIALECT,
+    PROFILES,
     click.option("--prune", is_flag=True, help="Remove what the stack has and the file has not."),
     click.option(
         "--with-registry-auth",
@@ -85,6 +96,8 @@ def diff(
     name: str,
     files: tuple[str, ...],
     env_files: tuple[str, ...],
+    dialect: Dialect,
+    profiles: tuple[str, ...],
     control: str,
     as_json: bool,
     **options: Any,
@@ -93,7 +106,7 @@ def diff(
 
     Exits 3 if anything would change, 0 if not.
     """
-    found = read_stack(name, files, env_files)
+    found = read_stack(name, files, env_files, dialect, profiles)
     with connected(control) as cluster:
         changes: StackDiff = cluster.stacks.diff(name, found, **options)
     for warning in changes.warnings[len(found.warnings) :]:
@@ -129,6 +142,8 @@ def deploy(
     name: str,
     files: tuple[str, ...],
     env_files: tuple[str, ...],
+    dialect: Dialect,
+    profiles: tuple[str, ...],
     control: str,
     as_json: bool,
     timeout: float | None,
@@ -143,7 +158,7 @@ def deploy(
     """
     if detach and (rollback_on_failure or timeout):
         raise click.UsageError("--detach waits for nothing: leave out the other option")
-    found = read_stack(name, files, env_files)
+    found = read_stack(name, files, env_files, dialect, profiles)
     started = time.monotonic()
     with connected(control, write=True) as cluster:
         deployed = cluster.stacks.deploy(name, found, **options)

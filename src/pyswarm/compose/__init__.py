@@ -8,10 +8,12 @@ from pyswarm.compose.export import export_stack
 from pyswarm.compose.loader import load_stack, merge_files
 from pyswarm.compose.rules import Rules, check_stack
 from pyswarm.compose.stack import ExportedStack, External, Stack
+from pyswarm.compose.variables import Dialect
 from pyswarm.document.place import Place
 from pyswarm.exports import export_classes
 
 __all__ = [
+    "Dialect",
     "ExportedStack", "External", "Place", "Rules", "Stack", "check_stack", "export_stack",
     "load_stack", "merge_files", "read_dotenv",
 ]  # fmt: skip

@@ -1,7 +1,7 @@
 """Reads files with variables for stack files (``.env``), as compose and shells do.
 
-They differ from the files under ``env_file``, where quotes are part of the value
-(:mod:`pyswarm.compose.envfiles`). The docker CLI reads none for a stack.
+The ``compose`` dialect reads the files under ``env_file`` this way too. In the ``stack`` dialect,
+quotes in those files are part of the value (:mod:`pyswarm.compose.envfiles`).
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import re
 from collections import ChainMap
 from collections.abc import Mapping
 
-from pyswarm.compose.variables import Variables
+from pyswarm.compose.variables import Dialect, Variables
 from pyswarm.document import Place
 from pyswarm.document.reader import decode
 from pyswarm.errors import InvalidArgument
@@ -37,9 +37,16 @@ def read_dotenv(data: str | bytes, file: str, env: Mapping[str, str]) -> dict[st
     Values may be in quotes. ``$OTHER`` is replaced by ``env`` or a line above, except in single
     quotes. Raises :class:`~pyswarm.errors.InvalidArgument` with file and line.
     """
+    return parse_dotenv(data, file, env, "stack")
+
+
+def parse_dotenv(
+    data: str | bytes, file: str, env: Mapping[str, str], dialect: Dialect
+) -> dict[str, str]:
+    """Do what :func:`read_dotenv` does, and substitute variables by the rules of ``dialect``."""
     text = decode(data, file).replace("\r\n", "\n")
     found: dict[str, str] = {}
-    variables = Variables(ChainMap(dict(env), found))
+    variables = Variables(ChainMap(dict(env), found), dialect)
     place, number = 0, 1
     while place < len(text):
         entry = _entry.match(text, place)

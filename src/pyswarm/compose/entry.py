@@ -6,13 +6,17 @@ mistakes are reported at once: :class:`Notes` has them, and the warnings.
 
 from __future__ import annotations
 
+import copy
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from difflib import get_close_matches
-from itertools import islice
+from enum import IntEnum
+from functools import partial
+from itertools import count, islice
 from typing import Any, TypeVar
 
-from pyswarm.compose.variables import Variables
+from pyswarm.compose.variables import Dialect, Variables
 from pyswarm.document import MappingNode, Place, ScalarNode, SequenceNode
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.strings import printable_lines
@@ -21,33 +25,72 @@ T = TypeVar("T")
 
 MISTAKES_MAX = 100  # reported at once; more usually have one cause
 COMPARED_MAX = 500  # names that a wrong one is compared with
+FILES_MAX = 2000  # files that ``include`` and ``extends`` read for one stack
 KNOWN_MAX = 12  # keys that a hint names
+OWN_PREFIX = "x-pyswarm-"
+"""A key with this prefix means the same as without it, and the docker CLI skips it."""
+
+
+class Severity(IntEnum):
+    """How much a warning matters. Warnings are listed in this order."""
+
+    SERIOUS = 0
+    """The stack is less secure than the file says, or its tasks get other data."""
+    NORMAL = 1
+    HARMLESS = 2
+    """An ignored key that changes nothing. All of these share one line."""
 
 
 class Notes:
     """The mistakes and warnings of a stack's files, and the variables of their values."""
 
-    def __init__(self, env: Mapping[str, str]) -> None:
-        self.env = env
-        self.variables: Variables = Variables(env)
+    def __init__(self, env: Mapping[str, str], dialect: Dialect = "stack") -> None:
+        self.dialect: Dialect = dialect
+        self.variables: Variables = Variables(env, dialect)
         self.mistakes: dict[tuple[Any, ...], InvalidArgument] = {}  # the first of each place
         self.refusals: int = 0  # includes those that an anchor repeats
-        self._warnings: dict[tuple[Any, ...], str] = {}
+        self._files = count(1)
+        self._warnings: dict[tuple[Any, ...], tuple[Severity, InvalidArgument]] = {}
 
     @property
     def warnings(self) -> tuple[str, ...]:
-        """The warnings, one line each."""
-        return tuple(self._warnings.values())
+        """The warnings, one line each, starting with the serious ones."""
+        lines, harmless = [], Counter[str]()
+        for severity, error in sorted(self._warnings.values(), key=lambda one: one[0]):
+            if severity is Severity.HARMLESS:
+                harmless[_place(error)[2]] += 1
+            else:
+                lines.append(f"{error.message}; {error.hint}" if error.hint else error.message)
+        if harmless:
+            keys = ", ".join(f"{key} ({times})" for key, times in harmless.items())
+            lines.append(f"these keys have no effect in a swarm, and are ignored: {keys}")
+        return tuple(lines)
+
+    @property
+    def env(self) -> Mapping[str, str]:
+        """The variables that the files can use."""
+        return self.variables.env
+
+    def with_variables(self, variables: Variables) -> Notes:
+        """Return notes that share these mistakes and warnings, but have other variables."""
+        other = copy.copy(self)
+        other.variables = variables
+        return other
+
+    def count_file(self, entry: Entry) -> None:
+        """Count a file that another one names: each level of ``include`` can double their
+        number."""
+        if next(self._files) > FILES_MAX:
+            raise entry.refuse(f"'include' and 'extends' name more than {FILES_MAX} files")
 
     def mistake(self, error: InvalidArgument) -> None:
         """Collect an error that names its place."""
         self.refusals += 1
         self.mistakes.setdefault(_place(error), error)
 
-    def warn(self, error: InvalidArgument, problem: str) -> None:
+    def warn(self, error: InvalidArgument, problem: str, severity: Severity) -> None:
         """Collect a warning."""
-        line = f"{error.message}; {error.hint}" if error.hint else error.message
-        self._warnings.setdefault((*_place(error), problem), line)
+        self._warnings.setdefault((*_place(error), problem), (severity, error))
 
     def check(self, files: Sequence[str]) -> None:
         """Raise all mistakes as one :class:`~pyswarm.errors.InvalidArgument`, line by line."""
@@ -86,7 +129,9 @@ class Entry(Place):
     def _substitute(self) -> None:
         node = self.value
         try:
-            text = self.notes.variables.substitute(node, self.warn)
+            text = self.notes.variables.substitute(
+                node, partial(self.warn, severity=Severity.SERIOUS)
+            )
         except InvalidArgument as error:
             self.notes.mistake(self.refuse(error.message, error.hint))
             return
@@ -103,9 +148,9 @@ class Entry(Place):
         """Return the value under a key of the mapping here."""
         return self._below(f".{key}", self.value[key])
 
-    def warn(self, problem: str, instead: str = "") -> None:
+    def warn(self, problem: str, instead: str = "", severity: Severity = Severity.NORMAL) -> None:
         """Warn about the value here; ``instead`` says what to do."""
-        self.notes.warn(self.refuse(problem, instead), problem)
+        self.notes.warn(self.refuse(problem, instead), problem, severity)
 
     def attempt(self, read: Callable[[Entry], T], default: T | None = None) -> T | None:
         """Return the value as ``read`` parses it, or ``default`` after a mistake."""
@@ -134,7 +179,8 @@ class Entry(Place):
             raise self.wrong("a mapping")
         found = {}
         for key, value in self.value.items():
-            read = readers.get(key)
+            name = key.removeprefix(OWN_PREFIX)
+            read = readers.get(name)
             if read is None:
                 if not key.startswith("x-"):
                     self._note_unknown(key, readers)
@@ -143,7 +189,7 @@ class Entry(Place):
             if not entry.is_null:
                 said = entry.attempt(read)
                 if said is not None:
-                    found[str(key)] = said
+                    found[str(name)] = said
         return found
 
     def nearest(self, name: str, known: Iterable[str]) -> str:

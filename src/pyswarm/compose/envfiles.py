@@ -1,20 +1,24 @@
-"""Variables of tasks, from a service's ``environment`` and the files under ``env_file``.
+"""Reads the variables of tasks from a service's ``environment`` and ``env_file``.
 
-A variable without a value, or with an empty one, gets the shell's value if there is one. Quotes in
-files are part of the value, as with the docker CLI.
+A variable without a value gets the shell's value. In the ``stack`` dialect an empty one does too,
+and quotes and comments in a file are part of the value, as with the docker CLI. Wherever that gives
+another result than ``docker compose``, there is a warning.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from contextlib import suppress
+from functools import partial
 
 import attrs
 
-from pyswarm.compose.entry import Entry
-from pyswarm.compose.values import flag, name, pairs
-from pyswarm.document import ScalarNode
+from pyswarm.compose.dotenv import parse_dotenv
+from pyswarm.compose.entry import Entry, Notes, Severity
+from pyswarm.compose.values import flag, name, pairs, word
+from pyswarm.compose.variables import USE_COMPOSE
+from pyswarm.document import MappingNode, ScalarNode
 from pyswarm.document.reader import decode
+from pyswarm.errors import InvalidArgument
 
 
 @attrs.frozen
@@ -24,6 +28,8 @@ class EnvFile:
     path: str
     entry: Entry = attrs.field(eq=False)
     required: bool = True
+    is_raw: bool = False
+    """Whether values are literal in both dialects (``format: raw``)."""
 
 
 def env_files(entry: Entry) -> tuple[EnvFile, ...]:
@@ -35,39 +41,67 @@ def env_files(entry: Entry) -> tuple[EnvFile, ...]:
         if item.value.__class__ is ScalarNode:
             found.append(EnvFile(name(item), item))
             continue
-        said = item.fields({"path": name, "required": flag, "format": name})
+        said = item.fields({"path": name, "required": flag, "format": word("raw")})
         if "path" not in said:
             raise item.refuse("'path' is missing")
-        found.append(EnvFile(said["path"], item, said.get("required", True)))
+        found.append(EnvFile(said["path"], item, said.get("required", True), "format" in said))
     return tuple(found)
 
 
 def environment(entry: Entry) -> dict[str, str | None]:
-    """Return the variables of a service itself."""
-    return filled(pairs(entry), entry.notes.env)
+    """Return the variables that a service sets itself."""
+    is_mapping = entry.value.__class__ is MappingNode
+    return {
+        key: _filled(key, value, entry.at(key) if is_mapping and not value else entry)
+        for key, value in pairs(entry).items()
+    }
 
 
-def filled(variables: Mapping[str, str | None], env: Mapping[str, str]) -> dict[str, str | None]:
-    """Return the variables, with the shell's values for those without one."""
-    return {key: value or env.get(key, value) for key, value in variables.items()}
+def _filled(key: str, value: str | None, place: Entry) -> str | None:
+    """Return the value, or the shell's value if it has none."""
+    notes, warn = place.notes, partial(place.warn, severity=Severity.SERIOUS)
+    if value is None:
+        return notes.env[key] if notes.variables.is_set(key, warn) else None
+    if value or notes.dialect == "compose" or not notes.env.get(key):
+        return value
+    warn(f"{key} is empty here, so it gets the value from your shell", USE_COMPOSE)
+    return notes.env[key]
 
 
-def read_variables(data: bytes, file: str, env: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables of a file's ``KEY=VALUE`` lines, without those that have no value
-    anywhere.
+def read_variables(data: bytes, path: str, file: EnvFile) -> dict[str, str]:
+    """Return the variables of an env file, without those that have no value anywhere.
 
     Raises :class:`~pyswarm.errors.InvalidArgument` with file and line.
     """
-    found: dict[str, Any] = {}
-    for number, line in enumerate(decode(data, file).split("\n"), 1):
+    notes = file.entry.notes
+    if notes.dialect == "compose" and not file.is_raw:
+        return parse_dotenv(data, path, notes.env, "compose")
+    as_compose: dict[str, str] = {}
+    if not file.is_raw:
+        with suppress(InvalidArgument):  # Compose rejects the file, so there is nothing to compare
+            as_compose = parse_dotenv(data, path, notes.env, "compose")
+    found: dict[str, str | None] = {}
+    for key, (written, place) in _lines(data, path, notes).items():
+        found[key] = _filled(key, written, place)
+        if written and as_compose.get(key, written) != written:
+            problem = f"quotes, comments, spaces and $ are part of the value of {key}"
+            place.warn(problem, USE_COMPOSE, Severity.SERIOUS)
+    return {key: value for key, value in found.items() if value is not None}
+
+
+def _lines(data: bytes, path: str, notes: Notes) -> dict[str, tuple[str | None, Entry]]:
+    """Return each variable's literal value and its place."""
+    found = {}
+    for number, line in enumerate(decode(data, path).split("\n"), 1):
         line = line.removesuffix("\r").lstrip()
         if not line or line.startswith("#"):
             continue
         key, sign, value = line.partition("=")
+        node = ScalarNode()
+        node.file, node.line = path, number
+        place = Entry(node, path, "", notes)
         if not key or key.split() != [key]:
-            from pyswarm.document.composer import refusal
-
             problem = "a name has white space in it" if key else "a name is missing before '='"
-            raise refusal(file, number, problem, "write KEY=VALUE")
-        found[key] = value if sign else None
-    return {key: value for key, value in filled(found, env).items() if value is not None}
+            raise place.refuse(problem, f"write KEY=VALUE, or {USE_COMPOSE}")
+        found[key] = (value if sign else None, place)
+    return found

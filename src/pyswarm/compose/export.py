@@ -14,9 +14,11 @@ from typing import Any
 
 import attrs
 
+from pyswarm.compose.entry import Notes
 from pyswarm.compose.files import Files
 from pyswarm.compose.loader import load_stack
 from pyswarm.compose.mounts import Base, VolumeUse
+from pyswarm.compose.security import options_of
 from pyswarm.compose.services import NODES_OWN, Use
 from pyswarm.compose.stack import IMAGE, NAMESPACE, ExportedStack
 from pyswarm.compose.writer import one_file
@@ -94,7 +96,7 @@ class _Export:
                 continue
             specs[key] = self._known(service.spec)
             self._said["services"][key] = self._service(key, specs[key])
-        found = Files(Base(FOLDER, ""), {}, _nothing)
+        found = Files(Base(FOLDER, ""), Notes({}), _nothing)
         found.said = {kind: things for kind, things in self._said.items() if things}
         data = one_file(found)
         labels = {
@@ -156,6 +158,8 @@ class _Export:
             "extra_hosts": container.hosts,
             "dns": dns.nameservers if dns else (),
             "dns_search": dns.search if dns else (),
+            "dns_opt": dns.options if dns else (),
+            "security_opt": options_of(container.privileges),
             "cap_add": container.capability_add,
             "cap_drop": container.capability_drop,
             "sysctls": dict(container.sysctls),

@@ -1,36 +1,79 @@
-"""Reads the files of a stack by the tables of keys, and merges them key by key."""
+"""Reads the files of a stack by the tables of keys, and merges them key by key.
+
+``extends`` and ``include`` are resolved while a file is read, so each file that they name keeps its
+own folder for relative paths.
+"""
 
 from __future__ import annotations
 
+import posixpath
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from functools import cache
 from typing import Any
 
+import attrs
+
 from pyswarm.compose import resources
+from pyswarm.compose.dotenv import parse_dotenv
 from pyswarm.compose.entry import Entry, Notes
 from pyswarm.compose.envfiles import EnvFile, read_variables
 from pyswarm.compose.keys import IgnoredKey, Key, Keys, Refused, merged
-from pyswarm.compose.mounts import Base
-from pyswarm.compose.services import SERVICE
-from pyswarm.compose.values import text
-from pyswarm.document import MappingNode, read_documents
+from pyswarm.compose.mounts import Base, VolumeUse
+from pyswarm.compose.resources import undefined
+from pyswarm.compose.services import SERVICE, WRONG, Use
+from pyswarm.compose.values import name, one_or_more, text
+from pyswarm.compose.variables import Variables
+from pyswarm.document import MappingNode, ScalarNode, read_documents
 from pyswarm.document.reader import SIZE_MAX
 from pyswarm.errors import InvalidArgument
+from pyswarm.model.labels import FrozenDict
 
 Read = Callable[[str], bytes]  # returns a file's content by its path, or raises :class:`OSError`
 
-_version_3 = re.compile(r"3(?:\.[0-9]+)?")
+NESTING_MAX = 30  # levels of ``extends`` and ``include``; real files have two or three
+SECTIONS = ("services", "networks", "volumes", "secrets", "configs")
+SERVICE_KEYS: Keys = {**SERVICE, WRONG: IgnoredKey()}
+
+_versions = re.compile(r"[23](?:\.[0-9]+)?")
 
 
 def _version(entry: Entry) -> str:
     version = text(entry).strip()
-    if version and not _version_3.fullmatch(version):
-        raise entry.refuse(f"version {version} is not for swarms", "leave the line out")
+    if version and not _versions.fullmatch(version):
+        raise entry.refuse(f"version {version} is not 2.x or 3.x", "leave the line out")
     return version
 
 
-WRONG = "x-wrong"
-"""Marks a service with mistakes of its own, which may cause others."""
+@attrs.frozen
+class Include:
+    """One entry of ``include``: the files of another project."""
+
+    paths: tuple[str, ...]
+    folder: str
+    env_files: tuple[str, ...]
+    entry: Entry
+
+
+INCLUDE: Keys = {
+    "path": Key(one_or_more, "the file, or several that are merged"),
+    "project_directory": Key(name, "the base of its relative paths; the default is its folder"),
+    "env_file": Key(one_or_more, "files with default values for its variables"),
+}
+
+
+def _includes(entry: Entry) -> list[Include]:
+    found = []
+    for item in entry.entries():
+        said: dict[str, Any] = (
+            {"path": (name(item),)} if item.value.__class__ is ScalarNode else item.fields(INCLUDE)
+        )
+        if not said.get("path"):
+            raise item.refuse("'path' is missing")
+        folder = said.get("project_directory", "")
+        found.append(Include(said["path"], folder, said.get("env_file", ()), item))
+    return found
 
 
 def _services(entry: Entry) -> dict[str, dict[str, Any]]:
@@ -45,8 +88,7 @@ def _services(entry: Entry) -> dict[str, dict[str, Any]]:
 
 
 def _merged_services(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
-    keys = {**SERVICE, WRONG: IgnoredKey()}
-    both = {key: merged(keys, old[key], said) for key, said in new.items() if key in old}
+    both = {key: merged(SERVICE_KEYS, old[key], said) for key, said in new.items() if key in old}
     return {**old, **new, **both}
 
 
@@ -56,9 +98,10 @@ FILE: Keys = {
     "volumes": resources.things(resources.VOLUME, "volume"),
     "secrets": resources.things(resources.SECRET, "secret"),
     "configs": resources.things(resources.CONFIG, "config"),
-    "version": Key(_version, "has no effect; must be 3 or 3.x if present"),
+    "version": Key(_version, "has no effect; must be 2.x or 3.x if present"),
     "name": IgnoredKey(),
-    "include": Refused("pass the other file too: -c FILE -c FILE2"),
+    "include": Key(_includes, "other compose files whose objects are added", keys=INCLUDE),
+    "models": Refused("run the model server as a service"),
 }
 
 
@@ -76,44 +119,83 @@ def clear(said: dict[str, Any], node: MappingNode) -> None:
 
 
 class Files:
-    """The merged values of the files, and the ``origins`` of services in them."""
+    """The merged values of one project's files, and the ``origins`` of services in them."""
 
-    def __init__(self, base: Base, env: Mapping[str, str], read: Read) -> None:
+    def __init__(self, base: Base, notes: Notes, read: Read, within: tuple[str, ...] = ()) -> None:
+        """``within`` lists the files and services through which this project was reached."""
         self.base = base
-        self.notes: Notes = Notes(env)
+        self.notes = notes
         self.said: dict[str, Any] = {}
         self.origins: dict[str, tuple[Entry, ...]] = {}
         self._read = read
+        self._within = within
 
-    def add(self, file: str) -> None:
+    @classmethod
+    def of_project(
+        cls, base: Base, notes: Notes, read: Read, within: tuple[str, ...] = ()
+    ) -> Files:
+        """Return an empty project, whose variables include its ``.env`` if the dialect reads it."""
+        path, env = base.path(".env"), notes.env
+
+        def dotenv() -> dict[str, str]:
+            try:
+                data = read(path)
+            except (OSError, LookupError):  # ``read`` may be the ``__getitem__`` of a dict
+                return {}
+            return parse_dotenv(data, path, env, "compose")
+
+        @cache
+        def unread() -> Collection[str]:
+            with suppress(InvalidArgument):
+                return dotenv()
+            return ()
+
+        if notes.dialect == "compose":
+            found = Entry(None, path, "", notes).attempt(lambda _: dotenv()) or {}
+            variables = Variables({**found, **env}, "compose")
+        else:
+            variables = Variables(env, "stack", unread)
+        return cls(base, notes.with_variables(variables), read, within)
+
+    def add(self, file: str, named_by: Entry | None = None) -> None:
         """Read a file, and merge it into the others."""
+        entry, said = self._parse(file, named_by)
+        if said is None:
+            return
+        for include in said.pop("include", ()):
+            with include.entry.noted():
+                self._include(include, file)
+        services, origins = said.get("services", {}), {}
+        for key in services:
+            with entry.at("services").at(key).noted():
+                services[key], origins[key] = self._service(key, services, entry, self._within)
+            if key not in origins:
+                services[key], origins[key] = {WRONG: True}, (entry.at("services").at(key),)
+            self.origins[key] = (*self.origins.get(key, ()), *origins[key])
+        clear(self.said, entry.value)
+        self.said = merged(FILE, self.said, said)
+
+    def _parse(self, file: str, named_by: Entry | None) -> tuple[Entry, dict[str, Any] | None]:
+        """Return the root of a file and its values, which are None after a mistake."""
         top = Entry(None, file, "", self.notes)
-        data = top.attempt(lambda at: self.content(file, at))
+        if named_by is not None:
+            self.notes.count_file(named_by)
+        data = (named_by or top).attempt(lambda at: self.content(file, at))
         documents = (
             top.attempt(lambda at: read_documents(data, file, REPLACING, self.notes.mistake))
             if data is not None
             else None
         )
         if documents is None:
-            return
+            return top, None
         if not documents:
             self.notes.mistake(top.refuse("the file is empty", "it needs 'services:' at least"))
-            return
+            return top, None
         if len(documents) > 1:
             hint = "make it a file of its own: -c FILE -c FILE2"
             Entry(documents[1], file, "", self.notes).warn("all from here on is ignored", hint)
         entry = Entry(documents[0], file, "", self.notes)
-        said = entry.attempt(lambda at: at.fields(FILE))
-        if said is None:
-            return
-        for key, service in said.get("services", {}).items():
-            origin = entry.at("services").at(key)
-            self.origins[key] = (*self.origins.get(key, ()), origin)
-            if "env_file" in service:
-                variables = self._variables(service.pop("env_file"))
-                service["environment"] = {**variables, **service.get("environment", {})}
-        clear(self.said, documents[0])
-        self.said = merged(FILE, self.said, said)
+        return entry, entry.attempt(lambda at: at.fields(FILE))
 
     def content(self, path: str, entry: Entry) -> bytes:
         """Return the content of the file ``path``, which ``entry`` names or stands for."""
@@ -132,9 +214,100 @@ class Files:
         for file in files:
             path = self.base.path(file.path)
             try:
-                data = self.content(path, file.entry)
-                found.update(read_variables(data, path, self.notes.env))
+                found.update(read_variables(self.content(path, file.entry), path, file))
             except InvalidArgument as error:
                 if file.required or error.details["file"] == path:
                     self.notes.mistake(error)
         return found
+
+    # -- extends and include
+
+    def _service(
+        self, key: str, services: Mapping[str, Any], root: Entry, within: tuple[str, ...]
+    ) -> tuple[dict[str, Any], tuple[Entry, ...]]:
+        """Return a service with its env files and what it ``extends``, and its places."""
+        service, origin = dict(services[key]), root.at("services").at(key)
+        for files, values in (("env_file", "environment"), ("label_file", "labels")):
+            if files in service:
+                service[values] = {**self._variables(service.pop(files)), **service.get(values, {})}
+        parent: Use | None = service.pop("extends", None)
+        if parent is None:
+            return service, (origin,)
+        within = _deeper(within, f"{key} in {root.file}", parent.entry)
+        other = self
+        if "file" in parent.said:
+            path = self.base.path(parent.said["file"])
+            other = Files(Base(posixpath.dirname(path), self.base.home), self.notes, self._read)
+            root, said = other._parse(path, parent.entry)
+            if said is None:
+                return {WRONG: True}, (origin,)
+            services = said.get("services", {})
+        if parent.key not in services:
+            raise undefined("service", parent.key, services, parent.entry)
+        inherited, origins = other._service(parent.key, services, root, within)
+        inherited = _copied(_anchored(inherited, other.base))
+        clear(inherited, origin.value)
+        return merged(SERVICE_KEYS, inherited, service), (*origins, origin)
+
+    def _include(self, include: Include, file: str) -> None:
+        """Add the objects of another project, whose paths and variables are its own."""
+        paths = [self.base.path(path) for path in include.paths]
+        folder = self.base.path(include.folder) if include.folder else posixpath.dirname(paths[0])
+        base, within = Base(folder, self.base.home), _deeper(self._within, file, include.entry)
+        if include.env_files:
+            env: dict[str, str] = {}
+            for path in map(self.base.path, include.env_files):
+                data = self.content(path, include.entry)
+                env |= parse_dotenv(data, path, {**env, **self.notes.env}, "compose")
+            variables = Variables({**env, **self.notes.env}, self.notes.dialect)
+            other = Files(base, self.notes.with_variables(variables), self._read, within)
+        else:
+            other = Files.of_project(base, self.notes, self._read, within)
+        for path in paths:
+            other.add(path, include.entry)
+        for kind in SECTIONS:
+            for key, one in other.said.get(kind, {}).items():
+                one = _anchored(one, base, other.notes.env)
+                known = self.said.setdefault(kind, {}).setdefault(key, one)
+                if {**known, "entry": None} != {**one, "entry": None}:
+                    problem = f"another file defines {kind}.{key} differently"
+                    raise include.entry.refuse(problem, "rename one of the two")
+        self.origins = {**other.origins, **self.origins}
+
+
+def _deeper(within: tuple[str, ...], step: str, entry: Entry) -> tuple[str, ...]:
+    """Return the chain of ``extends`` and ``include`` with one more step."""
+    if step in within:
+        raise entry.refuse(f"this is circular: {' → '.join((*within[within.index(step) :], step))}")
+    if len(within) >= NESTING_MAX:
+        raise entry.refuse(f"'extends' and 'include' are nested more than {NESTING_MAX} deep")
+    return (*within, step)
+
+
+def _anchored(
+    said: Mapping[str, Any], base: Base, env: Mapping[str, str] = FrozenDict()
+) -> dict[str, Any]:
+    """Return an object of another file, without what depends on that file's folder and ``env``."""
+    found = dict(said)
+    if "file" in found:
+        found["file"] = base.path(found["file"])
+    if isinstance(variable := found.get("environment"), str) and variable in env:
+        found["content"] = env[found.pop("environment")]
+    if "volumes" in found:
+        found["volumes"] = tuple(
+            VolumeUse({**use.said, "source": base.path(use.said["source"])}, use.entry)
+            if use.said["type"] == "bind" and use.said.get("source")
+            else use
+            for use in found["volumes"]
+        )
+    if "security_opt" in found:
+        found["security_opt"] = tuple(
+            attrs.evolve(one, value=base.path(one.value)) if one.is_file else one
+            for one in found["security_opt"]
+        )
+    return found
+
+
+def _copied(said: dict[str, Any]) -> dict[str, Any]:
+    """Return a copy of nested dicts, so that ``clear`` leaves the original alone."""
+    return {key: _copied(one) if isinstance(one, dict) else one for key, one in said.items()}

@@ -12,7 +12,7 @@ from typing import Any
 
 import attrs
 
-from pyswarm.compose.entry import Entry
+from pyswarm.compose.entry import Entry, Severity
 from pyswarm.model.labels import FrozenDict
 
 Merge = Callable[[Any, Any], Any]
@@ -41,6 +41,8 @@ class Key:
     means: str
     merge: Merge = later
     keys: Keys = FrozenDict()
+    in_docker: bool = attrs.field(default=True, kw_only=True)
+    """Whether ``docker stack deploy`` accepts the key."""
 
     def __call__(self, entry: Entry) -> Any:
         return self.read(entry)
@@ -51,10 +53,11 @@ class Ignored:
     """A key that swarm mode does not support: a warning that says what to do ``instead``."""
 
     instead: str
+    severity: Severity = Severity.NORMAL
     merge: Merge = later
 
     def __call__(self, entry: Entry) -> None:
-        entry.warn("swarm mode does not have this, it is ignored", self.instead)
+        entry.warn("swarm mode does not have this, it is ignored", self.instead, self.severity)
 
 
 @attrs.frozen

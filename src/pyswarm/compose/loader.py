@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+import copy
 import posixpath
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, get_args
+
+import attrs
 
 from pyswarm.compose import resources
-from pyswarm.compose.entry import Entry
-from pyswarm.compose.files import FILE, WRONG, Files, Read
+from pyswarm.compose.entry import Entry, Notes, Severity
+from pyswarm.compose.files import FILE, Files, Read
 from pyswarm.compose.mounts import Base
+from pyswarm.compose.normalize import normalize, without_dropped_keys
 from pyswarm.compose.order import waits
 from pyswarm.compose.resources import SharedResource
 from pyswarm.compose.rules import Rules, refusals, wrong_constraints
-from pyswarm.compose.services import DEFAULT_NETWORK, NODES_OWN
+from pyswarm.compose.services import DEFAULT_NETWORK, NODES_OWN, WRONG
 from pyswarm.compose.specs import Origin, Shared, check_uses, spec_of
 from pyswarm.compose.stack import External, Kind, Stack
+from pyswarm.compose.variables import Dialect
 from pyswarm.compose.writer import one_file
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.references import named, references
@@ -34,6 +39,9 @@ def load_stack(
     read: Read,
     folder: str = "",
     rules: Rules | None = None,
+    dialect: Dialect = "stack",
+    profiles: Sequence[str] | None = None,
+    require_contents: bool = True,
 ) -> Stack:
     """Return the stack ``name`` of its files; a later file adds to earlier ones and overrides them.
 
@@ -42,16 +50,44 @@ def load_stack(
     required if the files' own paths are relative. With ``rules``, what a swarm would refuse is a
     mistake, too. Raises one :class:`~pyswarm.errors.InvalidArgument` with a line for each mistake
     (``FILE:LINE: path: …``); ``details["mistakes"]`` has them as data.
+
+    ``dialect`` decides whether env files, ``.env``, nested variables and empty values are read as
+    ``docker stack deploy`` or as ``docker compose`` reads them. ``profiles`` are the active ones,
+    by default those in the variable ``COMPOSE_PROFILES``. Without ``require_contents``, a secret or
+    config whose content cannot be read is a warning, and the stack cannot be deployed.
     """
-    found = _read(files, env, read, folder)
+    found = _read(files, env, read, folder, dialect)
+    as_docker = _as_docker_reads(found)
+    normalize(found, _active(profiles, found))
     places = [one.details["at"] for one in found.notes.mistakes.values()]
     if any(not at or (at in FILE and at not in found.said) for at in places):
         found.notes.check(files)  # a whole section is missing, which would cause more mistakes
-    stack = _assembled(name, found, tuple(files))
+    stack = _assembled(name, found, tuple(files), require_contents)
     if rules is not None:
         _apply(rules, stack, found)
     found.notes.check(files)
-    return stack
+    if as_docker is None:
+        return stack
+    normalize(as_docker, _active(profiles, found))
+    theirs = _assembled(name, as_docker, tuple(files), require_contents)
+    other = {key: spec for key, spec in theirs.services.items() if spec != stack.services[key]}
+    return attrs.evolve(stack, docker_services=other)
+
+
+def _as_docker_reads(found: Files) -> Files | None:
+    """Return the files without the keys that ``docker stack deploy`` drops, if that differs."""
+    said = without_dropped_keys(found.said)
+    if found.notes.dialect == "compose" or said["services"] == found.said.get("services", {}):
+        return None
+    other = copy.copy(found)
+    other.said = said
+    return other
+
+
+def _active(profiles: Sequence[str] | None, found: Files) -> Sequence[str]:
+    if profiles is None:
+        return [one.strip() for one in found.notes.env.get("COMPOSE_PROFILES", "").split(",")]
+    return [profiles] if isinstance(profiles, str) else profiles
 
 
 def _apply(rules: Rules, stack: Stack, found: Files) -> None:
@@ -68,33 +104,44 @@ def _apply(rules: Rules, stack: Stack, found: Files) -> None:
 
 
 def merge_files(
-    files: Sequence[str], *, env: Mapping[str, str], read: Read, folder: str = ""
+    files: Sequence[str],
+    *,
+    env: Mapping[str, str],
+    read: Read,
+    folder: str = "",
+    dialect: Dialect = "stack",
+    profiles: Sequence[str] | None = None,
 ) -> dict[str, Json]:
     """Return the files as one: plain data, of which :func:`load_stack` makes the same stack.
 
     Variables are replaced and paths are absolute. Arguments and errors are those of
     :func:`load_stack`.
     """
-    found = _read(files, env, read, folder)
+    found = _read(files, env, read, folder, dialect)
+    normalize(found, _active(profiles, found))
     found.notes.check(files)
     return one_file(found)
 
 
-def _read(files: Sequence[str], env: Mapping[str, str], read: Read, folder: str) -> Files:
+def _read(
+    files: Sequence[str], env: Mapping[str, str], read: Read, folder: str, dialect: Dialect
+) -> Files:
     if not files:
         raise InvalidArgument("a stack needs a file")
+    if dialect not in get_args(Dialect):
+        raise InvalidArgument(f"the dialect must be 'stack' or 'compose', not {dialect!r}")
     base = Base(folder or posixpath.dirname(files[0]), env.get("HOME", ""))
-    found = Files(base, env, read)
+    found = Files.of_project(base, Notes(env, dialect), read)
     for file in files:
         found.add(file)
     return found
 
 
-def _assembled(name: str, found: Files, files: tuple[str, ...]) -> Stack:
+def _assembled(name: str, found: Files, files: tuple[str, ...], require_contents: bool) -> Stack:
     """Return the stack of all files; mistakes are collected."""
     said, services = found.said, found.said.get("services", {})
     top = Entry(None, files[0], "", found.notes)
-    if not services:
+    if not services and not found.notes.mistakes:
         top.warn("there is no service in it", "name one under 'services:'")
     shared = Shared(
         name,
@@ -106,6 +153,7 @@ def _assembled(name: str, found: Files, files: tuple[str, ...]) -> Stack:
         secrets=resources.resolved(said.get("secrets", {}), name),
         configs=resources.resolved(said.get("configs", {}), name),
         base=found.base,
+        read=lambda path, entry: found.content(found.base.path(path), entry),
     )
     order = waits(services)
     specs = {}
@@ -132,8 +180,8 @@ def _assembled(name: str, found: Files, files: tuple[str, ...]) -> Stack:
         secrets={one: resources.secret_spec(thing) for one, thing in secrets.items()},
         configs={one: resources.config_spec(thing) for one, thing in configs.items()},
         services={full[key]: spec for key, spec in specs.items()},
-        secret_data=_payloads(secrets, found),
-        config_data=_payloads(configs, found),
+        secret_data=_payloads(secrets, found, require_contents),
+        config_data=_payloads(configs, found, require_contents),
         external=tuple(_external(specs.values(), shared)),
         after={
             full[key]: {full[one]: until for one, until in waited.items()}
@@ -169,18 +217,26 @@ def _external(specs: Iterable[ServiceSpec], shared: Shared) -> Iterator[External
                 yield External(kind, thing.name, thing.entry)
 
 
-def _payloads(found: Mapping[str, SharedResource], files: Files) -> dict[str, bytes]:
+def _payloads(
+    found: Mapping[str, SharedResource], files: Files, is_required: bool
+) -> dict[str, bytes]:
     """Return the contents of secrets or configs, except those of drivers."""
     contents = {}
     for name, thing in found.items():
         with thing.entry.noted():
-            contents[name] = _payload(thing, files)
+            source = _source(thing)
+            try:
+                contents[name] = _payload(thing, source, files)
+            except InvalidArgument as error:
+                if is_required:
+                    raise
+                files.notes.warn(error, "no content", Severity.NORMAL)
     return {name: content for name, content in contents.items() if content is not None}
 
 
-def _payload(thing: SharedResource, files: Files) -> bytes | None:
-    said: Mapping[str, Any] = thing.said
-    sources = [source for source in SOURCES if source in said]
+def _source(thing: SharedResource) -> str:
+    """Return the one key that gives the content."""
+    sources = [source for source in SOURCES if source in thing.said]
     if len(sources) != 1:
         problem = (
             " and ".join(map(repr, sources)) + " contradict" if sources else "there is no 'file'"
@@ -188,8 +244,13 @@ def _payload(thing: SharedResource, files: Files) -> bytes | None:
         raise thing.entry.refuse(
             problem, "give one of file, content, environment; or external: true"
         )
-    place = thing.at(sources[0])
-    match sources[0]:
+    return sources[0]
+
+
+def _payload(thing: SharedResource, source: str, files: Files) -> bytes | None:
+    said: Mapping[str, Any] = thing.said
+    place = thing.at(source)
+    match source:
         case "file":
             return files.content(files.base.path(said["file"]), place)
         case "content":

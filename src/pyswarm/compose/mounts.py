@@ -19,10 +19,19 @@ from pyswarm.compose.keys import Ignored, Key, Keys, section
 from pyswarm.compose.resources import SharedResource, undefined
 from pyswarm.compose.values import flag, name, size, text, word
 from pyswarm.document import ScalarNode
+from pyswarm.model.parse import parse_bytes
 from pyswarm.model.specs import PROPAGATIONS, BindOptions, Mount, TmpfsOptions, VolumeOptions
 from pyswarm.model.states import MountType
 
 KINDS = ("volume", "bind", "tmpfs", "npipe", "cluster")
+
+RECURSIVE: dict[str, dict[str, bool]] = {
+    "enabled": {},
+    "disabled": {"non_recursive": True},
+    "writable": {"read_only_non_recursive": True},
+    "readonly": {"read_only_force_recursive": True},
+}
+"""The values of ``bind.recursive``, with the fields of ``BindOptions`` that they set."""
 
 _drive = re.compile(r"[^\W\d_]:")
 
@@ -45,7 +54,10 @@ LONG: Keys = {
         "options for a `bind` mount",
         {
             "propagation": Key(word(*PROPAGATIONS), "the propagation mode, as in mount(8)"),
-            "create_host_path": Ignored("create the directory on the nodes"),
+            "create_host_path": Key(flag, "whether to create a missing source", in_docker=False),
+            "recursive": Key(
+                word(*RECURSIVE), "`enabled`, `disabled`, `writable` or `readonly`", in_docker=False
+            ),
             "selinux": Ignored("label the directory on the nodes"),
         },
     ),
@@ -60,7 +72,8 @@ LONG: Keys = {
         "options for a `tmpfs` mount",
         {
             "size": Key(size, "the size limit, in bytes or as `64M`"),
-            "mode": Key(tmpfs_mode, "the file mode, in octal"),
+            "mode": Key(tmpfs_mode, "the file mode, in octal", in_docker=False),
+            "exec": Key(flag, "whether programs in it can be executed", in_docker=False),
         },
     ),
 }
@@ -102,6 +115,30 @@ def uses(entry: Entry) -> tuple[VolumeUse, ...]:
     """Read the list under ``volumes`` of a service."""
     found = [item.attempt(_use) for item in entry.entries()]
     return tuple(use for use in found if use is not None)
+
+
+def tmpfs_uses(entry: Entry) -> tuple[VolumeUse, ...]:
+    """Read a service's ``tmpfs``: one or more of ``PATH`` or ``PATH:size=64m,mode=1777``."""
+    items = [entry] if entry.value.__class__ is ScalarNode else entry.entries()
+    return tuple(use for item in items if (use := item.attempt(_tmpfs)) is not None)
+
+
+def _tmpfs(entry: Entry) -> VolumeUse:
+    target, _, written = name(entry).partition(":")
+    said: dict[str, Any] = {"type": "tmpfs", "target": target}
+    for option in filter(None, written.split(",")):
+        key, _, value = option.partition("=")
+        if key == "size":
+            said.setdefault("tmpfs", {})["size"] = parse_bytes(value)
+        elif key == "mode" and re.fullmatch("0?[0-7]{1,4}", value):
+            said.setdefault("tmpfs", {})["mode"] = int(value, 8)
+        elif option == "exec":
+            said.setdefault("tmpfs", {})["exec"] = True
+        elif option == "ro":
+            said["read_only"] = True
+        elif option not in ("rw", "noexec", "nosuid", "nodev"):  # these are the defaults
+            entry.warn(f"swarm mode does not support the option {option!r}, so it is ignored")
+    return VolumeUse(said, entry)
 
 
 def merged_uses(old: tuple[VolumeUse, ...], new: tuple[VolumeUse, ...]) -> tuple[VolumeUse, ...]:
@@ -178,13 +215,14 @@ def _mount(use: VolumeUse, volumes: Mapping[str, SharedResource], base: Base) ->
         if not source:
             raise use.entry.refuse("'source' is missing")
         source = base.path(source)
-        more["bind"] = BindOptions(**said["bind"]) if said.get("bind") else None
+        more["bind"] = _bind(said["bind"]) if said.get("bind") else None
     elif kind is MountType.TMPFS:
         if source:
             raise use.entry.refuse("a tmpfs has no source")
         if "tmpfs" in said:
             options = said["tmpfs"]
-            more["tmpfs"] = TmpfsOptions(options.get("size", 0), options.get("mode", 0))
+            flags = '[["exec"]]' if options.get("exec") else ""
+            more["tmpfs"] = TmpfsOptions(options.get("size", 0), options.get("mode", 0), flags)
     elif kind is MountType.VOLUME and source:
         source, more["volume"] = _volume(use, volumes)
     return Mount(
@@ -194,6 +232,14 @@ def _mount(use: VolumeUse, volumes: Mapping[str, SharedResource], base: Base) ->
         read_only=said.get("read_only", False),
         consistency=said.get("consistency", ""),
         **more,
+    )
+
+
+def _bind(said: Mapping[str, Any]) -> BindOptions:
+    return BindOptions(
+        propagation=said.get("propagation", ""),
+        create_mountpoint=said.get("create_host_path", False),
+        **RECURSIVE[said.get("recursive", "enabled")],
     )
 
 

@@ -61,7 +61,7 @@ def _condition(name: str, use: Use, services: Mapping[str, Mapping[str, Any]]) -
     condition = CONDITIONS[use.said.get("condition", "service_started")]
     is_job = services[name].get("deploy", {}).get("mode", "").endswith("-job")
     if condition == "completed" and not is_job:
-        instead = f"make {name!r} a job: deploy.mode replicated-job"
+        instead = f"remove 'deploy.mode' and 'restart' from {name!r}"
         use.entry.warn(f"{name!r} runs for ever, and is never completed", instead)
         return None
     return condition

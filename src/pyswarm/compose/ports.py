@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from pyswarm.compose.entry import Entry
+from pyswarm.compose.entry import Entry, Severity
 from pyswarm.compose.keys import IgnoredKey, Key, Keys
 from pyswarm.compose.values import name, text
 from pyswarm.document import ScalarNode
@@ -98,6 +98,10 @@ def _of_text(entry: Entry) -> tuple[PortConfig, ...]:
 
 
 def _warn_of_address(entry: Entry, address: str) -> None:
+    if address in ("0.0.0.0", "::", "[::]"):
+        return
     entry.warn(
-        f"the address {address} is ignored, the port is published on all", "leave the address out"
+        f"this port will be open to the network on every node: a swarm cannot bind it to {address}",
+        "to keep it private, remove it from 'ports': the stack's services reach it by name",
+        Severity.SERIOUS,
     )

@@ -8,25 +8,40 @@ from typing import Any
 import attrs
 
 from pyswarm.compose import deploy
-from pyswarm.compose.entry import Entry
+from pyswarm.compose.entry import Entry, Severity
 from pyswarm.compose.envfiles import env_files, environment
-from pyswarm.compose.keys import Ignored, IgnoredKey, Key, Keys, Refused, by_name, joined, section
-from pyswarm.compose.mounts import LONG as LONG_VOLUME, merged_uses, uses
+from pyswarm.compose.keys import (
+    Ignored,
+    IgnoredKey,
+    Key,
+    Keys,
+    Merge,
+    Refused,
+    by_name,
+    joined,
+    later,
+    section,
+)
+from pyswarm.compose.mounts import LONG as LONG_VOLUME, merged_uses, tmpfs_uses, uses
 from pyswarm.compose.ports import LONG as LONG_PORT, merged_ports, ports
+from pyswarm.compose.security import security_options
 from pyswarm.compose.values import (
     command,
+    cpus,
     flag,
     labels,
     limit,
     name,
     one_or_more,
     seconds,
+    size,
     text,
     texts,
     whole,
 )
 from pyswarm.document import MappingNode, ScalarNode
 from pyswarm.errors import InvalidArgument
+from pyswarm.model.build import service_spec
 from pyswarm.model.images import ImageReference
 from pyswarm.model.specs import RestartPolicy, Ulimit
 from pyswarm.model.states import RestartCondition
@@ -34,6 +49,9 @@ from pyswarm.model.states import RestartCondition
 DEFAULT_NETWORK = "default"
 NODES_OWN = ("host", "bridge", "none", "default")
 """Networks that every node has, where tasks have no names."""
+
+WRONG = "x-wrong"
+"""Marks a service with mistakes of its own, which may cause others."""
 
 NAMED = "services find each other by name"
 NODES = "configure it on the nodes"
@@ -110,8 +128,6 @@ def _restart(entry: Entry) -> RestartPolicy | str:
         raise entry.wrong("one of no, always, unless-stopped, on-failure, on-failure:TIMES")
     if word == "on-failure":
         return RestartPolicy(RestartCondition.ON_FAILURE, max_attempts=int(attempts or 0))
-    if word == "no":
-        entry.warn("a swarm restarts it all the same", "deploy.restart_policy.condition: none")
     return RestartPolicy() if word in ("always", "unless-stopped") else word
 
 
@@ -249,11 +265,43 @@ ACCOUNT: Keys = {
     "registry": Key(name, "a Windows registry value on the nodes"),
 }
 
-LIMITS_OF_OLD = (
-    *("mem_limit", "memswap_limit", "mem_reservation", "mem_swappiness", "cpus", "cpuset"),
-    *("cpu_shares", "cpu_quota", "cpu_period", "cpu_count", "cpu_percent", "pids_limit"),
-    *("cpu_rt_runtime", "cpu_rt_period"),
-)
+EXTENDS: Keys = {
+    "service": Key(name, "the service to inherit from"),
+    "file": Key(name, "the file that defines it; the default is the same file"),
+}
+
+
+def _extends(entry: Entry) -> Use:
+    is_name = entry.value.__class__ is ScalarNode
+    said = {"service": name(entry)} if is_name else entry.fields(EXTENDS)
+    if "service" not in said:
+        raise entry.refuse("'service' is missing")
+    return Use(said["service"], said, entry)
+
+
+def _links(entry: Entry) -> tuple[Use, ...]:
+    return tuple(Use(name(item), {}, item) for item in entry.entries())
+
+
+def _platform(entry: Entry) -> str:
+    service_spec("platform", platforms=[name(entry)])  # rejects a malformed one
+    return name(entry)
+
+
+def _size_or_unlimited(entry: Entry) -> int:
+    return -1 if entry.value == "-1" else size(entry)
+
+
+def _compose_key(read: Callable[[Entry], Any], means: str, merge: Merge = later) -> Key:
+    """Return a key that ``docker stack deploy`` rejects."""
+    return Key(read, means, merge, in_docker=False)
+
+
+def _unsupported_limits(*keys: str) -> Keys:
+    return dict.fromkeys(keys, Ignored("use 'cpus' or 'deploy.resources'"))
+
+
+SERIOUS, HARMLESS = Severity.SERIOUS, Severity.HARMLESS
 
 SERVICE: Keys = {
     "image": Key(_image, "the image to run"),
@@ -265,7 +313,7 @@ SERVICE: Keys = {
     "env_file": Key(env_files, "files with more environment variables"),
     "working_dir": Key(text, "the working directory"),
     "user": Key(text, "the user and group to run as"),
-    "group_add": Key(texts, "supplementary groups", joined),
+    "group_add": Key(texts, "supplementary groups", joined, in_docker=False),
     "hostname": Key(text, "the hostname of each task; can be a template"),
     "init": Key(flag, "whether to run an init process"),
     "tty": Key(flag, "whether to allocate a terminal"),
@@ -300,44 +348,59 @@ SERVICE: Keys = {
     "isolation": Key(text, "the isolation technology on Windows"),
     "credential_spec": section("the managed service account on Windows", ACCOUNT),
     "restart": Key(_restart, "used if `deploy.restart_policy` is not set"),
+    "extends": Key(_extends, "inherits the keys of another service", later, EXTENDS),
+    "profiles": Key(texts, "the service is deployed only if one of these is active", joined),
+    "scale": Key(whole, "the same as `deploy.replicas`"),
+    "cpus": Key(cpus, "the same as `deploy.resources.limits.cpus`"),
+    "cpu_quota": Key(limit, "the CPU limit, in microseconds per `cpu_period`"),
+    "cpu_period": Key(whole, "the period for `cpu_quota`; the default is 100000"),
+    "mem_limit": Key(size, "the same as `deploy.resources.limits.memory`"),
+    "mem_reservation": Key(size, "the same as `deploy.resources.reservations.memory`"),
+    "pids_limit": Key(limit, "the same as `deploy.resources.limits.pids`"),
+    "memswap_limit": _compose_key(_size_or_unlimited, "the limit of memory plus swap, or -1"),
+    "mem_swappiness": _compose_key(lambda entry: entry.number(100), "from 0 to 100"),
+    "tmpfs": Key(tmpfs_uses, "tmpfs mounts: `/run` or `/run:size=64m,mode=1777`", merged_uses),
+    "shm_size": Key(size, "the size of `/dev/shm`, which becomes a tmpfs mount"),
+    "volumes_from": Key(texts, "services whose named volumes and binds are mounted too", joined),
+    "volume_driver": _compose_key(name, "the driver of volumes that name none"),
+    "dns_opt": _compose_key(texts, "options for the resolver", joined),
+    "network_mode": Key(text, "`host`, `none` or a network; `service:…` is rejected"),
+    "links": Key(_links, "`SERVICE:ALIAS` adds an alias on the shared networks", joined),
+    "security_opt": Key(
+        security_options, "`no-new-privileges`, `seccomp`, `apparmor` and `label`", joined
+    ),
+    "platform": _compose_key(_platform, "the platform that a node must have: `linux/arm64`"),
+    "label_file": Key(env_files, "files with more labels, in the format of `env_file`"),
     "build": Ignored("build and push the image first"),
-    "container_name": Ignored("tasks are named SERVICE.SLOT.ID; use the service name"),
-    "expose": Ignored("remove it: services on a network can reach all ports"),
-    "links": Ignored(f"remove it: {NAMED}"),
+    "container_name": Ignored("tasks are named SERVICE.SLOT.ID", HARMLESS),
+    "expose": Ignored("services on one network reach all of each other's ports", HARMLESS),
     "external_links": Ignored(f"attach both to one network: {NAMED}"),
-    "network_mode": Ignored("for host networking, use an external network with 'name: host'"),
-    "tmpfs": Ignored("write it under volumes: {type: tmpfs, target: …}"),
-    "privileged": Ignored("list the capabilities under cap_add"),
-    "security_opt": Ignored(NODES),
+    "privileged": Ignored("list the capabilities under cap_add", SERIOUS),
     "devices": Ignored("mount the devices under volumes"),
     "domainname": Ignored("include it in hostname"),
     "mac_address": Ignored(NAMED),
-    "pid": Ignored("tasks cannot share a PID namespace"),
-    "ipc": Ignored("tasks cannot share an IPC namespace"),
-    "uts": Ignored("tasks cannot share a UTS namespace"),
-    "userns_mode": Ignored(NODES),
+    "pid": Ignored("each task has its own PID namespace"),
+    "ipc": Ignored("each task has its own IPC namespace"),
+    "uts": Ignored("each task has its own hostname"),
+    "userns_mode": Ignored(NODES, SERIOUS),
     "cgroup_parent": Ignored(NODES),
     "cgroup": Ignored(NODES),
     "cgroupns_mode": Ignored(NODES),
-    "shm_size": Ignored("mount a tmpfs at /dev/shm"),
-    "profiles": Ignored("all services are deployed; move optional ones to another file"),
-    "platform": Ignored("write it under deploy.placement.constraints: node.platform.arch == …"),
-    "pull_policy": Ignored("nodes pull images as needed"),
-    "scale": Ignored("write it under deploy.replicas"),
+    "pull_policy": Ignored("nodes pull the images that they do not have", HARMLESS),
     "develop": IgnoredKey(),
     "annotations": Ignored("use labels"),
     "attach": IgnoredKey(),
     "blkio_config": Ignored(NODES),
     "device_cgroup_rules": Ignored(NODES),
     "gpus": Ignored("reserve them: deploy.resources.reservations.generic_resources"),
-    "label_file": Refused("write them under labels"),
     "post_start": Ignored("run it from the image's entrypoint"),
     "pre_stop": Ignored("handle the stop signal in the image"),
-    "runtime": Ignored(NODES),
+    "runtime": Ignored(NODES, SERIOUS),
     "storage_opt": Ignored(NODES),
     "oom_kill_disable": Ignored("see oom_score_adj"),
-    "extends": Refused("repeat the settings, or share them with an anchor: <<: *name"),
-    "volumes_from": Refused("define a top-level volume and mount it in both services"),
-    "volume_driver": Refused("set the driver in the top-level 'volumes:' section"),
-    **dict.fromkeys(LIMITS_OF_OLD, Refused("write it under deploy.resources")),
+    **_unsupported_limits("cpuset", "cpu_shares", "cpu_count", "cpu_percent"),
+    **_unsupported_limits("cpu_rt_runtime", "cpu_rt_period"),
+    "use_api_socket": Refused("mount /var/run/docker.sock under volumes"),
+    "provider": Refused("run the service from an image"),
+    "models": Refused("run the model server as a service"),
 }

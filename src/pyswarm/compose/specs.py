@@ -6,7 +6,7 @@ identical services.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeVar
 
 import attrs
@@ -15,6 +15,7 @@ from pyswarm.compose import deploy
 from pyswarm.compose.entry import Entry
 from pyswarm.compose.mounts import Base, mounts
 from pyswarm.compose.resources import SharedResource, undefined
+from pyswarm.compose.security import privileges
 from pyswarm.compose.services import DEFAULT_NETWORK, NODES_OWN, Use
 from pyswarm.compose.stack import IMAGE, NAMESPACE
 from pyswarm.model.build import KEYWORDS, service_spec
@@ -33,13 +34,15 @@ from pyswarm.model.specs import (
     DNSConfig,
     Healthcheck,
     LogDriver,
+    Mount,
     NetworkAttachmentConfig,
     Placement,
-    Privileges,
     SecretReference,
     ServiceSpec,
     TaskSpec,
+    VolumeOptions,
 )
+from pyswarm.model.states import MountType
 
 R = TypeVar("R", SecretReference, ConfigReference)
 
@@ -47,6 +50,7 @@ NO_PLACEMENT = Placement()
 NO_LIMITS, NO_RESOURCES, NO_REQUIREMENTS = Limits(), Resources(), ResourceRequirements()
 
 ALL = "ALL"
+DNS_KEYS = ("dns", "dns_search", "dns_opt")  # in the order of the fields of ``DNSConfig``
 
 
 @attrs.frozen
@@ -77,6 +81,8 @@ class Shared:
     secrets: Mapping[str, SharedResource]
     configs: Mapping[str, SharedResource]
     base: Base
+    read: Callable[[str, Entry], bytes]
+    """Returns the content of a file that a service names."""
 
 
 def spec_of(key: str, said: Mapping[str, Any], origin: Origin, shared: Shared) -> ServiceSpec:
@@ -109,28 +115,31 @@ def spec_of(key: str, said: Mapping[str, Any], origin: Origin, shared: Shared) -
         "cap_drop": dropped,
         "restart": deploy.restart(wanted.get("restart_policy"), said.get("restart")),
         "healthcheck": _health(said.get("healthcheck"), origin),
-        "mounts": mounts(said.get("volumes", ()), shared.volumes, shared.base),
-        "networks": _attachments(key, said.get("networks"), shared, origin.find()),
+        "mounts": _mounts(said, shared),
+        "networks": _attachments(key, said, shared, origin.find()),
+        "platforms": [said["platform"]] if "platform" in said else None,
         "secrets": _files(SecretReference, "secret", said.get("secrets", ()), shared.secrets),
         "configs": _configs(said, shared.configs),
         "ulimits": [one for _, one in sorted(said.get("ulimits", {}).items())],
-        "privileges": Privileges(_credentials(said, shared.configs, origin)),
+        "privileges": privileges(
+            _credentials(said, shared.configs, origin), said.get("security_opt", ()), shared.read
+        ),
     }
-    if "dns" in said or "dns_search" in said:
-        found["dns"] = DNSConfig(said.get("dns", ()), said.get("dns_search", ()))
+    if any(one in said for one in DNS_KEYS):
+        found["dns"] = DNSConfig(*(said.get(one, ()) for one in DNS_KEYS))
     if "logging" in said:
         logging = said["logging"]
         found["log_driver"] = LogDriver(logging.get("driver", ""), logging.get("options", {}))
     options: Any = {one: value for one, value in found.items() if value is not None}
     spec = service_spec(f"{shared.stack}_{key}", **options)
-    return attrs.evolve(spec, task=_as_sent(spec.task, wanted))
+    return attrs.evolve(spec, task=_as_sent(_with_swap(spec.task, said), wanted))
 
 
 def check_uses(key: str, said: Mapping[str, Any], origin: Origin, shared: Shared) -> None:
     """Collect uses of undefined objects by a service that has other mistakes, and so no spec."""
     if "image" in said:
         _image(said["image"], origin)
-    _attachments(key, said.get("networks"), shared, origin.find())
+    _attachments(key, said, shared, origin.find())
     _files(SecretReference, "secret", said.get("secrets", ()), shared.secrets)
     _files(ConfigReference, "config", said.get("configs", ()), shared.configs)
     mounts(said.get("volumes", ()), shared.volumes, shared.base)
@@ -141,6 +150,26 @@ def _image(written: str, origin: Origin) -> str:
     with origin.find("image").noted():
         return str(ImageReference.parse(written).tagged)
     return written
+
+
+def _mounts(said: Mapping[str, Any], shared: Shared) -> list[Mount]:
+    found = mounts(said.get("volumes", ()), shared.volumes, shared.base)
+    for index, mount in enumerate(found if "volume_driver" in said else ()):
+        options = mount.volume or VolumeOptions()
+        if mount.type is MountType.VOLUME and not options.driver:
+            options = attrs.evolve(options, driver=said["volume_driver"])
+            found[index] = attrs.evolve(mount, volume=options)
+    return found
+
+
+def _with_swap(task: TaskSpec, said: Mapping[str, Any]) -> TaskSpec:
+    """Add the swap settings. Compose limits memory plus swap, and a swarm limits swap alone."""
+    total = said.get("memswap_limit", 0)
+    swap = total - task.resources.limits.memory_bytes if total > 0 else total or None
+    resources = attrs.evolve(
+        task.resources, swap_bytes=swap, memory_swappiness=said.get("mem_swappiness")
+    )
+    return attrs.evolve(task, resources=resources)
 
 
 def _as_sent(task: TaskSpec, wanted: Mapping[str, Any]) -> TaskSpec:
@@ -168,11 +197,14 @@ def _given(task: TaskSpec, wanted: Mapping[str, Any]) -> tuple[str, ...]:
 
 
 def _attachments(
-    key: str, uses: Mapping[str, Use] | None, shared: Shared, entry: Entry
+    key: str, service: Mapping[str, Any], shared: Shared, entry: Entry
 ) -> list[NetworkAttachmentConfig]:
     """Return the networks by name; the service's own name is the last of its aliases."""
+    if service.get("network_mode") == "none":
+        return []
     found = []
-    for name, use in (uses or {DEFAULT_NETWORK: Use(DEFAULT_NETWORK, {}, entry)}).items():
+    uses = service.get("networks") or {DEFAULT_NETWORK: Use(DEFAULT_NETWORK, {}, entry)}
+    for name, use in uses.items():
         if name not in shared.networks:
             use.entry.note(undefined("network", name, shared.networks, use.entry))
             continue

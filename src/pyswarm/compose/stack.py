@@ -15,6 +15,7 @@ from pyswarm.document import Place
 from pyswarm.model.labels import NAMESPACE as NAMESPACE, FrozenDict
 from pyswarm.model.serializable import Json
 from pyswarm.model.specs import ConfigSpec, NetworkSpec, SecretSpec, ServiceSpec
+from pyswarm.model.value import since
 
 IMAGE = "com.docker.stack.image"  # the label of a service that holds its image as the file has it
 Kind = Literal["network", "secret", "config", "service"]
@@ -61,6 +62,11 @@ class Stack:
         default=FrozenDict(), repr=False, eq=False
     )
     """The place of each spec, by kind and name: ``stack.places["service", "shop_web"]``."""
+    docker_services: Mapping[str, ServiceSpec] = attrs.field(
+        default=FrozenDict(), repr=False, metadata=since(3)
+    )
+    """The services that ``docker stack deploy`` would create differently because it drops keys such
+    as ``tmpfs``, as it would create them. This is empty in the ``compose`` dialect."""
 
 
 @attrs.frozen

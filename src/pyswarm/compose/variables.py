@@ -1,15 +1,18 @@
 """Replaces variables in the values of a stack file: ``$A``, ``${A:-else}`` and related forms.
 
-The rules are the docker CLI's, with compose's additions: ``${A:+then}``, ``${A+then}`` and
-variables in braces within a default. Any other ``$`` in a default is plain text, so that hashes of
-passwords survive there. A ``$`` that does not begin a variable is refused; the CLI silently drops
+The ``stack`` dialect follows the docker CLI, and adds Compose's ``${A:+then}``, ``${A+then}`` and
+braced variables within a default. Any other ``$`` in a default is literal, so that password hashes
+survive there. A ``$`` that does not begin a variable is rejected, because the CLI silently drops
 text around some of these.
+
+The ``compose`` dialect substitutes within a default as it does elsewhere, and keeps a lone ``$``.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
+from typing import Literal
 
 from pyswarm.errors import InvalidArgument
 
@@ -23,6 +26,13 @@ _dollar = re.compile(rf"\$(?:(?P<escaped>\$)|(?P<name>{_name})|\{{(?P<braced>{_n
 _operator = re.compile(r":?[-?+]|\}")
 _inner = re.compile(rf"\$\{{(?={_name}(?::?[-?+]|\}}))|\}}")
 _dropped = re.compile(r":?[-?][^}]")
+_unbraced = re.compile(r"\$[$A-Za-z_]")
+
+Dialect = Literal["stack", "compose"]
+"""Whose rules apply where ``docker stack deploy`` and ``docker compose`` read a file
+differently."""
+
+USE_COMPOSE = "use the dialect 'compose' to read it as docker compose does"
 
 Warn = Callable[[str, str], None]  # takes the problem, and what to do about it
 
@@ -30,10 +40,26 @@ Warn = Callable[[str, str], None]  # takes the problem, and what to do about it
 class Variables:
     """The variables of a stack. Each one that is not set causes one warning."""
 
-    def __init__(self, env: Mapping[str, str]) -> None:
+    def __init__(
+        self,
+        env: Mapping[str, str],
+        dialect: Dialect = "stack",
+        unread: Callable[[], Collection[str]] = tuple,
+    ) -> None:
+        """``unread`` returns the names in a ``.env`` file that this dialect does not use."""
         self.env = env
+        self._is_compose = dialect == "compose"
+        self._unread = unread
         self._missed: set[str] = set()
         self._size = 0
+
+    def is_set(self, name: str, warn: Warn) -> bool:
+        """Return whether a variable is set, and warn if only the unused ``.env`` file sets it."""
+        if name not in self.env and name not in self._missed and name in self._unread():
+            self._missed.add(name)
+            problem = f"variable {name} is set in .env, which docker stack deploy does not read"
+            warn(problem, f"pass --env-file .env, or {USE_COMPOSE}")
+        return name in self.env
 
     def substitute(self, text: str, warn: Warn) -> str:
         """Return ``text`` with its variables replaced. Errors contain names, never values."""
@@ -48,12 +74,14 @@ class Variables:
             parts.append(text[done:at])
             if found["braced"]:
                 part, done = self._braced(text, found, depth, warn)
-            elif depth:
+            elif depth and not self._is_compose:
                 part, done = "$", at + 1
             elif found["escaped"]:
                 part, done = "$", found.end()
             elif found["name"]:
                 part, done = self._plain(text, found, warn), found.end()
+            elif self._is_compose and not text.startswith("${", at):
+                part, done = "$", at + 1
             else:
                 where = "at its end" if at + 1 == len(text) else "in it"
                 hint = "write $$ for a $ that stands for itself"
@@ -66,12 +94,12 @@ class Variables:
 
     def _plain(self, text: str, found: re.Match[str], warn: Warn) -> str:
         name = found["name"]
-        if _dropped.match(text, found.end()):
+        if not self._is_compose and _dropped.match(text, found.end()):
             warn(f"the docker CLI drops what follows ${name} here", f"write ${{{name}}} for it too")
         return self._value(name, warn)
 
     def _value(self, name: str, warn: Warn) -> str:
-        if name not in self.env and name not in self._missed:
+        if not self.is_set(name, warn) and name not in self._missed:
             self._missed.add(name)
             instead = f"set it, name a .env file with --env-file, or write ${{{name}:-}}"
             warn(f"variable {name} is not set, and taken for empty", instead)
@@ -87,7 +115,7 @@ class Variables:
             return self._value(name, warn), operator.end()
         end = self._end(text, name, operator.end())
         word, sign = text[operator.end() : end], operator[0][-1]
-        is_there = bool(self.env.get(name)) if ":" in operator[0] else name in self.env
+        is_there = self.is_set(name, warn) and bool(self.env[name] or ":" not in operator[0])
         if sign == "+":
             return self._inner(word, depth, warn) if is_there else "", end + 1
         if is_there:
@@ -100,7 +128,9 @@ class Variables:
     def _inner(self, word: str, depth: int, warn: Warn) -> str:
         if depth >= NESTING_MAX:
             raise InvalidArgument(f"defaults are nested more than {NESTING_MAX} deep")
-        return self._all(word, depth + 1, warn) if "${" in word else word
+        if not self._is_compose and _unbraced.search(word):
+            warn("a $ without braces in a default is kept as it is", USE_COMPOSE)
+        return self._all(word, depth + 1, warn)
 
     def _end(self, text: str, name: str, start: int) -> int:
         """Return the end of the brace in ``${name``."""

@@ -1,7 +1,8 @@
 """Writes several files as one: plain data, of which ``load_stack`` makes the same stack.
 
 Variables are replaced, paths are absolute, and the variables of the files under ``env_file`` are
-included. The docker CLI can read the result too, as far as it knows the keys.
+included. The docker CLI can read the result too: keys that it rejects get the prefix
+``x-pyswarm-``.
 """
 
 from __future__ import annotations
@@ -10,9 +11,11 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from pyswarm.compose.deploy import memory
+from pyswarm.compose.entry import OWN_PREFIX
 from pyswarm.compose.files import FILE, Files
 from pyswarm.compose.keys import Key, Keys
 from pyswarm.compose.mounts import LONG, VolumeUse, tmpfs_mode
+from pyswarm.compose.security import SecurityOption
 from pyswarm.compose.services import SERVICE, Use, depends_on, hosts
 from pyswarm.compose.values import seconds
 from pyswarm.model.resources import GenericResource
@@ -38,7 +41,10 @@ def _section(keys: Keys, said: Mapping[str, Any], found: Files) -> dict[str, Any
     for name, value in said.items():
         key = keys.get(name)
         if isinstance(key, Key):
-            written[name] = _value(key, value, found)
+            written[name if key.in_docker else OWN_PREFIX + name] = _value(key, value, found)
+    if any(_is_conditional(use) for use in said.get("depends_on", {}).values()):
+        conditions = {name: dict(use.said) for name, use in said["depends_on"].items()}
+        written[f"{OWN_PREFIX}depends_on"] = conditions
     if isinstance(said.get("external"), str):  # the old form
         written |= {"name": _text(said["external"]), "external": True}
     if "file" in said and "template_driver" in keys:
@@ -69,6 +75,9 @@ def _plain(value: Any, found: Files) -> Any:
         if value.said["type"] == "bind" and "source" in written:
             written["source"] = _text(found.base.path(value.said["source"]))
         return written
+    if isinstance(value, SecurityOption):
+        path = found.base.path(value.value)
+        return _text(f"seccomp={path}" if value.is_file else str(value))
     if isinstance(value, Use):
         return {key: _plain(one, found) for key, one in value.said.items()} or None
     write = FORMS.get(value.__class__)
@@ -110,11 +119,9 @@ def _hosts(lines: tuple[str, ...]) -> list[str]:
     return [f"{line.partition(' ')[2]}:{line.partition(' ')[0]}" for line in lines]
 
 
-def _dependencies(uses: Mapping[str, Use]) -> Any:
-    """Return ``depends_on`` as a list, the only form that the docker CLI knows."""
-    if any(use.said for use in uses.values()):
-        return {name: dict(use.said) for name, use in uses.items()}
-    return list(uses)
+def _is_conditional(use: Use) -> bool:
+    """Return whether an entry of ``depends_on`` says more than its name in a list would."""
+    return use.said not in ({}, {"condition": "service_started"})
 
 
 OF_READERS: dict[Any, Callable[[Any], Any]] = {
@@ -122,7 +129,7 @@ OF_READERS: dict[Any, Callable[[Any], Any]] = {
     memory: str,  # as the docker CLI wants it
     tmpfs_mode: "{:o}".format,
     hosts: _hosts,
-    depends_on: _dependencies,
+    depends_on: list,  # the only form that the docker CLI accepts
 }
 FORMS: dict[type, Callable[[Any], Any]] = {
     PortConfig: _port,

@@ -16,7 +16,10 @@ import attrs
 import trio
 
 from pyswarm.compose import Stack, check_stack, load_stack
+from pyswarm.compose.normalize import DROPPED_BY_DOCKER
+from pyswarm.compose.variables import USE_COMPOSE, Dialect
 from pyswarm.docker.registry.dockerconfig import docker_credentials
+from pyswarm.docker.registry.resolver import keep_pinned
 from pyswarm.document.reader import SIZE_MAX
 from pyswarm.errors import InvalidArgument, NotFound
 from pyswarm.ioutil.errorgroups import plain_errors
@@ -28,6 +31,7 @@ from pyswarm.model.requests import Step, Together
 from pyswarm.node.batch import PAYLOADS_BYTES_MAX
 from pyswarm.node.control import payload_size
 from pyswarm.node.lookup import find
+from pyswarm.node.stack_record import undo_plan
 from pyswarm.node.stack_rules import RULES, check_content
 from pyswarm.node.stack_undo import inverse
 from pyswarm.node.stacks import (
@@ -39,6 +43,7 @@ from pyswarm.node.stacks import (
     kept_networks,
     next_name,
     referring,
+    says_same,
     steps_to,
     versions,
 )
@@ -54,26 +59,52 @@ Files = str | os.PathLike[str] | Sequence[str | os.PathLike[str]] | Stack
 was read from them before."""
 
 
-async def read_stack(name: str, files: Files, env: Mapping[str, str] | None) -> Stack:
+async def read_stack(
+    name: str,
+    files: Files,
+    env: Mapping[str, str] | None = None,
+    dialect: Dialect = "stack",
+    profiles: Sequence[str] | None = None,
+) -> Stack:
     """Read the stack. ``env`` defaults to the process's. Raises ``InvalidArgument``."""
     if isinstance(files, Stack):
         if files.name != name:
             raise InvalidArgument(f"the stack was read as {files.name!r}, not as {name!r}")
+        if dialect != "stack" or profiles is not None:
+            raise InvalidArgument(
+                "the stack has been read already, so dialect and profiles cannot be applied",
+                hint="pass them to load_stack",
+            )
         check_stack(files, RULES)
         return files
     paths = [os.fspath(one) for one in ([files] if isinstance(files, ONE_FILE) else files)]
     variables = dict(os.environ if env is None else env)
-    return await trio.to_thread.run_sync(_load, name, paths, variables)
+    return await trio.to_thread.run_sync(_load, name, paths, variables, dialect, profiles)
 
 
-def _load(name: str, paths: list[str], env: Mapping[str, str]) -> Stack:
+def _load(
+    name: str,
+    paths: list[str],
+    env: Mapping[str, str],
+    dialect: Dialect,
+    profiles: Sequence[str] | None,
+) -> Stack:
     folder = os.path.abspath(os.path.dirname(paths[0]) if paths else "")
 
     def read(path: str) -> bytes:
         with open(path, "rb") as file:
             return file.read(SIZE_MAX + 1)  # one byte more than allowed
 
-    return load_stack(name, paths, env=env, read=read, folder=folder, rules=RULES)
+    return load_stack(
+        name,
+        paths,
+        env=env,
+        read=read,
+        folder=folder,
+        rules=RULES,
+        dialect=dialect,
+        profiles=profiles,
+    )
 
 
 @attrs.frozen
@@ -140,6 +171,8 @@ async def drafted(
     if resolve_image not in get_args(ResolveImage):
         raise InvalidArgument(f"resolve_image must be always, changed or never: {resolve_image!r}")
     chosen = await _choose(member, stack)
+    if stack.docker_services:
+        stack = await member.read(partial(_keeping_dockers_reading, stack, chosen))
     warnings = [*stack.warnings, *_unordered(member, stack)]
     warnings += [text for one in stack.networks.values() for text in member.ignored_settings(one)]
 
@@ -182,6 +215,32 @@ async def drafted(
         return Draft(stack.name, steps, inverse(view, steps), tuple(warnings))
 
     return await member.read(decide)
+
+
+def _keeping_dockers_reading(
+    stack: Stack, chosen: Mapping[tuple[Kind, str], Chosen], view: Reader
+) -> Stack:
+    """Leave alone the services that ``docker stack deploy`` created from the same files.
+
+    It drops keys that we read, such as ``tmpfs``. Switching between the two tools must not restart
+    such a service, so the keys take effect with its next change. Only pyswarm records an undo plan.
+    """
+    if undo_plan(view, stack.name) is not None:
+        return stack
+    services, warnings = dict(stack.services), list(stack.warnings)
+    for name, spec in stack.docker_services.items():
+        current = view.by_name("service", name)
+        if current is None:
+            continue
+        wanted = _keeping_auth(referring(view, spec, chosen), current.spec)
+        wanted = keeping_force_count(keep_pinned(wanted, current.spec) or wanted, current.spec)
+        if says_same(wanted, current.spec):
+            services[name] = spec
+            warnings.append(
+                f"{name} stays as docker stack deploy created it, without the keys that it drops "
+                f"({', '.join(DROPPED_BY_DOCKER)}); to apply them now, {USE_COMPOSE}"
+            )
+    return attrs.evolve(stack, services=services, warnings=tuple(warnings))
 
 
 def _unordered(member: Member, stack: Stack) -> Iterator[str]:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Unpack
 
 import attrs
 
-from pyswarm.compose import ExportedStack, Stack, export_stack
+from pyswarm.compose import Dialect, ExportedStack, Stack, export_stack
 from pyswarm.env import Rng, system_entropy
 from pyswarm.errors import (
     AlreadyExists,
@@ -312,7 +312,8 @@ async def remove_stack(member: Member, name: str, timeout: float | None) -> None
 
 async def _read_files(_: Stacks, arguments: dict[str, Any]) -> None:
     """Read the stack in the client's process, which has its files, variables and credentials."""
-    stack = await read_stack(arguments["name"], arguments["files"], arguments.pop("env", None))
+    how = {key: arguments.pop(key) for key in ("env", "dialect", "profiles") if key in arguments}
+    stack = await read_stack(arguments["name"], arguments["files"], **how)
     has_auth = arguments.pop("with_registry_auth", False)
     arguments["files"] = await with_credentials(stack) if has_auth else stack
 
@@ -333,6 +334,8 @@ class Stacks(Collection[StackHandle], target="stacks"):
         prune: bool = False,
         with_registry_auth: bool = False,
         resolve_image: ResolveImage = "changed",
+        dialect: Dialect = "stack",
+        profiles: Sequence[str] | None = None,
     ) -> StackHandle:
         """Deploy what the stack's compose files ask for, in one request: all of it, or nothing.
 
@@ -342,12 +345,13 @@ class Stacks(Collection[StackHandle], target="stacks"):
         are no longer in the files. ``with_registry_auth`` gives the services the credentials that
         the docker CLI keeps for this user; without it they keep theirs. ``resolve_image`` says when
         to ask registries for the present digests: ``always``, for a ``changed`` image, or
-        ``never``.
+        ``never``. ``dialect="compose"`` reads env files, ``.env`` and variables as ``docker
+        compose`` does. ``profiles`` are the active ones, by default those in ``COMPOSE_PROFILES``.
 
         Raises ``InvalidArgument`` with file and line, ``NotFound`` for something external that the
         swarm does not have, and what creating and updating the parts would raise.
         """
-        stack = await read_stack(trimmed(name), files, env)
+        stack = await read_stack(trimmed(name), files, env, dialect, profiles)
         if with_registry_auth:
             stack = await with_credentials(stack)
         await compare_secrets(self._member, stack)
@@ -378,12 +382,14 @@ class Stacks(Collection[StackHandle], target="stacks"):
         prune: bool = False,
         with_registry_auth: bool = False,
         resolve_image: ResolveImage = "changed",
+        dialect: Dialect = "stack",
+        profiles: Sequence[str] | None = None,
     ) -> StackDiff:
         """Return what :meth:`deploy` would do with the same arguments, without doing it: each field
         that changes, and which tasks would stop and start, and where. ``if changes:`` asks whether
         there are any. Contents of secrets and configs never show.
         """
-        stack = await read_stack(trimmed(name), files, env)
+        stack = await read_stack(trimmed(name), files, env, dialect, profiles)
         if with_registry_auth:
             stack = await with_credentials(stack)
         draft = await self._drafted(stack, prune, resolve_image)

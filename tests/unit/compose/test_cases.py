@@ -33,6 +33,7 @@ def sources(case: dict[str, Any]) -> dict[str, Any]:
     return {
         "files": [str(FOLDER / case["name"] / file) for file in case["files"]],
         "env": {"HOME": "/home/user", **case["env"]},
+        "profiles": ["*"],  # the recordings have every service
         "read": lambda path: Path(path).read_bytes(),
     }
 
@@ -41,10 +42,20 @@ def load(case: dict[str, Any]) -> Stack:
     return load_stack("shop", **sources(case))
 
 
+def as_the_cli(case: dict[str, Any]) -> Stack:
+    """The stack without the keys that the CLI drops, and without `platform`, which it rejects."""
+    stack = load(case)
+    services = {**stack.services, **stack.docker_services}
+    for name, spec in services.items():
+        placement = attrs.evolve(spec.task.placement, platforms=())
+        services[name] = attrs.evolve(spec, task=attrs.evolve(spec.task, placement=placement))
+    return attrs.evolve(stack, services=services)
+
+
 @pytest.mark.parametrize("name", [name for name in CASES if name not in WRONG])
 def test_asks_what_the_cli_asks(name: str) -> None:
     case = CASES[name]
-    stack = load(case)
+    stack = as_the_cli(case)
     requests = normal(json.loads(json.dumps(requests_of(stack))), str(FOLDER / name))
     assert not differences(case["requests"], requests)
     assert sorted(f"{one.kind}:{one.name}" for one in stack.external) == case["external"]
@@ -57,7 +68,7 @@ def test_a_service_of_the_cli_is_the_same_value(name: str) -> None:
     recorded = recorded.replace("$DIR", str(FOLDER / name)).replace("$FOLDER", str(FOLDER))
     sent = json.loads(recorded)
     theirs = [service_spec_of(GoStruct(SERVICE_SPEC.take(body, ""))) for body in sent]
-    ours = load(CASES[name]).services
+    ours = as_the_cli(CASES[name]).services
     assert sorted(ours) == [spec.name for spec in theirs]
     for spec in theirs:
         assert comparable(spec) == comparable(ours[spec.name])

@@ -97,8 +97,8 @@ def test_a_secret_is_in_no_error_and_no_repr() -> None:
 def test_what_swarm_mode_has_not_is_a_warning() -> None:
     stack = read("services:\n  a:\n    image: x\n    container_name: y\n    restart: 'no'\n")
     assert [warning.partition("; ")[0] for warning in stack.warnings] == [
-        "/s/1.yml:4: services.a.container_name: swarm mode does not have this, it is ignored",
         "/s/1.yml:5: services.a.restart: a swarm restarts it all the same",
+        "these keys have no effect in a swarm, and are ignored: container_name (1)",
     ]
 
 
@@ -109,7 +109,7 @@ services:
   web: {{image: x, depends_on: {web}}}
   api: {{image: x, depends_on: {api}}}
   job: {{image: x, deploy: {{mode: replicated-job}}}}
-  db: {{image: x}}
+  db: {{image: x, restart: always}}
 """
 
 
@@ -166,7 +166,7 @@ def test_further_documents_are_warned_of() -> None:
     [
         ("", "1.yml: the file is empty"),
         ("- a", "1.yml:1: ['a'] is not a mapping"),
-        ("version: '2.4'\nservices: {a: {image: x}}", "1.yml:1: version: version 2.4 is not"),
+        ("version: '1'\nservices: {a: {image: x}}", "1.yml:1: version: version 1 is not"),
         ("services: {a: {image: x, env_file: no.env}}", "a.env_file: no.env: no such file"),
         ("services: {a: {image: x, env_file: a.env}}", "a.env:2: a name has white space in it"),
         ("secrets: {a: {}}", "1.yml:1: secrets.a: there is no 'file'"),
