@@ -180,8 +180,8 @@ def test_three_tasks_of_an_ordinary_user_listen_at_port_80_of_one_host() -> None
 
 KILLED = """
 import os, signal
-from pyswarm.dataplane.rootless.userns import Space
-space = Space()
+from pyswarm.dataplane.rootless.userns import UserNamespace
+space = UserNamespace()
 space.plug([("10.0.1.2", "10.0.1.0/24")], leads_out=True)
 keeper, stack = space._processes
 stack.kill()
