@@ -21,6 +21,7 @@ answers once it has applied that entry itself. If the leader is lost in between,
 
 from __future__ import annotations
 
+import os
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -33,6 +34,7 @@ import trio
 
 from pyswarm.env import Rng, system_entropy
 from pyswarm.errors import InvalidArgument, SwarmError, Unavailable
+from pyswarm.ioutil.fork import check_not_forked
 from pyswarm.ioutil.waiter import IdleHook, Waiter, Wakeup, checked_timeout
 from pyswarm.raft import (
     TICK_SECONDS,
@@ -105,6 +107,7 @@ class RaftNode:
         force_new_cluster: bool = False,
     ) -> None:
         check_machine(machine)
+        self._pid = os.getpid()
         self.machine = machine
         self.storage = storage
         self.transport = transport
@@ -186,6 +189,7 @@ class RaftNode:
         Raises what ``apply`` raised, ``Unavailable`` (``outcome`` tells whether it may be applied),
         ``ResourceExhausted``, and ``InvalidArgument`` if ``command`` is not bytes.
         """
+        check_not_forked(self._pid)
         clock, replica = self._clock, self.replica
         if not self._proposed:  # else another caller of this round has done so
             clock.refresh()
@@ -242,6 +246,7 @@ class RaftNode:
         await trio.lowlevel.checkpoint()
 
     async def _within(self, timeout: float, once: Callable[[], Any]) -> Any:
+        check_not_forked(self._pid)
         return await within(timeout, once, self._stopped, lambda: stopped(self.failure))
 
     async def _propose_once(self, command: bytes) -> Any:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection
+from contextlib import closing
 from typing import Any, Literal, cast, get_args
 
 import attrs
@@ -33,7 +34,7 @@ from pyswarm.model.serializable import Json, Serializable, to_json
 from pyswarm.orchestrator.reasons import sentence
 from pyswarm.sdk.member import Member
 from pyswarm.sdk.streams import Stream
-from pyswarm.store import Change, Commit, Watch
+from pyswarm.store import Change, Commit, Store, Watch
 
 _FORM = re.compile(r"([0-9a-f]{1,16})-([0-9]{1,19})\Z")
 
@@ -218,11 +219,23 @@ def _public(root: RootCAState) -> RootCAState:
     return attrs.evolve(root, key=b"", worker_token="", manager_token="", rotation=rotation)
 
 
+def _oldest_stamp(store: Store) -> float:
+    """Return the time of the oldest commit in the store's history, or else of its last change."""
+    with closing(store.watch(store.compacted)) as watch:
+        commits = watch.take()
+    return commits[0].stamp if commits else store.stamp
+
+
 class _Watching:
     """A watch in the node's loop: the source of a stream of events."""
 
-    def __init__(self, member: Member, after: After, kinds: Collection[str]) -> None:
+    def __init__(
+        self, member: Member, after: After, kinds: Collection[str], called_at: float | None = None
+    ) -> None:
         self._member = member
+        self._called_at = called_at
+        """The time of the call, if the store was behind then, so that ``after`` is too early."""
+        self._caught_up = 0  # the store's version once it had everything from before the call
         self._after = after
         self._kinds = kinds
         self._watch: Watch | None = None
@@ -234,13 +247,22 @@ class _Watching:
         store = await self._member.barrier()
         self._epoch = self._member.epoch
         after = version_of(self._after, self._epoch)
+        if self._called_at is not None and after is not None:
+            self._caught_up = store.version
+            if after < store.compacted and _oldest_stamp(store) < self._called_at:
+                after = store.compacted  # what the history lacks is from before the call
         self._store, self._watch = store, store.watch(after, self._kinds)
+
+    def _is_new(self, commit: Commit) -> bool:
+        """Return False for a commit from before the call that this member applied only later."""
+        called_at = self._called_at
+        return called_at is None or commit.version > self._caught_up or commit.stamp >= called_at
 
     async def take(self) -> list[Event] | None:
         """Return the events committed since the last call; None once the node has stopped."""
         member, watch = self._member, self._watch
         assert watch is not None
-        while not (commits := watch.take()):
+        while not (commits := self._take_new(watch)):
             if member.has_stopped:
                 return None
             if member.store is not self._store:
@@ -249,6 +271,12 @@ class _Watching:
                 )
             await member.wait_changed()
         return [event for commit in commits for event in events_of(commit, self._epoch)]
+
+    def _take_new(self, watch: Watch) -> list[Commit]:
+        while taken := watch.take():
+            if commits := list(filter(self._is_new, taken)):
+                return commits
+        return []
 
     def close(self) -> None:
         """End the watch."""
@@ -260,10 +288,12 @@ def events(member: Member, after: After, kinds: Collection[str] | None) -> Strea
     """Yield every change after ``after`` (None: after this call) of objects of ``kinds``."""
     if isinstance(after, str):
         after = Position.parse(after)
+    called_at = None
     if after is None and member.is_manager:
+        called_at = member.now() if member.is_catching_up else None
         after = member.store.version
     wanted = EVENT_KINDS if kinds is None else tuple(kinds)
     for kind in wanted:
         if kind not in EVENT_KINDS:
             raise InvalidArgument(f"there are no events of '{kind}'", hint=", ".join(EVENT_KINDS))
-    return Stream(member.loop, _Watching(member, after, wanted))
+    return Stream(member.loop, _Watching(member, after, wanted, called_at))

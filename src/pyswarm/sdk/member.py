@@ -7,6 +7,7 @@ one version of the whole store.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Protocol, TypeVar, runtime_checkable
@@ -16,6 +17,7 @@ import trio
 from pyswarm.docker.registry.resolver import ImageResolver
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError, Unavailable
 from pyswarm.executors.field_support import ignored_limits
+from pyswarm.ioutil.fork import check_not_forked
 from pyswarm.ioutil.loops import TrioLoop
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Config, NetworkSpec, Node, Sealed, Secret, ServiceSpec
@@ -65,6 +67,7 @@ class Member:
     def __init__(
         self, node: RunningNode, loop: TrioLoop, nursery: trio.Nursery, disk: Disk
     ) -> None:
+        self._pid = os.getpid()
         self.node = node
         self.loop = loop
         self.nursery = nursery  # for background tasks in the node's loop; they end with the node
@@ -89,12 +92,22 @@ class Member:
     @property
     def is_leader(self) -> bool:
         """Whether this node is the leader."""
+        check_not_forked(self._pid)  # a forked child would see the same answer for ever
         return self.node.machine.is_leader
 
     @property
     def make_scheduler(self) -> MakeScheduler:
         """The factory of this node's scheduler."""
         return self.node.machine.config.make_scheduler
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether the store may be far behind the leader's, as it is after a restart."""
+        machine = self.node.machine
+        manager = machine.manager
+        if manager is None or manager.leader is None or not machine.agent.session_id:
+            return True
+        return manager.is_restoring
 
     @property
     def tells_all(self) -> bool:

@@ -12,6 +12,7 @@ from pyswarm.ioutil.clock import SystemClock
 from pyswarm.model import TaskState
 from pyswarm.model.requests import MoveTasks
 from pyswarm.model.serializable import Serializable
+from pyswarm.model.strings import printable_lines
 from pyswarm.node.rebalancing import better_places
 from pyswarm.node.waiting import lasting_obstacles
 from pyswarm.orchestrator.moves import successors
@@ -38,10 +39,10 @@ class Rebalanced(Serializable):
         if not self.moves:
             return "every task is where it would be placed now"
         if not self.made and not self.failure:
-            return "\n".join(map(str, self.moves))
+            return printable_lines(map(str, self.moves))
         done = dict.fromkeys(self.made)
         lines = [f"{'moved' if move in done else 'stays'}  {move}" for move in self.moves]
-        return "\n".join([*lines, *([self.failure] if self.failure else [])])
+        return printable_lines([*lines, *([self.failure] if self.failure else [])])
 
 
 class Watch:

@@ -12,6 +12,7 @@ from pyswarm import Cluster, MemoryNetwork, Unavailable
 from pyswarm.model import NodeDescription, Role
 from pyswarm.model.requests import JoinNode
 from pyswarm.runtime import location
+from pyswarm.storage import MemoryDirectory
 from swarms import WAIT_S, executor, free_ports, until
 
 
@@ -62,6 +63,22 @@ async def test_a_network_that_is_given_wins(tmp_path: Path) -> None:
     network = MemoryNetwork()
     async with Cluster.open(tmp_path, network=network, executor=executor()):
         assert network.addrs == (addr,)
+
+
+async def test_events_after_a_restart_begin_at_the_call() -> None:
+    network, state = MemoryNetwork(), MemoryDirectory()
+    async with Cluster.init(network=network, executor=executor()) as leader:
+        token = await leader.join_token("manager")
+        async with Cluster.join(leader.addr, token, network=network, executor=executor()):
+            options = {"state_dir": state, "network": network}
+            async with Cluster.join(leader.addr, token, executor=executor(), **options):
+                await leader.configs.create("in-its-log", "x")
+            await leader.configs.create("while-it-was-down", "x")
+            async with Cluster.open(executor=executor(), **options) as restarted:
+                events = restarted.events(kinds=["config"])
+                await leader.configs.create("after-the-call", "x")
+                async with events:
+                    assert (await anext(events)).name == "after-the-call"
 
 
 class Managers:

@@ -33,6 +33,7 @@ class CommitFeed:
         self._ask = ask
         self._clock = clock
         self._since = ask.since
+        self._opened_at = clock.realtime()
         self._until = math.inf if ask.until is None else ask.until
         self._store: Store | None = None
         self._watch: Watch | None = None
@@ -80,6 +81,8 @@ class CommitFeed:
             return
         store = member.node.store
         if self._watch is None:
+            if self._since is None and member.is_catching_up:
+                self._since = self._opened_at  # it is about to apply older commits too
             after = store.version if self._since is None else store.compacted
             self._store, self._watch = store, store.watch(after, self._ask.kinds)
         elif store is not self._store:

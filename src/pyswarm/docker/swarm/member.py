@@ -133,6 +133,10 @@ class DockerMember(Member):
         return Scheduler
 
     @property
+    def is_catching_up(self) -> bool:
+        return False
+
+    @property
     def tells_all(self) -> bool:
         return False
 
