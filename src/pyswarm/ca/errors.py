@@ -11,7 +11,7 @@ class InvalidJoinToken(InvalidArgument):
     def __init__(self) -> None:
         super().__init__(
             "invalid join token",
-            hint="a manager shows the whole token: docker swarm join-token worker",
+            hint="ask a manager for its join token, and copy all of it: it begins with SWMTKN-",
         )
 
 

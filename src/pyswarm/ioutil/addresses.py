@@ -114,7 +114,7 @@ def data_path_address(text: str) -> str:
 
 def _only_address(found: list[tuple[str, str]]) -> str:
     if not found:
-        raise InvalidArgument(NO_ADDRESS, hint="name one: advertise_addr=…")
+        raise InvalidArgument(NO_ADDRESS, hint="specify the address to advertise")
     if len(found) == 1:
         return found[0][1]
     (one, first), (other, second) = found[:2]
@@ -126,7 +126,7 @@ def _only_address(found: list[tuple[str, str]]) -> str:
     raise InvalidArgument(
         "could not choose an IP address to advertise since this system has multiple addresses "
         f"{where}",
-        hint="specify one with advertise_addr=…",
+        hint="specify the address to advertise",
         details={"candidates": [address for _, address in found]},
     )
 

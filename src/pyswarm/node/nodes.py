@@ -71,7 +71,7 @@ def role_of(reader: Reader, token: str) -> Role:
     for role, wanted in ((Role.MANAGER, root.manager_token), (Role.WORKER, root.worker_token)):
         if wanted and hmac.compare_digest(given, wanted.encode()):
             return role
-    raise InvalidArgument(TOKEN_ERROR, hint="print the current one: cluster.join_token(role)")
+    raise InvalidArgument(TOKEN_ERROR, hint="ask a manager for its current join token")
 
 
 def update_node(tx: Transaction, request: UpdateNode, context: Context) -> Node:

@@ -98,7 +98,7 @@ def deployed_stack(view: Reader, name: str) -> DeployedStack:
     for stack in deployed_stacks(view):
         if stack.name == name:
             return stack
-    raise NotFound(f"stack {name} not found", hint="`pyswarm stack ls` names those there are")
+    raise NotFound(f"stack {name} not found", hint="list the stacks to see their names")
 
 
 # -- versions of secrets and configs

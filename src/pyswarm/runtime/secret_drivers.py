@@ -92,7 +92,7 @@ class Drivers:
         if name not in self._functions:
             raise NotFound(
                 f'plugin "{name}" not found',
-                hint="register the driver on every manager: cluster.secrets.register_driver(…)",
+                hint="the program that runs each manager must register this driver",
             )
 
     def hold(self, addr: str, message: Any) -> bool:

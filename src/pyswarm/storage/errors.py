@@ -9,17 +9,14 @@ from contextlib import contextmanager
 from pyswarm.errors import FailedPrecondition, Locked, ResourceExhausted, Unavailable
 from pyswarm.raft.records import DamagedRecords as DamagedRecords, NewerFormat as NewerFormat
 
-LOCKED = (
-    "Swarm is encrypted and needs to be unlocked before it can be used. "
-    'Please use "docker swarm unlock" to unlock it.'
-)
+LOCKED = "Swarm is encrypted and needs to be unlocked before it can be used."
 
 
 class StorageLocked(Locked):
     """The data keys are wrapped by the unlock key, which was not given."""
 
     def __init__(self) -> None:
-        super().__init__(LOCKED, hint="open it with unlock_key='SWMKEY-1-…'")
+        super().__init__(LOCKED, hint="give the swarm's unlock key, which begins with SWMKEY-1-")
 
 
 class WrongUnlockKey(Locked):

@@ -47,7 +47,7 @@ def collector(member: Member) -> StatusCollector:
     if not isinstance(member, Member):
         raise FailedPrecondition(
             "metrics are collected in the node's own process",
-            hint="a daemon serves them: pyswarm daemon --web 127.0.0.1:8090",
+            hint="scrape the process that runs the node",
         )
     return StatusCollector(lambda: member.loop.ask(lambda: status_of(member.node)))
 

@@ -15,10 +15,7 @@ from pyswarm.storage import FileDirectory, StorageLocked, WrongUnlockKey
 from pyswarm.testing import LocalSwarm
 from swarms import WAIT_S, executor, one_node, until
 
-LOCKED = (
-    "Swarm is encrypted and needs to be unlocked before it can be used. "
-    'Please use "docker swarm unlock" to unlock it.'
-)
+LOCKED = "Swarm is encrypted and needs to be unlocked before it can be used."
 OTHER_KEY = UnlockKey(b"o" * 32).text
 
 

@@ -115,13 +115,17 @@ REFUSED: dict[str, tuple[type[SwarmError], str, Verb]] = {
     "bad secret name": (InvalidArgument, "invalid name", lambda c: c.secrets.create("-", b"x")),
     "taken config": (AlreadyExists, "config c already", lambda c: c.configs.create("c", b"x")),
     "unknown role": (InvalidArgument, "unknown role boss", lambda c: c.join_token("boss")),
-    "unknown setting": (InvalidArgument, "no setting 'speed'", lambda c: c.update(speed=9)),
+    "unknown setting": (InvalidArgument, "argument 'speed'", lambda c: c.update(speed=9)),
     "negative heartbeat": (
         InvalidArgument,
         "cannot be a negative duration",
         lambda c: c.update(heartbeat_period=-1.0),
     ),
-    "unknown filter": (InvalidArgument, "invalid filter", lambda c: c.services.list(colour="red")),
+    "unknown filter": (
+        InvalidArgument,
+        "argument 'colour'",
+        lambda c: c.services.list(colour="red"),
+    ),
     "last manager demoted": (FailedPrecondition, "last manager", lambda c: c.node.demote()),
     "a manager that is removed": (
         FailedPrecondition,

@@ -48,8 +48,7 @@ def test_a_locked_ring(tmp_path) -> None:
         load(tmp_path)
     assert isinstance(caught.value, Locked)
     assert str(caught.value) == (
-        "Swarm is encrypted and needs to be unlocked before it can be used. "
-        'Please use "docker swarm unlock" to unlock it.'
+        "Swarm is encrypted and needs to be unlocked before it can be used."
     )
     with pytest.raises(WrongUnlockKey, match="invalid key provided"):
         load(tmp_path, TWO)
