@@ -21,6 +21,8 @@ from pyswarm.model import Node, Service, Task
 from pyswarm.node.whatif import Hypothesis, WhatIf
 from pyswarm.sdk.events import After, Event, EventKind
 from pyswarm.sdk.status import Status
+from pyswarm.store import Change
+from pyswarm.store.sizes import retained_size
 from pyswarm.web.overview import KINDS, Overview
 
 
@@ -55,6 +57,7 @@ WAITING_MAX = 100
 """How many messages a slow viewer may lag behind: 10 s of changes. Beyond, it is disconnected, and
 the browser connects again."""
 PAST_MAX = 2_000  # events kept for the details of a task or service
+PAST_BYTES_MAX = 16 * 1024 * 1024  # of the replaced and removed objects in these events
 
 
 def message(kind: str, content: Any) -> bytes:
@@ -75,7 +78,9 @@ class Feed:
         self._status: dict[str, Any] = {}
         self._problem = ""
         self._is_known = False
-        self.past: deque[Event] = deque(maxlen=PAST_MAX)  # the latest events, oldest first
+        self.past: deque[Event] = deque()  # the latest events, oldest first
+        self._past_sizes: deque[int] = deque()
+        self._past_bytes = 0
 
     # -- viewers
 
@@ -165,7 +170,7 @@ class Feed:
             self._overview = Overview(one.value for one in handles)
             self._status = await _status(cluster)
             self._is_known, self._problem = True, ""
-            self.past.clear()
+            self._trim_past(0)
             self._send(self._everything())
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._flush_often)
@@ -174,8 +179,17 @@ class Feed:
                     self._take(event, is_new=event.version > version)
                 nursery.cancel_scope.cancel()
 
+    def _trim_past(self, count_max: int) -> None:
+        while len(self.past) > count_max or self._past_bytes > PAST_BYTES_MAX:
+            self.past.popleft()
+            self._past_bytes -= self._past_sizes.popleft()
+
     def _take(self, event: Event, *, is_new: bool) -> None:
+        size = retained_size([Change(event.kind, event.old, event.new, event.because)])
         self.past.append(event)
+        self._past_sizes.append(size)
+        self._past_bytes += size
+        self._trim_past(PAST_MAX)
         if not is_new:
             return  # the list includes it already
         if isinstance(event.new, Node | Service | Task):

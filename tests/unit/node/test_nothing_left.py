@@ -5,11 +5,14 @@ from __future__ import annotations
 import gc
 import types
 
+from pyswarm.docker.api import rendering
+from pyswarm.machine import Reason
 from pyswarm.model import (
     IPAMConfig,
     IPAMOptions,
     NetworkSpec,
     Sealed,
+    Secret,
     SecretReference,
     SecretSpec,
     Task,
@@ -30,7 +33,9 @@ from pyswarm.model.requests import (
 )
 from pyswarm.node import snapshots
 from pyswarm.scheduler import Scheduler, scheduler
+from pyswarm.sdk.events import Event
 from pyswarm.store import watch
+from pyswarm.web import feed
 from unit.node.bench import Bench
 
 PAYLOAD = Sealed(1, b"", bytes(100_000), 100_000, b"")
@@ -154,3 +159,19 @@ def test_history_and_log_keep_a_bounded_number_of_bytes(monkeypatch):
     for manager in bench.managers():
         held = sum(len(obj) for obj, _ in reachable(manager.node) if isinstance(obj, bytes))
         assert held < 1_700_000
+
+
+def test_the_engine_api_and_the_dashboard_keep_a_bounded_number_of_bytes(monkeypatch):
+    monkeypatch.setattr(rendering, "RENDERED_BYTES_MAX", 500_000)
+    monkeypatch.setattr(feed, "PAST_BYTES_MAX", 500_000)
+    rendered, dashboard = rendering.Rendered(), feed.Feed(lambda: None)
+    for number in range(40):
+        payload = replace(PAYLOAD, ciphertext=bytes([number]) * 100_000)
+        secret = Secret(f"s{number}", SecretSpec("gone"), payload)
+        rendered.of(secret, lambda one: one.id)
+        removal = Event(
+            number, 0.0, "secret", "remove", secret.id, "gone", Reason("x"), secret, None
+        )
+        dashboard._take(removal, is_new=False)
+    for cache in (rendered, dashboard):
+        assert 0 < sum(len(obj) for obj, _ in reachable(cache) if isinstance(obj, bytes)) < 600_000
