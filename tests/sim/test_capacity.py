@@ -13,7 +13,7 @@ def test_capacity(seed: int) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [7, 8, 15, 18, 26, 63])
+@pytest.mark.parametrize("seed", [7, 8, 15, 18, 26, 63, 102])
 def test_histories_that_once_went_wrong(seed: int) -> None:
     """Updates waited for slots without a place, start-first ones piled up pending tasks, and a
     pending successor outlived the drain that it was created for."""

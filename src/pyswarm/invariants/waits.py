@@ -25,6 +25,8 @@ def check_waits(view: Reader) -> Iterator[Violation]:
     in which it has stopped a task.
     """
     for service in view.services():
+        if service.job_status is not None:
+            continue  # a schedule may have started another run
         watcher = Watcher(service)
         if watcher.look(view) is None:
             yield Violation("silent wait", f"{service.spec.name} is at {watcher.progress}")

@@ -336,6 +336,7 @@ def _stop_outdated(tx: Transaction, service: Service, keys: dict[Key, None]) -> 
             and not outdated(task, tx)
         ]
         if not running:
+            _stop_superseded(tx, tasks, outdated)
             continue
         newest = max(running, key=lambda task: task.created_at)
         # A task that waited for a node when the update began may have found one that fits since.
@@ -348,6 +349,18 @@ def _stop_outdated(tx: Transaction, service: Service, keys: dict[Key, None]) -> 
             if is_replaced:
                 reason = because("update-old-task", newest.id)
                 tx.update(with_desired(task, TaskState.SHUTDOWN), reason)
+
+
+def _stop_superseded(tx: Transaction, tasks: list[Task], outdated: Outdated) -> None:
+    """Finish a start-first replacement whose update was superseded before its new task ran.
+
+    The present update may not reach the slot for long, and may need the old task's room.
+    """
+    for new in tasks:
+        if new.origin is TaskOrigin.UPDATED and new.state is TaskState.RUNNING:
+            older = [task for task in tasks if task.created_at < new.created_at]
+            current = filter(None, (tx.task(task.id) for task in older if outdated(task, tx)))
+            _stop(tx, list(current), new)
 
 
 def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: Rng) -> None:
