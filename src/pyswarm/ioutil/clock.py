@@ -26,7 +26,10 @@ LAG_TIMES = 3
 heartbeats would end it anyway. One late wake may only mean that the computer slept."""
 
 
-BUSY = "something keeps the node's loop busy: move it away, or use own_thread=True"
+BUSY = (
+    "other work is delaying the node: move it to another process, or, if the node shares your "
+    "trio loop, use own_thread=True"
+)
 
 
 @attrs.define
