@@ -16,7 +16,7 @@ from importlib import import_module
 from pathlib import Path
 
 import pyswarm
-from pyswarm.sdk.operations import ApiObject
+from pyswarm.ioutil.operations import ApiObject
 
 SOURCE = Path(pyswarm.__file__).parent
 STUB = SOURCE / "blocking.pyi"
@@ -38,7 +38,7 @@ Shadow = SyncProxy
 shadowed = to_blocking
 """
 COUNTERPARTS = {
-    ("pyswarm.sdk.operations", "ApiObject"): "SyncProxy",
+    ("pyswarm.ioutil.operations", "ApiObject"): "SyncProxy",
     ("pyswarm.sdk.streams", "Stream"): "Stream",
     ("collections.abc", "AsyncIterator"): "Stream",
     ("pyswarm.ioutil.startable", "Startable"): "Startable",
@@ -125,7 +125,7 @@ def symbol_of(module: str, node: ast.expr) -> Symbol | None:
 
 def api_classes() -> dict[Symbol, ast.ClassDef]:
     """Return the API classes, with base classes before their subclasses."""
-    modules = ["pyswarm.cluster", "pyswarm.daemon.rpc_methods"]
+    modules = ["pyswarm.cluster", "pyswarm.daemon_client", "pyswarm.daemon.rpc_methods"]
     modules += [f"pyswarm.sdk.{file.stem}" for file in sorted(SOURCE.glob("sdk/[a-z]*.py"))]
     found = [
         (len(cls.__mro__), (module, name), node)

@@ -13,12 +13,8 @@ from typing import TYPE_CHECKING
 from pyswarm import moved
 
 if TYPE_CHECKING:
-    from pyswarm.cluster import (
-        Cluster as Cluster,
-        Daemon as Daemon,
-        by_cpu as by_cpu,
-        run_in_asyncio as run_in_asyncio,
-    )
+    from pyswarm.cluster import Cluster as Cluster, run_in_asyncio as run_in_asyncio
+    from pyswarm.daemon_client import Daemon as Daemon
     from pyswarm.docker.api.host_operations import (
         HostState as HostState,
         HostStatus as HostStatus,
@@ -180,7 +176,7 @@ if TYPE_CHECKING:
     from pyswarm.sdk.raft_status import Follower as Follower, LogStatus as LogStatus
     from pyswarm.sdk.rebalancing import Rebalanced as Rebalanced
     from pyswarm.sdk.resolution import Resolved as Resolved
-    from pyswarm.sdk.scaling import Autoscaler as Autoscaler
+    from pyswarm.sdk.scaling import Autoscaler as Autoscaler, by_cpu as by_cpu
     from pyswarm.sdk.services import ServiceHandle as ServiceHandle, Services as Services
     from pyswarm.sdk.sources import PayloadReader as PayloadReader
     from pyswarm.sdk.stacks import (
@@ -196,7 +192,8 @@ if TYPE_CHECKING:
     from pyswarm.testing import LocalSwarm as LocalSwarm
 
 _NAMES_BY_MODULE = {
-    "pyswarm.cluster": "Cluster Daemon by_cpu run_in_asyncio",
+    "pyswarm.cluster": "Cluster run_in_asyncio",
+    "pyswarm.daemon_client": "Daemon",
     "pyswarm.docker.api.host_operations": "HostState HostStatus RemoteManager",
     "pyswarm.docker.registry.client": "RegistryClient",
     "pyswarm.docker.registry.resolver": "ImageResolver ResolvedImage",
@@ -253,7 +250,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.sdk.raft_status": "Follower LogStatus",
     "pyswarm.sdk.rebalancing": "Rebalanced",
     "pyswarm.sdk.resolution": "Resolved",
-    "pyswarm.sdk.scaling": "Autoscaler",
+    "pyswarm.sdk.scaling": "Autoscaler by_cpu",
     "pyswarm.sdk.services": "ServiceHandle Services",
     "pyswarm.sdk.sources": "PayloadReader",
     "pyswarm.sdk.stacks": "StackHandle StackOutcome Stacks",

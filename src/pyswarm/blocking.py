@@ -8,9 +8,9 @@ threads may use one object. Ctrl-C cancels the call that is waiting.
 
 from __future__ import annotations
 
-from pyswarm import cluster, sdk
+from pyswarm import cluster, daemon_client, sdk
 from pyswarm.ioutil.loops import LoopThread
-from pyswarm.sdk.operations import ApiObject
+from pyswarm.ioutil.operations import ApiObject
 from pyswarm.sdk.sync import (
     Block as Block,
     Startable as Startable,
@@ -22,7 +22,7 @@ from pyswarm.sdk.sync import (
 )
 
 Cluster = blocking_class(cluster.Cluster)
-Daemon = blocking_class(cluster.Daemon)
+Daemon = blocking_class(daemon_client.Daemon)
 
 # The names that earlier releases gave to the machinery.
 Part, Portal, Shadow, shadowed = Startable, LoopThread, SyncProxy, to_blocking

@@ -17,45 +17,24 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapp
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, overload
 
-from pyswarm import sdk
-from pyswarm.daemon import HostVerbs, remote
-from pyswarm.docker import swarm as docker
-from pyswarm.exports import exported_by
+from pyswarm.exports import LazyModule, exported_by
+from pyswarm.ioutil.operations import ApiObject, reads, streams, writes
 from pyswarm.ioutil.startable import Closeable, Startable
 from pyswarm.keywords import checks_keywords
-from pyswarm.model import Availability, Role, Service, Swarm, Task
-from pyswarm.runtime.node_options import JoinOptions, NodeOptions
-from pyswarm.scheduler import Explanation, Filter, Strategy
-from pyswarm.sdk import (
-    AddService as AddService,
-    Blocked as Blocked,
-    ChangeService as ChangeService,
-    Converged as Converged,
-    Drain as Drain,
-    Event as Event,
-    Failed as Failed,
-    Lose as Lose,
-    Rebalance as Rebalance,
-    Remove as Remove,
-    Scale as Scale,
-    Status as Status,
-    WhatIf as WhatIf,
-    authority,
-    resolution,
-    scaling,
-)
-from pyswarm.sdk.events import EventKind
-from pyswarm.sdk.operations import ApiObject, reads, streams, writes
-from pyswarm.sdk.options import SwarmSettings
-from pyswarm.sdk.rebalancing import Rebalanced, rebalanced
-from pyswarm.sdk.scaling import Load as Load, by_cpu as by_cpu
-from pyswarm.sdk.startup import running
+from pyswarm.moved import released_names
 
 if TYPE_CHECKING:
     from prometheus_client.registry import Collector
 
+    from pyswarm import model, scheduler, sdk
     from pyswarm.invariants.state import Violation
     from pyswarm.web import Page
+else:
+    # The node's code is loaded with the first Cluster, not when a program imports the class.
+    model = LazyModule("pyswarm.model")
+    scheduler = LazyModule("pyswarm.scheduler")
+    sdk = LazyModule("pyswarm.sdk")
+    __getattr__ = released_names(__name__)
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -94,7 +73,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         advertise_addr: str | None = None,
         listen_addr: str | None = None,
         data_path_addr: str | None = None,
-        availability: Availability | str = "active",
+        availability: model.Availability | str = "active",
         default_addr_pools: Sequence[str] = ("10.0.0.0/8",),
         subnet_size: int = 24,
         autolock: bool = False,
@@ -104,10 +83,10 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         tune_gc: bool = False,
         observer: sdk.Observer | None = None,
         raft: sdk.RaftConfig | None = None,
-        strategy: Strategy | str | None = None,
-        filters: Sequence[Filter] | None = None,
-        root_cert: authority.Pem | None = None,
-        root_key: authority.Pem | None = None,
+        strategy: scheduler.Strategy | str | None = None,
+        filters: Sequence[scheduler.Filter] | None = None,
+        root_cert: sdk.authority.Pem | None = None,
+        root_key: sdk.authority.Pem | None = None,
     ) -> Startable[Cluster]:
         """Found a swarm; this node is its first manager, and leads when the block begins.
 
@@ -125,14 +104,14 @@ class Cluster(ApiObject, Closeable, target="cluster"):
             default_addr_pools=default_addr_pools,
             subnet_size=subnet_size,
             autolock=autolock,
-            root_ca=authority.given_root(root_cert, root_key, settings.network),
+            root_ca=sdk.authority.given_root(root_cert, root_key, settings.network),
         )
         return cls._enter(settings, sdk.init_swarm(settings, swarm), sdk.until_ready)
 
     @classmethod
     @checks_keywords
     def join(
-        cls, remote_addrs: str | Sequence[str], token: str, **options: Unpack[JoinOptions]
+        cls, remote_addrs: str | Sequence[str], token: str, **options: Unpack[sdk.JoinOptions]
     ) -> Startable[Cluster]:
         """Join the swarm whose managers listen at ``remote_addrs``; the token decides the role.
 
@@ -152,7 +131,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         *,
         unlock_key: str | None = None,
         force_new_cluster: bool = False,
-        **options: Unpack[NodeOptions],
+        **options: Unpack[sdk.NodeOptions],
     ) -> Startable[Cluster]:
         """Restart the node whose state is in ``state_dir``; options as in :meth:`join`.
 
@@ -178,7 +157,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         subnet_size: int = 24,
         autolock: bool = False,
         unlock_key: str | None = None,
-        **options: Unpack[NodeOptions],
+        **options: Unpack[sdk.NodeOptions],
     ) -> Startable[Cluster]:
         """Restart the node of the directory, or found a swarm if it holds none."""
         settings = sdk.settings({**options, "state_dir": state_dir})
@@ -220,6 +199,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         write: bool | None,
         certificates: str | os.PathLike[str] | None,
     ) -> AsyncIterator[Cluster]:
+        from pyswarm.daemon import remote
+        from pyswarm.docker import swarm as docker
+
         engine = await docker.engine_at(url, certificates)
         if engine is not None:
             async with docker.docker_swarm(cls, engine, write=bool(write)) as cluster:
@@ -244,7 +226,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     async def _entered(
         cls, settings: sdk.Settings, prepare: sdk.Prepare, wait: sdk.Wait
     ) -> AsyncIterator[Cluster]:
-        async with running(settings, prepare, wait) as member:
+        async with sdk.running(settings, prepare, wait) as member:
             yield cls(member)
 
     # -- this node
@@ -303,17 +285,17 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     # -- the swarm
 
     @reads
-    async def swarm(self) -> Swarm:
+    async def swarm(self) -> model.Swarm:
         """Return the swarm's own object: settings and pools, without keys and tokens."""
         return await sdk.swarm_object(self._member)
 
     @reads
-    async def join_token(self, role: Role | str = "worker") -> str:
+    async def join_token(self, role: model.Role | str = "worker") -> str:
         """Return the token that admits ``"worker"`` or ``"manager"`` nodes. It is a secret."""
         return await sdk.join_token(self._member, role)
 
     @writes
-    async def rotate_join_token(self, role: Role | str = "worker") -> str:
+    async def rotate_join_token(self, role: model.Role | str = "worker") -> str:
         """Replace the token and return the new one; the old one admits no more nodes."""
         return await sdk.rotate_join_token(self._member, role)
 
@@ -333,10 +315,10 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     async def rotate_ca(
         self,
         *,
-        cert: authority.Pem | None = None,
-        key: authority.Pem | None = None,
-        cross_signed: authority.Pem | None = None,
-    ) -> authority.Rotation:
+        cert: sdk.authority.Pem | None = None,
+        key: sdk.authority.Pem | None = None,
+        cross_signed: sdk.authority.Pem | None = None,
+    ) -> sdk.authority.Rotation:
         """Begin to replace the root of the swarm's certificates: by a new one, or by ``cert`` with
         its ``key`` (PEM; without a key the network's ``external_ca`` must sign for it).
 
@@ -345,15 +327,15 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         ``cert`` cancels the rotation. ``cross_signed``, the new root's certificate signed by the
         present one, is needed if the swarm lacks the present one's key. Raises ``InvalidArgument``.
         """
-        return await authority.rotate_ca(self._member, cert, key, cross_signed)
+        return await sdk.authority.rotate_ca(self._member, cert, key, cross_signed)
 
     @reads
-    async def ca_rotation(self) -> authority.RotationProgress:
+    async def ca_rotation(self) -> sdk.authority.RotationProgress:
         """Return the progress of the root's rotation; ``is_done`` is true if there is none."""
-        return await authority.rotation_progress(self._member)
+        return await sdk.authority.rotation_progress(self._member)
 
     @writes
-    async def update(self, **settings: Unpack[SwarmSettings]) -> Swarm:
+    async def update(self, **settings: Unpack[sdk.SwarmSettings]) -> model.Swarm:
         """Change settings of the swarm (see :class:`SwarmSettings`), and return the new object."""
         return await sdk.update(self._member, settings)
 
@@ -370,17 +352,17 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         return await sdk.backup(self._member, path, stale=stale)
 
     @reads
-    async def resolve(self, name: str) -> resolution.Resolved:
+    async def resolve(self, name: str) -> sdk.resolution.Resolved:
         """Return the addresses of a service, alias or task, as DNS gives them on its network.
 
         ``tasks.web`` are the addresses of the tasks of ``web``. A worker knows the networks of its
         own tasks. Raises ``NotFound``. See docs/networks.md.
         """
-        return await resolution.resolve(self._member, name)
+        return await sdk.resolution.resolve(self._member, name)
 
     @streams
     def events(
-        self, after: sdk.After = None, *, kinds: Collection[EventKind] | None = None
+        self, after: sdk.After = None, *, kinds: Collection[sdk.EventKind] | None = None
     ) -> sdk.Stream[sdk.Event]:
         """Return a stream of all changes after ``after`` (None: this call), tasks included.
 
@@ -423,13 +405,13 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     def autoscale(
         self,
         service: str | sdk.ServiceHandle,
-        rule: scaling.Rule | None = None,
+        rule: sdk.scaling.Rule | None = None,
         *,
         min: int = 1,
         max: int,
         cooldown: float | str = 60.0,
         every: float | str = 15.0,
-    ) -> Startable[scaling.Autoscaler]:
+    ) -> Startable[sdk.scaling.Autoscaler]:
         """Scale a service by a rule, for the duration of the block:
         ``async with cluster.autoscale("web", rule, max=10):``.
 
@@ -439,8 +421,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         seconds, and a change is followed by ``cooldown`` seconds without one. Events report each
         change with its reason. If the rule raises, this is logged and the service stays as it is.
         """
-        how = scaling.Scaling(rule, min, max, cooldown, every)
-        block = scaling.autoscaled(self.services, service, how)
+        how = sdk.scaling.Scaling(rule, min, max, cooldown, every)
+        block = sdk.scaling.autoscaled(self.services, service, how)
         return Startable("Autoscaler", block, self._member.loop)
 
     def collector(self) -> Collector:
@@ -482,7 +464,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         max_moves: int | None = None,
         dry_run: bool = False,
         timeout: float | None = None,
-    ) -> Rebalanced:
+    ) -> sdk.Rebalanced:
         """Move running tasks to where they would be placed now, as after a node was added.
 
         It covers the named ``services``, or all replicated ones, and begins with those that need
@@ -491,18 +473,24 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         it, and the result says so. With ``dry_run`` nothing moves. Raises ``DeadlineExceeded``
         after ``timeout`` seconds; the swarm then continues by itself.
         """
-        return await rebalanced(self._member, services, max_moves, dry_run=dry_run, timeout=timeout)
+        return await sdk.rebalanced(
+            self._member, services, max_moves, dry_run=dry_run, timeout=timeout
+        )
 
     @overload
-    async def explain(self, what: sdk.TaskHandle | Task) -> Explanation: ...
+    async def explain(self, what: sdk.TaskHandle | model.Task) -> scheduler.Explanation: ...
     @overload
-    async def explain(self, what: sdk.ServiceHandle | Service) -> tuple[Explanation, ...]: ...
+    async def explain(
+        self, what: sdk.ServiceHandle | model.Service
+    ) -> tuple[scheduler.Explanation, ...]: ...
     @overload
-    async def explain(self, what: str) -> Explanation | tuple[Explanation, ...]: ...
+    async def explain(
+        self, what: str
+    ) -> scheduler.Explanation | tuple[scheduler.Explanation, ...]: ...
     @reads
     async def explain(
-        self, what: sdk.TaskHandle | Task | sdk.ServiceHandle | Service | str
-    ) -> Explanation | tuple[Explanation, ...]:
+        self, what: sdk.TaskHandle | model.Task | sdk.ServiceHandle | model.Service | str
+    ) -> scheduler.Explanation | tuple[scheduler.Explanation, ...]:
         """Explain why a task (a handle, a ``Task``, an id) is on its node or has none. For a
         service (also by name), return one :class:`Explanation` for each task it wants."""
         return await sdk.explain(self._member, what)
@@ -514,31 +502,6 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
     def __repr__(self) -> str:
         return f"<Cluster node={self.node_id} addr={self.addr}>"
-
-
-@exported_by("pyswarm")
-class Daemon(HostVerbs, Closeable):
-    """A daemon, in a swarm or not: ``async with Daemon.connect("unix:///…/control.sock")``.
-
-    ``cluster`` is the handle on its swarm, as :meth:`Cluster.connect` returns it. While the daemon
-    is not a manager, its methods raise an error that says why.
-    """
-
-    cluster: Cluster
-
-    @classmethod
-    @checks_keywords
-    def connect(cls, url: str | os.PathLike[str]) -> Startable[Daemon]:
-        """Connect to the daemon at the control socket ``unix:///path``. Raises ``Unavailable``."""
-        return Startable("Daemon", cls._connected(url))
-
-    @classmethod
-    @asynccontextmanager
-    async def _connected(cls, url: str | os.PathLike[str]) -> AsyncIterator[Daemon]:
-        async with remote.open_connection(url) as connection:
-            daemon = cls.__new__(cls)  # the constructor is for the daemon's own process
-            daemon._member, daemon.cluster = connection, Cluster(connection.as_member())
-            yield daemon
 
 
 async def run_in_asyncio(main: Callable[[*Ts], Awaitable[T]], *args: *Ts) -> T:

@@ -70,3 +70,19 @@ def on_first_use(package: str, names_by_module: Mapping[str, str]) -> Callable[[
         return getattr(import_module(modules[name]), name)
 
     return lookup
+
+
+class LazyModule:
+    """Stands in for a module, and imports it when one of its attributes is first read.
+
+    Unlike an import inside a function, this also serves annotations, so ``typing.get_type_hints``
+    keeps working. Unlike ``importlib.util.LazyLoader`` before Python 3.12, it is thread-safe.
+    """
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __getattr__(self, name: str) -> object:
+        if name.startswith("_"):  # tools that inspect a module's globals look for such names
+            raise AttributeError(name)
+        return getattr(import_module(self._name), name)

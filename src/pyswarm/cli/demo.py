@@ -17,10 +17,11 @@ from typing import Any
 import trio
 
 from pyswarm.cli.screen import Screen
-from pyswarm.cluster import Blocked, Cluster, Drain
+from pyswarm.cluster import Cluster
 from pyswarm.ioutil.process_table import is_alive
 from pyswarm.model import Task, TaskState
 from pyswarm.node.calls import HandOver
+from pyswarm.sdk import Blocked, Drain
 from pyswarm.sdk.nodes import NodeHandle
 from pyswarm.sdk.services import ServiceHandle
 from pyswarm.sdk.tasks import TaskHandle

@@ -33,10 +33,10 @@ from pyswarm.daemon.wire import Wire, peer_format
 from pyswarm.errors import Internal, InvalidArgument, ResourceExhausted, SwarmError, encode_error
 from pyswarm.ioutil.errorgroups import leaves
 from pyswarm.ioutil.observe import log_event
+from pyswarm.ioutil.operations import TARGETS, has_state, remote_methods
 from pyswarm.model import Node
 from pyswarm.model.formats import FORMAT
 from pyswarm.sdk.handles import Handle
-from pyswarm.sdk.operations import TARGETS, has_state, remote_methods
 
 CONNECTIONS_MAX = 32  # further ones wait until one ends; the clients are people and scripts
 CALLS_MAX = 1024  # calls and streams on one connection; a web application has one per viewer

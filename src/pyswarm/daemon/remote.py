@@ -1,7 +1,7 @@
 """The client side of the control socket.
 
 A :class:`Connection` takes the place of the node behind ``Cluster``, its collections and handles.
-Their declared methods (:mod:`pyswarm.sdk.operations`) pass each call to it, and the daemon runs the
+Their declared methods (:mod:`pyswarm.ioutil.operations`) pass each call to it, and the daemon runs the
 same method there. No method is written twice, so local and remote objects behave alike.
 """
 
@@ -33,13 +33,13 @@ from pyswarm.errors import InvalidArgument, PermissionDenied, Unavailable, decod
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.loops import trio_loop
+from pyswarm.ioutil.operations import TARGETS, ApiObject, Operation, has_state
 from pyswarm.model import Node
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.limits import invalid_string
 from pyswarm.model.strings import trimmed
 from pyswarm.sdk.handles import Handle, Handles
 from pyswarm.sdk.member import MAY_WRITE, READ_ONLY
-from pyswarm.sdk.operations import TARGETS, ApiObject, Operation, has_state
 from pyswarm.sdk.streams import Stream
 from pyswarm.storage.files import checked_path
 

@@ -11,8 +11,8 @@ from pyswarm.docker.api.host_operations import HostStatus, InitSwarm, JoinSwarm
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil.addresses import DEFAULT_LISTEN
 from pyswarm.ioutil.loops import trio_loop
+from pyswarm.ioutil.operations import ApiObject, InProcess, reads, writes
 from pyswarm.model import Availability, SwarmSpec
-from pyswarm.sdk.operations import ApiObject, InProcess, reads, writes
 
 
 class HostVerbs(ApiObject, target="daemon"):

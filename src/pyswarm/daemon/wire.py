@@ -23,6 +23,7 @@ import msgpack
 
 from pyswarm.document import Place
 from pyswarm.errors import InvalidArgument
+from pyswarm.ioutil.operations import has_state
 from pyswarm.model import wire as model_wire
 from pyswarm.model.formats import FORMAT, within
 from pyswarm.model.labels import FrozenDict
@@ -30,7 +31,6 @@ from pyswarm.scheduler import Plan
 from pyswarm.scheduler.explain import Explanation, Explanations
 from pyswarm.scheduler.scheduler import Scheduler
 from pyswarm.sdk.events import blanked
-from pyswarm.sdk.operations import has_state
 from pyswarm.store import Change
 
 DEPTH_MAX = 32  # levels of nested values; a spec has about ten

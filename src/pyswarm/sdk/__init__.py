@@ -39,7 +39,9 @@ from pyswarm.runtime.bootstrap import (
     settings as settings,
 )
 from pyswarm.runtime.network import Network as Network
+from pyswarm.runtime.node_options import JoinOptions as JoinOptions, NodeOptions as NodeOptions
 from pyswarm.runtime.recovery import resuming as resuming
+from pyswarm.sdk import authority as authority, resolution as resolution, scaling as scaling
 from pyswarm.sdk.autolock import rotate_unlock_key as rotate_unlock_key, unlock_key as unlock_key
 from pyswarm.sdk.backup import Backup as Backup, backup as backup
 from pyswarm.sdk.convergence import (
@@ -53,6 +55,7 @@ from pyswarm.sdk.departure import leave as leave
 from pyswarm.sdk.events import (
     After as After,
     Event as Event,
+    EventKind as EventKind,
     Position as Position,
     events as events,
 )
@@ -60,18 +63,21 @@ from pyswarm.sdk.logs import TaskLine as TaskLine
 from pyswarm.sdk.member import Member as Member
 from pyswarm.sdk.networks import NetworkHandle as NetworkHandle, Networks as Networks
 from pyswarm.sdk.nodes import NodeHandle as NodeHandle, Nodes as Nodes
+from pyswarm.sdk.options import SwarmSettings as SwarmSettings
 from pyswarm.sdk.payloads import (
     ConfigHandle as ConfigHandle,
     Configs as Configs,
     SecretHandle as SecretHandle,
     Secrets as Secrets,
 )
+from pyswarm.sdk.rebalancing import Rebalanced as Rebalanced, rebalanced as rebalanced
 from pyswarm.sdk.services import ServiceHandle as ServiceHandle, Services as Services
 from pyswarm.sdk.stacks import Stacks as Stacks
 from pyswarm.sdk.startup import (
     Wait as Wait,
     at_once as at_once,
     entered as entered,
+    running as running,
     until_joined as until_joined,
     until_ready as until_ready,
 )

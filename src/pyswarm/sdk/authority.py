@@ -17,6 +17,7 @@ from pyswarm.ca.rotation import check_desired_root
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock
+from pyswarm.ioutil.operations import ApiObject, reads
 from pyswarm.model import Swarm
 from pyswarm.model.requests import UpdateSwarm
 from pyswarm.model.serializable import Serializable
@@ -25,7 +26,6 @@ from pyswarm.runtime.tls import ExternalCA, TlsEndpoint, TlsNetwork
 from pyswarm.runtime.tls.external import probe
 from pyswarm.sdk.autolock import change_swarm
 from pyswarm.sdk.member import Member
-from pyswarm.sdk.operations import ApiObject, reads
 from pyswarm.store import Store
 
 Pem = bytes | str  # PEM text

@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, Unpack
 
 from pyswarm.errors import OutOfSequence, SwarmError
 from pyswarm.exports import exported_by
+from pyswarm.ioutil.operations import ApiObject, reads
 from pyswarm.model import StoreObject
 from pyswarm.model.serializable import Json
 from pyswarm.node.stacks import DeployedStack
 from pyswarm.notebook import table
 from pyswarm.sdk.member import Member, with_timeout
-from pyswarm.sdk.operations import ApiObject, reads
 from pyswarm.sdk.options import ListFilters
 
 T = TypeVar("T", bound=StoreObject | DeployedStack)

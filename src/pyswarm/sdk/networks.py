@@ -10,11 +10,11 @@ import attrs
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.exports import exported_by
+from pyswarm.ioutil.operations import reads, writes
 from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec
 from pyswarm.model.requests import CreateNetwork, RemoveNetwork
 from pyswarm.model.strings import trimmed
 from pyswarm.sdk.handles import Collection, Handle
-from pyswarm.sdk.operations import reads, writes
 from pyswarm.sdk.options import NetworkFilters, NetworkOptions
 
 

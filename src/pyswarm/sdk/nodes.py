@@ -10,6 +10,7 @@ import attrs
 
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.exports import exported_by
+from pyswarm.ioutil.operations import reads, writes
 from pyswarm.model import (
     Availability,
     Certificate,
@@ -31,7 +32,6 @@ from pyswarm.orchestrator.task import is_unplaced, is_wanted, may_hold_node, wai
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.sdk.handles import Collection, Handle
-from pyswarm.sdk.operations import reads, writes
 from pyswarm.sdk.options import NodeChanges, NodeFilters, TaskFilters
 from pyswarm.sdk.tasks import TaskHandle, Tasks
 from pyswarm.store import Reader

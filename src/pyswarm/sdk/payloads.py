@@ -11,6 +11,7 @@ from typing import Any, ClassVar
 
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.exports import exported_by
+from pyswarm.ioutil.operations import reads, writes
 from pyswarm.model import Config, ConfigSpec, Driver, Sealed, Secret, SecretSpec
 from pyswarm.model.requests import (
     CreateConfig,
@@ -23,7 +24,6 @@ from pyswarm.model.requests import (
 from pyswarm.model.strings import trimmed
 from pyswarm.runtime.secret_drivers import DriverFunction
 from pyswarm.sdk.handles import Collection, H, Handle
-from pyswarm.sdk.operations import reads, writes
 from pyswarm.sdk.rotation import rotate
 from pyswarm.sdk.sources import Source, read_payload
 from pyswarm.secretstore import check_name, check_payload_size

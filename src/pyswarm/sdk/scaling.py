@@ -19,6 +19,7 @@ from pyswarm.exports import exported_by
 from pyswarm.ioutil.errorgroups import beside
 from pyswarm.ioutil.loops import call_user
 from pyswarm.ioutil.observe import log_event
+from pyswarm.ioutil.operations import ApiObject, local
 from pyswarm.model import Replicated
 from pyswarm.model.parse import parse_duration
 from pyswarm.orchestrator.autoscale import (
@@ -28,7 +29,6 @@ from pyswarm.orchestrator.autoscale import (
     by_cpu as by_cpu,
     load_of,
 )
-from pyswarm.sdk.operations import ApiObject, local
 from pyswarm.sdk.services import ServiceHandle
 
 

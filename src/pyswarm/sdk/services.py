@@ -12,6 +12,7 @@ from pyswarm.docker.registry.resolver import ImageResolver
 from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequence
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock
+from pyswarm.ioutil.operations import reads, streams, writes
 from pyswarm.model import (
     Endpoint,
     JobStatus,
@@ -44,7 +45,6 @@ from pyswarm.sdk.convergence import chained, wait_stable
 from pyswarm.sdk.handles import Collection, Handle, retry_on_conflict
 from pyswarm.sdk.logs import LogOptions, TaskLine, read_logs
 from pyswarm.sdk.member import Member
-from pyswarm.sdk.operations import reads, streams, writes
 from pyswarm.sdk.options import ServiceFilters, TaskFilters
 from pyswarm.sdk.pinning import pin_image
 from pyswarm.sdk.sources import resolve_host_paths, with_host_paths

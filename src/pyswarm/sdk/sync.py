@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
 
 from pyswarm.errors import Cancelled, FailedPrecondition, NotStarted
 from pyswarm.ioutil.loops import STOPPED, TrioLoop, resolve
+from pyswarm.ioutil.operations import ApiObject
 from pyswarm.ioutil.startable import Closeable, HostedBlock
 from pyswarm.sdk import streams
-from pyswarm.sdk.operations import ApiObject
 
 T = TypeVar("T")
 

@@ -8,6 +8,7 @@ from typing import Unpack
 
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock
+from pyswarm.ioutil.operations import reads, streams, writes
 from pyswarm.model import (
     Endpoint,
     GenericResource,
@@ -26,7 +27,6 @@ from pyswarm.orchestrator.event_messages import hindrance
 from pyswarm.scheduler.explain import Explanation
 from pyswarm.sdk.handles import Collection, Handle
 from pyswarm.sdk.logs import LogOptions, TaskLine, read_logs
-from pyswarm.sdk.operations import reads, streams, writes
 from pyswarm.sdk.options import TaskFilters
 from pyswarm.sdk.streams import Stream
 from pyswarm.store import Store

@@ -23,13 +23,13 @@ from pyswarm.executors import CallableExecutor
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.loops import TrioLoop, trio_loop
+from pyswarm.ioutil.operations import ApiObject, InProcess, local
 from pyswarm.ioutil.startable import Closeable, Startable
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.keywords import check_keywords, checks_keywords
 from pyswarm.runtime import MemoryNetwork
 from pyswarm.runtime.network import Transport
 from pyswarm.runtime.node_options import SharedOptions
-from pyswarm.sdk.operations import ApiObject, InProcess, local
 from pyswarm.storage import MemoryDirectory
 
 MakeExecutor = Callable[[str], Executor]  # makes the executor of the node with this name

@@ -9,8 +9,7 @@ import docker
 import pytest
 import trio
 
-from pyswarm import Cluster, Daemon
-from pyswarm.cluster import AddService
+from pyswarm import AddService, Cluster, Daemon
 from pyswarm.daemon import HostConfig, control, frames, open_host
 from pyswarm.docker.server.server import serve
 from pyswarm.errors import InvalidArgument

@@ -13,8 +13,7 @@ import pytest
 import trio
 import trio.lowlevel
 
-from pyswarm import ChangeService, blocking, by_cpu
-from pyswarm.cluster import Load
+from pyswarm import ChangeService, Load, blocking, by_cpu
 from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.executors import CallableExecutor, ProcessExecutor
 from pyswarm.ioutil.clock import SystemClock

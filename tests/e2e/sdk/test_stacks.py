@@ -13,9 +13,8 @@ import attrs
 import pytest
 import trio
 
-from pyswarm import CallableExecutor, Cluster, Daemon, blocking
+from pyswarm import CallableExecutor, Cluster, Converged, Daemon, Failed, blocking
 from pyswarm.agent import TaskContext
-from pyswarm.cluster import Converged, Failed
 from pyswarm.compose import External, Stack
 from pyswarm.compose.stack import NAMESPACE
 from pyswarm.daemon import HostConfig, control, open_host

@@ -16,9 +16,8 @@ import trio
 from click.testing import CliRunner
 
 from first_mistakes import check_first_mistakes
-from pyswarm import Cluster, Daemon, blocking, sdk
+from pyswarm import AddService, Cluster, Converged, Daemon, Drain, Scale, blocking, sdk
 from pyswarm.cli.commands import pyswarm
-from pyswarm.cluster import AddService, Converged, Drain, Scale
 from pyswarm.daemon import Host, HostConfig, control, open_host
 from pyswarm.daemon.frames import (
     ANSWER_BYTES_MAX,
@@ -43,10 +42,10 @@ from pyswarm.errors import (
     decode_error,
     encode_error,
 )
+from pyswarm.ioutil.operations import TARGETS
 from pyswarm.model import NodeState, ServiceSpec, objects, specs
 from pyswarm.runtime import MemoryNetwork, TlsNetwork
 from pyswarm.runtime.backup import Backup
-from pyswarm.sdk.operations import TARGETS
 from swarms import WAIT_S, executor, until
 
 

@@ -13,9 +13,9 @@ import trio
 
 import pyswarm
 from pyswarm import ContainerSpec, LocalSwarm, ServiceSpec, TaskSpec
+from pyswarm.ioutil.operations import TARGETS
 from pyswarm.model import KINDS, from_dict
 from pyswarm.sdk.events import EVENT_KINDS
-from pyswarm.sdk.operations import TARGETS
 
 
 @pytest.mark.parametrize("kind", ["service", "task", "node", "network", "secret", "config"])

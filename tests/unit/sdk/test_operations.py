@@ -13,7 +13,7 @@ from pyswarm import Cluster, Daemon, LocalSwarm, Status, sdk
 from pyswarm.daemon.wire_classes import MODEL, NAMES
 from pyswarm.docker.swarm.methods import DockerVerbs
 from pyswarm.document import Place
-from pyswarm.sdk.operations import TARGETS, ApiObject, operation_of, remote_methods
+from pyswarm.ioutil.operations import TARGETS, ApiObject, operation_of, remote_methods
 from pyswarm.store import Change
 
 LIFECYCLE = {"start", "aclose"}
@@ -39,7 +39,7 @@ def test_every_async_method_and_stream_is_declared() -> None:
         or "Stream[" in method.__annotations__.get("return", "")
         if operation_of(method) is None
     ]
-    assert not undeclared, "add @reads, @writes, @streams or @local from pyswarm.sdk.operations"
+    assert not undeclared, "add @reads, @writes, @streams or @local from pyswarm.ioutil.operations"
 
 
 def test_a_class_with_remote_methods_has_a_name_on_the_socket() -> None:

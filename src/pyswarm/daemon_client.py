@@ -1,0 +1,38 @@
+"""The client of a daemon's control socket, for what ``Cluster`` cannot do: init, join and leave."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from pyswarm.cluster import Cluster
+from pyswarm.daemon import HostVerbs, remote
+from pyswarm.exports import exported_by
+from pyswarm.ioutil.startable import Closeable, Startable
+from pyswarm.keywords import checks_keywords
+
+
+@exported_by("pyswarm")
+class Daemon(HostVerbs, Closeable):
+    """A daemon, in a swarm or not: ``async with Daemon.connect("unix:///…/control.sock")``.
+
+    ``cluster`` is the handle on its swarm, as :meth:`Cluster.connect` returns it. While the daemon
+    is not a manager, its methods raise an error that says why.
+    """
+
+    cluster: Cluster
+
+    @classmethod
+    @checks_keywords
+    def connect(cls, url: str | os.PathLike[str]) -> Startable[Daemon]:
+        """Connect to the daemon at the control socket ``unix:///path``. Raises ``Unavailable``."""
+        return Startable("Daemon", cls._connected(url))
+
+    @classmethod
+    @asynccontextmanager
+    async def _connected(cls, url: str | os.PathLike[str]) -> AsyncIterator[Daemon]:
+        async with remote.open_connection(url) as connection:
+            daemon = cls.__new__(cls)  # the constructor is for the daemon's own process
+            daemon._member, daemon.cluster = connection, Cluster(connection.as_member())
+            yield daemon
