@@ -1,8 +1,8 @@
 """The client side of the control socket.
 
 A :class:`Connection` takes the place of the node behind ``Cluster``, its collections and handles.
-Their declared methods (:mod:`pyswarm.ioutil.operations`) pass each call to it, and the daemon runs the
-same method there. No method is written twice, so local and remote objects behave alike.
+Their declared methods (:mod:`pyswarm.ioutil.operations`) pass each call to it, and the daemon runs
+the same method there. No method is written twice, so local and remote objects behave alike.
 """
 
 from __future__ import annotations

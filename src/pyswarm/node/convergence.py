@@ -130,7 +130,15 @@ class Watcher:
         self._monitored = monitored
         self._rolled_back = ""
         self._newest = seen.spec_version
-        self.progress: Progress = Progress(0, 0)
+        self._progress = Progress(0, 0)
+        self._uncounted: tuple[Reader, Service] | None = None
+
+    @property
+    def progress(self) -> Progress:
+        """The progress as of the last look. It is only counted when somebody asks for it."""
+        if self._uncounted is not None:
+            self._slots(*self._uncounted)
+        return self._progress
 
     def look(self, view: Reader) -> Outcome | None:
         """Return the outcome, or None. Raises ``NotFound`` if the service was removed."""
@@ -150,7 +158,8 @@ class Watcher:
             if service.spec_version < self._newest:  # only a rollback lowers it
                 self._rolled_back = self._rolled_back or f"the update was undone: {status.message}"
         self._newest = max(self._newest, service.spec_version)
-        outcome = self._slots(view, service)
+        self._uncounted = view, service
+        outcome = None if _is_starting_a_task(view, service) else self._slots(view, service)
         if outcome is None and self._monitored and not is_updating(service):
             return keeps_failing(view, service)
         if not isinstance(outcome, Converged):
@@ -170,6 +179,7 @@ class Watcher:
         )
 
     def _slots(self, view: Reader, service: Service) -> Outcome | None:
+        self._uncounted = None
         slots = _by_slot(view.tasks_of_service(service.id))
         if isinstance(service.spec.mode, Replicated):
             keys = [key for key, tasks in slots.items() if updatable(tasks, service)]
@@ -187,8 +197,10 @@ class Watcher:
                 good.append(live[0])
             else:
                 unfinished.append(tasks)
-        self.progress = Progress(count, len(good), _reasons(unfinished))
-        if len(keys) < count or sum(any(map(is_wanted, one)) for one in slots.values()) > count:
+        self._progress = Progress(count, len(good), _reasons(unfinished))
+        if len(keys) < count:
+            return None
+        if len(slots) > count and sum(any(map(is_wanted, one)) for one in slots.values()) > count:
             return None
         if not unfinished:
             return Converged(service, tuple(good))
@@ -213,7 +225,7 @@ class Watcher:
             for in_slot in slots.values()
             if not any(task.state is TaskState.COMPLETE for task in in_slot)
         ]
-        self.progress = Progress(wanted, len(done), _reasons(unfinished))
+        self._progress = Progress(wanted, len(done), _reasons(unfinished))
         if len(done) >= wanted:
             return Converged(service, tuple(done))
         if isinstance(mode, ReplicatedJob) and not mode.max_concurrent:
@@ -336,6 +348,17 @@ def _by_slot(tasks: Iterable[Task]) -> dict[Key, list[Task]]:
     for task in tasks:
         slots.setdefault(slot_key(task), []).append(task)
     return slots
+
+
+def _is_starting_a_task(view: Reader, service: Service) -> bool:
+    """Return whether a replicated service is plainly making progress. This is much cheaper than
+    examining every slot, which a wait would otherwise do after each commit."""
+    if service.after or not isinstance(service.spec.mode, Replicated):
+        return False
+    return any(
+        TaskState.ASSIGNED <= task.state < TaskState.RUNNING and is_wanted(task) and not task.err
+        for task in reversed(view.tasks_of_service(service.id))
+    )
 
 
 def _is_live(task: Task) -> bool:
