@@ -22,6 +22,7 @@ from pyswarm.errors import (
 )
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock
+from pyswarm.ioutil.operations import reads, writes
 from pyswarm.model import Config, Network, Secret, Service
 from pyswarm.model.requests import (
     CreateConfig,
@@ -66,7 +67,6 @@ from pyswarm.sdk.deployment import (
 )
 from pyswarm.sdk.handles import CHANGE_TRIES, Collection, Handle, retry_on_conflict
 from pyswarm.sdk.member import Member
-from pyswarm.sdk.operations import reads, writes
 from pyswarm.sdk.options import ListFilters
 from pyswarm.sdk.services import ServiceHandle
 from pyswarm.sdk.tasks import TaskHandle
