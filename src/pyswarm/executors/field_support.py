@@ -14,7 +14,6 @@ from typing import Any
 
 import attrs
 
-from pyswarm.agent.abilities import DeclaresFields
 from pyswarm.agent.executor import TaskRejected
 from pyswarm.exports import exported_by
 from pyswarm.model.resources import Limits, ResourceRequirements, Resources
@@ -24,7 +23,6 @@ from pyswarm.model.specs import (
     DNSConfig,
     Mount,
     Privileges,
-    ServiceSpec,
     TmpfsOptions,
     VolumeOptions,
 )
@@ -178,17 +176,6 @@ def refuse(
             raise TaskRejected(f"{name} is asked for, and tasks of this node cannot have it")
         if how is Support.AS_ROOT and not confined and _is_asked(container, name):
             raise TaskRejected(f"{name} is asked for: {NEEDS_ROOT}")
-
-
-def ignored_limits(spec: ServiceSpec, executor: object) -> Iterator[str]:
-    """Yield a warning for each resource limit of a service that ``executor`` does not enforce."""
-    table = executor.honours if isinstance(executor, DeclaresFields) else {}
-    for name, limit in attrs.asdict(spec.task.resources.limits).items():
-        if limit and str(table.get(f"resources.limits.{name}")) == str(Support.CARRIED):
-            yield (
-                f"service {spec.name}: resources.limits.{name} is not enforced by this node's "
-                f"{type(executor).__name__}; see docs/executors.md"
-            )
 
 
 def _is_asked(container: ContainerSpec, name: str) -> bool:

@@ -8,6 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+import attrs
+
+from pyswarm.agent.abilities import DeclaresFields
 from pyswarm.model import GlobalJob, NetworkSpec, PublishMode, ReplicatedJob, ServiceSpec
 from pyswarm.scheduler.shape import level_of
 
@@ -33,6 +36,18 @@ def ignored_in_service(spec: ServiceSpec, *, has_mesh: bool) -> Iterator[str]:
         yield f"service {spec.name}: rollback settings are ignored for a job"
     if any(network.driver_options for network in spec.task.networks):
         yield f"service {spec.name}: driver options of its network attachments are ignored"
+
+
+def ignored_limits(spec: ServiceSpec, executor: object) -> Iterator[str]:
+    """Yield a warning for each resource limit of a service that ``executor`` does not enforce."""
+    limits = [name for name, limit in attrs.asdict(spec.task.resources.limits).items() if limit]
+    support = executor.honours if limits and isinstance(executor, DeclaresFields) else {}
+    for name in limits:
+        if str(support.get(f"resources.limits.{name}")) == "carried":
+            yield (
+                f"service {spec.name}: resources.limits.{name} is not enforced by this node's "
+                f"{type(executor).__name__}; see docs/executors.md"
+            )
 
 
 def ignored_in_network(spec: NetworkSpec) -> Iterator[str]:

@@ -16,13 +16,12 @@ import trio
 
 from pyswarm.docker.registry.resolver import ImageResolver
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError, Unavailable
-from pyswarm.executors.field_support import ignored_limits
 from pyswarm.ioutil.fork import check_not_forked
 from pyswarm.ioutil.loops import TrioLoop
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Config, NetworkSpec, Node, Sealed, Secret, ServiceSpec
 from pyswarm.model.strings import trimmed
-from pyswarm.node.ignored import ignored_in_network, ignored_in_service
+from pyswarm.node.ignored import ignored_in_network, ignored_in_service, ignored_limits
 from pyswarm.node.lookup import find, list_objects
 from pyswarm.node.machine import NOT_A_MANAGER
 from pyswarm.runtime.log_broker import LogBroker, LogSource
