@@ -37,7 +37,7 @@ class EntrySize:
         if new is None or (kind == "request" and new.error is None):
             return CHANGE_BYTES
         if kind != "task":
-            return CHANGE_BYTES + _difference(old, new)
+            return CHANGE_BYTES + _difference(old, new, "strict")
         if _is_ordinary(old, new, view):
             return CHANGE_BYTES + len(new.err) + len(new.message)
         self._services[new.service_id] = view.service(new.service_id)
@@ -66,7 +66,10 @@ def _is_ordinary(old: Task | None, new: Task, view: Reader) -> bool:
 
 
 def retained_size(changes: Iterable[Change]) -> int:
-    """Estimate the bytes that only these changes keep in memory: what they replaced or deleted."""
+    """Estimate the bytes that only these changes keep in memory: what they replaced or deleted.
+
+    The changes are already installed, so this must not raise, even for an invalid string.
+    """
     size = 0
     specs: dict[int, None] = {}
     for kind, old, new, _ in changes:
@@ -85,7 +88,7 @@ def retained_size(changes: Iterable[Change]) -> int:
     return size
 
 
-def _difference(base: Any, value: Any) -> int:
+def _difference(base: Any, value: Any, unicode_errors: str = "replace") -> int:
     """Return the encoded size of the fields of ``value`` that ``base`` does not share."""
     data = encode(value) if base is None else differ_of(value.__class__)(base, value)
-    return len(msgpack.packb(data))
+    return len(msgpack.packb(data, unicode_errors=unicode_errors))
