@@ -290,6 +290,12 @@ def test_an_order_by_identity_is_seen() -> None:
 # -- beside the source -----------------------------------------------------------------------------
 
 
+def test_no_message_tells_people_to_install_the_unpublished_distribution() -> None:
+    """Someone else could publish a package under that name."""
+    paths = [*ROOT.glob("src/**/*.py"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/*.py")]
+    report([str(path) for path in paths if "orchestrator[" in path.read_text(encoding="utf-8")])
+
+
 def test_the_readme_gives_the_two_commands() -> None:
     lines = (ROOT / "README.md").read_text(encoding="utf-8").splitlines()
     assert [line.strip() for line in lines if line.strip() in README_COMMANDS] == README_COMMANDS

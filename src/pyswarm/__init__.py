@@ -1,10 +1,11 @@
 """Docker Swarm mode as a Python library.
 
-This module lists the public names and the module of each. Nothing is imported before it is used
-(PEP 562), so ``import pyswarm`` is quick, and a program loads only the parts that it uses. To add a
-name, put it into the table and into the imports that type checkers read. A class that no other
-public package exports also gets ``@exported_by("pyswarm")``.
+Start with :class:`Cluster`. Each name is imported on first use, so ``import pyswarm`` is fast and a
+program loads only the parts that it needs.
 """
+
+# To add a name, put it in the table and in the imports for type checkers. A class that no other
+# public package exports also gets ``@exported_by("pyswarm")``.
 
 from __future__ import annotations
 

@@ -141,5 +141,3 @@ MAY_LOAD = {  # on import, in a fresh process
     for unit in MAY_IMPORT.keys() - PURE - {"__init__", "cli", "docker", "moved", "version"}
 }
 MAY_LOAD |= {unit: MAY_LOAD[unit] | {"h11"} for unit in ("docker.server", "web")}
-
-FRAGMENT_KINDS = {"headline", "breaking", "feature", "bugfix", "deprecated", "doc", "misc"}

@@ -12,10 +12,12 @@ from collections.abc import AsyncGenerator, AsyncIterable, Collection, Mapping, 
 from typing import Protocol, runtime_checkable
 
 from pyswarm.agent.executor import TaskContext
+from pyswarm.exports import exported_by
 from pyswarm.model.engine import Command, Image, Volume
 from pyswarm.model.specs import Healthcheck
 
 
+@exported_by("pyswarm.executors")
 @runtime_checkable
 class HasImages(Protocol):
     """Lists the images that services may use."""
@@ -25,6 +27,7 @@ class HasImages(Protocol):
         ...
 
 
+@exported_by("pyswarm.executors")
 @runtime_checkable
 class DeclaresFields(Protocol):
     """Says how it treats each field of a spec, which the conformance kit then checks."""
@@ -35,6 +38,7 @@ class DeclaresFields(Protocol):
         ...
 
 
+@exported_by("pyswarm.executors")
 @runtime_checkable
 class HasImageChecks(Protocol):
     """Knows the health checks of images."""
@@ -44,6 +48,7 @@ class HasImageChecks(Protocol):
         ...
 
 
+@exported_by("pyswarm.executors")
 @runtime_checkable
 class HasVolumes(Protocol):
     """Manages volumes, for ``docker volume``."""
@@ -66,6 +71,7 @@ class HasVolumes(Protocol):
         ...
 
 
+@exported_by("pyswarm.executors")
 @runtime_checkable
 class TakesSignals(Protocol):
     """Sends signals to tasks, for ``docker kill``."""
@@ -75,6 +81,7 @@ class TakesSignals(Protocol):
         ...
 
 
+@exported_by("pyswarm.executors")
 @runtime_checkable
 class ListsProcesses(Protocol):
     """Lists the processes of tasks, for ``docker top``."""
@@ -84,6 +91,7 @@ class ListsProcesses(Protocol):
         ...
 
 
+@exported_by("pyswarm.executors")
 @runtime_checkable
 class JoinsNetworks(Protocol):
     """Runs tasks in the network namespaces that :attr:`TaskContext.attach` makes."""
@@ -94,6 +102,7 @@ class JoinsNetworks(Protocol):
         ...
 
 
+@exported_by("pyswarm.executors")
 @runtime_checkable
 class EntersUserNamespaces(Protocol):
     """Runs tasks in network namespaces that belong to a user namespace: see
@@ -105,6 +114,7 @@ class EntersUserNamespaces(Protocol):
         ...
 
 
+@exported_by("pyswarm.executors")
 @runtime_checkable
 class RejoinsNetworks(Protocol):
     """Runs tasks that outlive their node in namespaces whose interfaces do not."""
@@ -115,6 +125,7 @@ class RejoinsNetworks(Protocol):
         ...
 
 
+@exported_by("pyswarm.executors")
 @runtime_checkable
 class ReachesTasks(Protocol):
     """Knows the local addresses of its tasks' ports, to which published ports are forwarded."""
@@ -128,6 +139,7 @@ class ReachesTasks(Protocol):
         ...
 
 
+@exported_by("pyswarm.executors")
 class Execution(Protocol):
     """A program that runs within a task, with its streams. ``exit_code`` is None until it has
     ended."""
@@ -156,6 +168,7 @@ class Execution(Protocol):
         ...
 
 
+@exported_by("pyswarm.executors")
 @runtime_checkable
 class RunsCommands(Protocol):
     """Runs commands within tasks, for ``docker exec``."""
@@ -168,6 +181,7 @@ class RunsCommands(Protocol):
         ...
 
 
+@exported_by("pyswarm.executors")
 @runtime_checkable
 class AttachesToTasks(Protocol):
     """Connects to the main process of tasks, for ``docker attach``."""
@@ -182,6 +196,7 @@ class AttachesToTasks(Protocol):
         ...
 
 
+@exported_by("pyswarm.executors")
 @runtime_checkable
 class CopiesFiles(Protocol):
     """Copies files into tasks and out of them as tar archives, for ``docker cp``.
@@ -201,6 +216,7 @@ class CopiesFiles(Protocol):
         ...
 
 
+@exported_by("pyswarm.executors")
 @runtime_checkable
 class OutlivesNodes(Protocol):
     """Runs tasks that can outlive their node's process, as containers do."""
@@ -214,6 +230,7 @@ class OutlivesNodes(Protocol):
         ...
 
 
+@exported_by("pyswarm.executors")
 @runtime_checkable
 class TellsWhetherClosed(Protocol):
     """Knows whether it was closed: an executor serves one node and cannot be used again."""

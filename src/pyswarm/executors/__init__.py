@@ -2,7 +2,7 @@
 
 :class:`ProcessExecutor` runs operating system processes, :class:`ContainerExecutor` runs containers
 of Docker or Podman, and :class:`CallableExecutor` runs Python functions. They implement the
-:class:`~pyswarm.agent.Executor` protocol, as your own class can. :mod:`pyswarm.testing.executors`
+:class:`Executor` protocol, as your own class can. :mod:`pyswarm.testing.executors`
 is the conformance test.
 """
 
@@ -13,6 +13,24 @@ from typing import TYPE_CHECKING
 from pyswarm.exports import on_first_use
 
 if TYPE_CHECKING:
+    from pyswarm.agent.abilities import (
+        AttachesToTasks,
+        CopiesFiles,
+        DeclaresFields,
+        EntersUserNamespaces,
+        Execution,
+        HasImageChecks,
+        HasImages,
+        HasVolumes,
+        JoinsNetworks,
+        ListsProcesses,
+        OutlivesNodes,
+        ReachesTasks,
+        RejoinsNetworks,
+        RunsCommands,
+        TakesSignals,
+        TellsWhetherClosed,
+    )
     from pyswarm.agent.context import task_context
     from pyswarm.agent.executor import (
         Attachment,
@@ -36,16 +54,24 @@ if TYPE_CHECKING:
     from pyswarm.model.engine import Command, Image, TaskFile, Volume
 
 __all__ = [
-    "Attachment", "CallableExecutor", "Command", "ContainerExecutor", "EngineAddress", "Executor",
-    "ExecutorBridge", "Exited", "Image", "LogLine", "ProcessExecutor", "Started", "Support",
-    "TaskContext", "TaskFailed", "TaskFile", "TaskGone", "TaskRejected", "TemporaryFailure",
-    "Usage", "Volume", "open_bridge", "task_context",
+    "AttachesToTasks", "Attachment", "CallableExecutor", "Command", "ContainerExecutor",
+    "CopiesFiles", "DeclaresFields", "EngineAddress", "EntersUserNamespaces", "Execution",
+    "Executor", "ExecutorBridge", "Exited", "HasImageChecks", "HasImages", "HasVolumes", "Image",
+    "JoinsNetworks", "ListsProcesses", "LogLine", "OutlivesNodes", "ProcessExecutor",
+    "ReachesTasks", "RejoinsNetworks", "RunsCommands", "Started", "Support", "TakesSignals",
+    "TaskContext", "TaskFailed", "TaskFile", "TaskGone", "TaskRejected", "TellsWhetherClosed",
+    "TemporaryFailure", "Usage", "Volume", "open_bridge", "task_context",
 ]  # fmt: skip
 
 if not TYPE_CHECKING:  # type checkers would accept every misspelt name
     __getattr__ = on_first_use(
         __name__,
         {
+            "pyswarm.agent.abilities": """
+        AttachesToTasks CopiesFiles DeclaresFields EntersUserNamespaces Execution HasImageChecks
+        HasImages HasVolumes JoinsNetworks ListsProcesses OutlivesNodes ReachesTasks RejoinsNetworks
+        RunsCommands TakesSignals TellsWhetherClosed
+    """,
             "pyswarm.agent.context": "task_context",
             "pyswarm.agent.executor": """
         Attachment Executor Exited LogLine Started TaskContext TaskFailed TaskGone TaskRejected

@@ -1,8 +1,8 @@
-"""Tools for users' tests: in-process swarms, an executor conformance kit, a pytest plugin.
+"""Tools for testing code that uses or extends pyswarm.
 
-``LocalSwarm`` is a whole swarm in memory; ``placement`` tests where tasks would run; ``executors``
-tests an executor of your own; pytest loads ``plugin`` by itself. ``linearizable`` and the ``raft_``
-modules are for tests of Raft.
+:class:`LocalSwarm` runs a whole swarm in one process. ``placement`` tests where tasks would run,
+and ``executors`` is the conformance suite for custom executors. pytest loads the fixtures in
+``plugin`` automatically. ``linearizable`` and ``raft`` are for testing Raft.
 """
 
 from __future__ import annotations

@@ -138,7 +138,7 @@ class WebServer:
         try:
             from pyswarm.web.metrics import CONTENT_TYPE, exposition
         except ModuleNotFoundError:
-            text = "metrics need the extra: pip install 'pyswarm-orchestrator[metrics]'"
+            text = "metrics need another package: pip install prometheus-client"
             raise Unimplemented(text) from None
         return Response(200, exposition(await self._find().status()), CONTENT_TYPE)
 
