@@ -258,7 +258,8 @@ class Cluster(Block[Cluster]):
         force_new_cluster: bool = False,
         **options: Unpack[NodeOptions],
     ) -> Self:
-        """Restart the node whose state is in ``state_dir``; options as in :meth:`join`.
+        """Restart the node whose state is in ``state_dir``; options as in :meth:`join`. Without
+        ``listen_addr``, the node uses the addresses of its last run.
 
         If the swarm's managers were locked when this node last ran, ``unlock_key`` is the key of
         that time. ``force_new_cluster`` makes this manager the only one of the swarm, with all that
@@ -394,7 +395,7 @@ class Cluster(Block[Cluster]):
         address: str = '127.0.0.1:8090',
         *,
         token: str | None = None,
-        certificate: tuple[StateDir, StateDir] | None = None,
+        certificate: tuple[str | PathLike[str], str | PathLike[str]] | None = None,
     ) -> Startable[Page]:
         """Serve a page that shows the swarm in a browser, for the duration of the block:
         ``async with cluster.web() as page: print(page.url)``. Needs the extra ``web``.

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, overload
 
 from pyswarm.exports import LazyModule, exported_by
 from pyswarm.ioutil.operations import ApiObject, reads, streams, writes
+from pyswarm.ioutil.paths import absolute_path, absolute_url
 from pyswarm.ioutil.startable import Closeable, Startable
 from pyswarm.keywords import checks_keywords
 from pyswarm.moved import released_names
@@ -41,7 +42,7 @@ Ts = TypeVarTuple("Ts")
 
 
 async def _absolute_path(_: Cluster, arguments: dict[str, Any]) -> None:
-    arguments["path"] = os.path.abspath(arguments["path"])  # noqa: ASYNC240 - looks at no file
+    arguments["path"] = str(absolute_path(arguments["path"], "a backup's target"))
 
 
 @exported_by("pyswarm")
@@ -133,7 +134,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         force_new_cluster: bool = False,
         **options: Unpack[sdk.NodeOptions],
     ) -> Startable[Cluster]:
-        """Restart the node whose state is in ``state_dir``; options as in :meth:`join`.
+        """Restart the node whose state is in ``state_dir``; options as in :meth:`join`. Without
+        ``listen_addr``, the node uses the addresses of its last run.
 
         If the swarm's managers were locked when this node last ran, ``unlock_key`` is the key of
         that time. ``force_new_cluster`` makes this manager the only one of the swarm, with all that
@@ -189,7 +191,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         if nothing answers, and ``FailedPrecondition`` or ``Locked`` if what answers is not a
         running manager (:class:`Daemon` can make pyswarm's daemon one).
         """
-        return Startable("Cluster", cls._connected(url, write, certificates))
+        if certificates is not None:
+            certificates = absolute_path(certificates, "certificates")
+        return Startable("Cluster", cls._connected(absolute_url(url), write, certificates))
 
     @classmethod
     @asynccontextmanager
@@ -379,7 +383,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         address: str = "127.0.0.1:8090",
         *,
         token: str | None = None,
-        certificate: tuple[sdk.StateDir, sdk.StateDir] | None = None,
+        certificate: tuple[str | os.PathLike[str], str | os.PathLike[str]] | None = None,
     ) -> Startable[Page]:
         """Serve a page that shows the swarm in a browser, for the duration of the block:
         ``async with cluster.web() as page: print(page.url)``. Needs the extra ``web``.
@@ -389,6 +393,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         address contains a secret ``token``. See docs/web.md. Raises ``InvalidArgument``,
         ``AlreadyExists`` and ``Unavailable`` for the address.
         """
+        if certificate is not None:
+            cert, key = certificate
+            certificate = absolute_path(cert, "the certificate"), absolute_path(key, "the key")
         return Startable("Page", self._served(address, token, certificate), self._member.loop)
 
     @asynccontextmanager

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from pyswarm.cluster import Cluster
 from pyswarm.daemon import HostVerbs, remote
 from pyswarm.exports import exported_by
+from pyswarm.ioutil.paths import absolute_url
 from pyswarm.ioutil.startable import Closeable, Startable
 from pyswarm.keywords import checks_keywords
 
@@ -27,7 +28,7 @@ class Daemon(HostVerbs, Closeable):
     @checks_keywords
     def connect(cls, url: str | os.PathLike[str]) -> Startable[Daemon]:
         """Connect to the daemon at the control socket ``unix:///path``. Raises ``Unavailable``."""
-        return Startable("Daemon", cls._connected(url))
+        return Startable("Daemon", cls._connected(absolute_url(url)))
 
     @classmethod
     @asynccontextmanager

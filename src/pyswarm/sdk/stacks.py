@@ -37,7 +37,7 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.model.serializable import Serializable
-from pyswarm.model.strings import trimmed
+from pyswarm.model.strings import printable_lines, trimmed
 from pyswarm.node.convergence import (
     Blocked,
     Converged,
@@ -108,7 +108,7 @@ class StackOutcome(Serializable):
             lines.append(f"{one.service.spec.name} {type(one).__name__.lower()}: {_why(one)}")
             for explanation in one.explanations if isinstance(one, Blocked) else ():
                 lines += show_rejections(explanation.rejections)
-        return "\n".join(lines)
+        return printable_lines(lines)
 
 
 def _why(problem: Failed | Blocked) -> str:

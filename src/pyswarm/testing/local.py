@@ -24,6 +24,7 @@ from pyswarm.exports import exported_by
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.loops import TrioLoop, trio_loop
 from pyswarm.ioutil.operations import ApiObject, InProcess, local
+from pyswarm.ioutil.paths import checked_path
 from pyswarm.ioutil.startable import Closeable, Startable
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.keywords import check_keywords, checks_keywords
@@ -101,7 +102,7 @@ class LocalSwarm(ApiObject, Closeable):
         )
         self._manager_count = managers
         self._make_executor = _maker(executor, images or {})
-        self._state_dir = None if state_dir is None else Path(state_dir)
+        self._state_dir = None if state_dir is None else checked_path(state_dir, "state_dir")
         self._states: dict[str, StateOf] = {name: self._new_state(name) for name in self.names}
         self._labels = labels or {}
         given = {**options, "default_addr_pools": default_addr_pools, "subnet_size": subnet_size}

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from pyswarm import CallableExecutor, Cluster, InvalidArgument, ProcessExecutor
+from pyswarm import CallableExecutor, Cluster, InvalidArgument, ProcessExecutor, Unavailable
 from pyswarm.raft import Entry, EntryKind
 from pyswarm.storage import Batch, DiskThread, FileStorage, Identity
 from swarms import WAIT_S, executor, free_ports
@@ -103,14 +103,17 @@ with Cluster.init(state_dir=state, listen_addr=f"127.0.0.1:{port}") as cluster:
     time.sleep(0.1)
     if not (child := os.fork()):
         os.close(release)
-        try:
-            web.scale(2)
-        except FailedPrecondition:
-            os.write(tell, b"refused")
+        refused = b""
+        for call in (lambda: web.scale(2), lambda: cluster.is_leader):
+            try:
+                call()
+            except FailedPrecondition:
+                refused += b"no "
+        os.write(tell, refused or b"none")
         os.read(wait, 1)
         sys.exit(0)
     os.close(tell)
-    assert os.read(told, 100) == b"refused"
+    assert os.read(told, 100) == b"no no "
 assert client.recv(1) == b"", "the connection ends with the node"
 socket.create_server(("", int(published))).close()
 with Cluster.open(state) as cluster:
@@ -184,3 +187,14 @@ with Cluster.init(state_dir=sys.argv[1], executor=CallableExecutor()) as cluster
 @pytest.mark.long
 def test_a_manager_continues_when_descriptors_are_free_again(tmp_path: Path) -> None:
     run(NO_DESCRIPTORS, tmp_path)
+
+
+async def test_a_socket_is_looked_for_where_it_was_given(places) -> None:
+    home, other = places
+    for url in ("./control.sock", "unix://control.sock", Path("control.sock")):
+        os.chdir(home)
+        connecting = Cluster.connect(url)
+        os.chdir(other)
+        with pytest.raises(Unavailable, match=f"no daemon listens at {home}/control.sock"):
+            async with connecting:
+                pass
