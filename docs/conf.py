@@ -11,7 +11,7 @@ from typing import Any, get_type_hints, is_typeddict
 
 from pyswarm import blocking
 from pyswarm.exports import defining_module
-from pyswarm.sdk.operations import ApiObject
+from pyswarm.ioutil.operations import ApiObject
 from pyswarm.sdk.sync import SyncProxy
 
 project = "pyswarm"
