@@ -120,6 +120,8 @@ class Entry(Place):
 
     __slots__ = ("notes",)
 
+    value: Any
+
     def __init__(self, value: Any, file: str, path: str, notes: Notes) -> None:
         super().__init__(value, file, path)
         self.notes: Notes = notes

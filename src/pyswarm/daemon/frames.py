@@ -80,7 +80,7 @@ class Frames:
     def __init__(self, stream: ByteStream, *, bytes_max: int) -> None:
         self._stream = stream
         self._bytes_max = bytes_max
-        self.size = 0  # of the frame that was read last, in bytes
+        self.size: int = 0  # of the frame that was read last, in bytes
         self._buffer = bytearray()
 
     async def read(self) -> list[Any] | None:

@@ -193,7 +193,7 @@ class TaskNames:
     view of its tasks' networks."""
 
     def __init__(self, view: NetworksView) -> None:
-        self.names = Names(view)
+        self.names: Names = Names(view)
         self._server: NameServer | None = None
         self._given: dict[str, _Given] = {}
         self._hosts = HostsFiles(self.names)

@@ -87,17 +87,17 @@ class Session:
         deadline: float,
         format: int = FORMAT,
     ) -> None:
-        self.id = id
-        self.node_id = node_id
-        self.addr = addr
-        self.period = period
-        self.deadline = deadline
-        self.format = format  # the newest message format that the node can read
-        self.sequence = 0
-        self.sent = 0  # the sequence number of the last assignments that were sent
+        self.id: str = id
+        self.node_id: str = node_id
+        self.addr: str = addr
+        self.period: float = period
+        self.deadline: float = deadline
+        self.format: int = format  # the newest message format that the node can read
+        self.sequence: int = 0
+        self.sent: int = 0  # the sequence number of the last assignments that were sent
         self._unsent: deque[Assignments] = deque()
         self._unconfirmed = False  # whether the agent must confirm those before more are sent
-        self.changes = 0
+        self.changes: int = 0
         """The number of changes of its own object, or of the list of managers, sent to the node."""
         self._tasks: dict[str, tuple[DependencyKey, ...]] = {}
         """Task id → its dependencies; empty once the task has ended."""

@@ -27,7 +27,7 @@ from pyswarm.executors.volumes import Volumes
 from pyswarm.ioutil.paths import make_directory
 from pyswarm.model.references import SECRETS_ROOT
 
-logger = logging.getLogger("pyswarm.executor")
+logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 MEMORY_PLACE = Path("/dev/shm")
 _ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")

@@ -65,7 +65,7 @@ from pyswarm.model.objects import NodeDescription, Plugin
 from pyswarm.model.resources import NANO, GenericResource, Platform, Resources
 from pyswarm.version import version
 
-logger = logging.getLogger("pyswarm.executor")
+logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 TaskFunction = Callable[[TaskContext], object]
 

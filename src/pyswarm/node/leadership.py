@@ -84,9 +84,9 @@ class Leadership:
         wall: float,
         times: Times,
     ) -> None:
-        self.term = replica.term
+        self.term: int = replica.term
         self._times = times
-        self.clock = ClusterClock(store.stamp, wall, now)
+        self.clock: ClusterClock = ClusterClock(store.stamp, wall, now)
         self._config = config
         self._replica = replica
         self._store = store

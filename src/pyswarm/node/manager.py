@@ -87,7 +87,7 @@ class Manager:
         self._rng = rng
         self._now = now
         self._next_tick = now + config.tick_s
-        self.disk_error = ""
+        self.disk_error: str = ""
         """Why nothing can be written now; this member neither leads nor votes meanwhile."""
         self._unapplied: deque[Ready] = deque()
         self._restorer: SnapshotRestorer | None = None
@@ -99,16 +99,18 @@ class Manager:
         self._seated: Configuration | None = None
         self._holders: dict[int, ManagerAddress] = {}  # of that configuration's seats
         self._standing: tuple[object, ...] = ()
-        self.has_changed = True
+        self.has_changed: bool = True
         """Set when the replica's ``standing`` or the leadership changes; the node resets it."""
         self._heard: dict[int, float] = {}
         self._began = now
-        self.store = restore(log.snapshot.chunks) if log.snapshot else Store()
+        self.store: Store = restore(log.snapshot.chunks) if log.snapshot else Store()
         self._timings = attrs.evolve(config.raft or RaftConfig(id=1), id=log.member_id)
-        self.replica = self._replica(log)
+        self.replica: Replica = self._replica(log)
         self._pipeline = Pipeline(self.replica)
-        self.snapshots = Snapshots(self.replica, out, log.snapshot.index if log.snapshot else 0)
-        self.times = Times()
+        self.snapshots: Snapshots = Snapshots(
+            self.replica, out, log.snapshot.index if log.snapshot else 0
+        )
+        self.times: Times = Times()
         self._wrap_keys()
         if len(self.replica.configuration.voters) == 1:
             self.replica.campaign()

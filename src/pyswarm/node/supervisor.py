@@ -72,7 +72,7 @@ class Supervisor:
         self._rngs = {cls: rng.child(cls.__name__) for cls in classes}
         self._make_scheduler = make_scheduler
         self._out = out
-        self.reconcilers = Reconcilers()
+        self.reconcilers: Reconcilers = Reconcilers()
         self.unbuilt: deque[type[StoreReconciler]] = deque()
         self.set_aside: dict[str, str] = {}
         """The error for each suspect that is set aside: an object's id or a reconciler's name."""

@@ -68,7 +68,7 @@ class Allocator:
         "_users",
         "leases",
     )
-    watches = frozenset({"swarm", "network", "service", "node", "task"})
+    watches: frozenset[str] = frozenset({"swarm", "network", "service", "node", "task"})
 
     def __init__(self) -> None:
         self._networks: dict[str, NetworkLeases] = {}  # by network
@@ -77,7 +77,7 @@ class Allocator:
         self._overlays: dict[str, None] = {}  # the nodes with overlay networking
         self._users: dict[str, dict[str, int]] = {}  # node -> network -> tasks that use it there
         self._nodes_on: dict[str, dict[str, None]] = {}  # network -> nodes where tasks use it
-        self.leases = Leases()
+        self.leases: Leases = Leases()
         """The subnets and published ports in use; requests check against them."""
         # Objects to reconcile, by kind; the kinds are served in this order.
         self._dirty: dict[str, dict[str, None]] = {

@@ -39,10 +39,10 @@ class Placer:
     """Writes the scheduler's decisions: ASSIGNED, or why a task stays PENDING."""
 
     __slots__ = ("scheduler",)
-    watches = frozenset({"network", "node", "task"})
+    watches: frozenset[str] = frozenset({"network", "node", "task"})
 
     def __init__(self, scheduler: Scheduler) -> None:
-        self.scheduler = scheduler
+        self.scheduler: Scheduler = scheduler
 
     @classmethod
     def rebuild(cls, view: Reader, now: float, make_scheduler: MakeScheduler = Scheduler) -> Placer:

@@ -58,7 +58,7 @@ class Restarts:
     """Replaces ended tasks by the restart policy, and starts their successors in time."""
 
     __slots__ = ("_check", "_delays", "_held", "_waiting")
-    watches = frozenset({"service", "node", "task"})
+    watches: frozenset[str] = frozenset({"service", "node", "task"})
 
     def __init__(self) -> None:
         self._check: Backlog[str] = Backlog()  # tasks to check

@@ -83,6 +83,13 @@ class RaftLog:
         "writes",
     )
 
+    applied_index: int
+    commit_index: int
+    committed_at: int
+    uncommitted_bytes: int
+    committed_configuration: Configuration
+    configuration: Configuration
+
     def __init__(self, snapshot: Snapshot | None, entries: Sequence[Entry]) -> None:
         """Build the log as read from disk: all of it is stable, and the snapshot is committed and
         applied."""

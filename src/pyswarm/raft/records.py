@@ -237,10 +237,10 @@ class RecordCodec:
 
     def __init__(self, header: FileHeader, seal: Seal | None) -> None:
         assert (seal is None) == (header.key_id == 0)
-        self.header = header
-        self.seal = seal
-        self.start = header.checksum_start
-        self.tail = _CRC.size if seal is None else SEAL_TAG_BYTES
+        self.header: FileHeader = header
+        self.seal: Seal | None = seal
+        self.start: int = header.checksum_start
+        self.tail: int = _CRC.size if seal is None else SEAL_TAG_BYTES
 
     def encode_group(
         self, records: Sequence[tuple[int, bytes]], offset: int, group: int, *, last: bool = True

@@ -52,6 +52,7 @@ from pyswarm.raft import (
 )
 from pyswarm.raft.configuration import decode_configuration
 from pyswarm.raft.log import NORMAL
+from pyswarm.raft.replica import Replica
 from pyswarm.raft.status import Status
 from pyswarm.raft.wire import from_form
 from pyswarm.raftnode.addresses import Addresses, check_change
@@ -122,8 +123,9 @@ class RaftNode:
             epoch=epoch,
             forced_at=transport.address if force_new_cluster else None,
         )
+        self.replica: Replica
         replica = self.replica = beginning.replica
-        self.notes = beginning.notes
+        self.notes: tuple[str, ...] = beginning.notes
         """Repairs of the disk's files when this member started."""
         self._unwritten = beginning.unwritten
         self._addresses = Addresses(founders or {})

@@ -115,7 +115,7 @@ class Broker:
 class LogBroker(Broker):
     """Sends the logs of this node's tasks, and fetches those of other nodes."""
 
-    questions = (LogsRequest, LogsCancel)
+    questions: ClassVar[tuple[type, ...]] = (LogsRequest, LogsCancel)
     answers = LogsResponse
 
     def __init__(self, node: RunningNode, nursery: trio.Nursery) -> None:

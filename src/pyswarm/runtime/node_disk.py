@@ -22,7 +22,7 @@ from pyswarm.model.wire import decode_trusted, encode
 from pyswarm.node import NodeRecord, RecoveredLog
 from pyswarm.node.record import RECORD
 from pyswarm.raft import EntryKind, HardState, Ready, Snapshot
-from pyswarm.runtime.tls.keyfiles import certificate_store
+from pyswarm.runtime.tls.keyfiles import CertificateStore, certificate_store
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import (
     Batch,
@@ -67,8 +67,8 @@ class Disk:
 
     def __init__(self, directory: StateDirectory) -> None:
         self.directory = directory
-        self.certificates = certificate_store(directory)
-        self.notes = directory.notes
+        self.certificates: CertificateStore = certificate_store(directory)
+        self.notes: tuple[str, ...] = directory.notes
         """What was cut off or removed at opening, if the last run ended in the middle of a
         write."""
         self._identity: Identity | None = None

@@ -38,7 +38,7 @@ from pyswarm.model.session import (
 from pyswarm.secretstore import check_payload_size
 from pyswarm.store import Reader
 
-logger = logging.getLogger("pyswarm.drivers")
+logger: logging.Logger = logging.getLogger("pyswarm.drivers")
 
 DRIVER_SECONDS_MAX = 4.0
 """Below a heartbeat period, so that an agent does not lose its session while its messages wait."""

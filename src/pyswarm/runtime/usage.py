@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
+from typing import ClassVar
 
 import attrs
 import trio
@@ -65,7 +66,7 @@ class _Question:
 class UsageBroker(Broker):
     """Measures the tasks of this node, and asks other nodes for theirs."""
 
-    questions = (UsageRequest,)
+    questions: ClassVar[tuple[type, ...]] = (UsageRequest,)
     answers = UsageResponse
 
     def __init__(self, node: RunningNode, nursery: trio.Nursery) -> None:

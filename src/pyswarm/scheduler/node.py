@@ -121,6 +121,10 @@ class NodeInfo:
         "tasks",
     )
 
+    class_id: int
+    node: Node
+    ready: bool
+
     def __init__(self, index: int, node: Node, class_id: int) -> None:
         # The position in the order in which nodes became known; it decides ties.
         self.index: int = index

@@ -21,10 +21,10 @@ shape appears, and its reason is written again when the filters' verdicts have c
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from heapq import heappop, heappush
 from itertools import islice
-from typing import NamedTuple, cast
+from typing import Any, NamedTuple, cast
 
 from pyswarm.model.fastcopy import copier_of
 from pyswarm.model.objects import Task
@@ -51,7 +51,7 @@ NODES_PER_CLASS_MIN = 4  # below this average, looking at classes first saves no
 CLASSES_SLACK = 1024  # verdicts on deleted classes that a shape may keep
 NO_LIMIT = 1 << 62
 ASSIGNED = TaskState.ASSIGNED
-copy = copier_of(Task)
+copy: Callable[[Any], Any] = copier_of(Task)
 """Makes a mutable copy of a task, to be turned back into a Task; faster than ``replace``."""
 
 NO_PENALTIES: dict[str, int] = {}
@@ -87,9 +87,9 @@ class PendingShape:
     __slots__ = ("verdicts", "groups", "stale", "freed")
 
     def __init__(self, shape: Shape) -> None:
-        self.verdicts = Verdicts(shape)
-        self.stale = True  # whether a reason may have to be written again
-        self.freed = 0  # the position in the log `freed`, for custom filters
+        self.verdicts: Verdicts = Verdicts(shape)
+        self.stale: bool = True  # whether a reason may have to be written again
+        self.freed: int = 0  # the position in the log `freed`, for custom filters
         self.groups: dict[GroupKey, TaskGroup] = {}
 
 
@@ -102,18 +102,18 @@ class Scheduler(ClusterState):
         super().__init__()
         self.strategy = strategy
         self.filters: tuple[Filter, ...] = tuple(filters)
-        self.spreads = isinstance(strategy, Spread) and not self.filters
-        self.by_shape = getattr(strategy, "by_shape", False) and not self.filters
+        self.spreads: bool = isinstance(strategy, Spread) and not self.filters
+        self.by_shape: bool = getattr(strategy, "by_shape", False) and not self.filters
         self.pools: dict[Shape, Pool] = {}
         self.last_pool: Pool | None = None
         self.views: dict[GroupKey, ServicePool | Tree] = {}
         self.scored: dict[Shape, ScoredPool] = {}
-        self.load_changed = ChangeLog()
+        self.load_changed: ChangeLog = ChangeLog()
         """Nodes that changed or whose load changed, for strategies with scores."""
         self.pending: dict[Shape, PendingShape] = {}
         self.queue: list[tuple[float, GroupKey]] = []
         """Due groups as (age, key), the next one last; some may no longer be due."""
-        self.now = 0.0
+        self.now: float = 0.0
         self.version: int | None = None
 
     @property

@@ -43,14 +43,16 @@ class ClusterState:
         self.classes: dict[ClassKey, int] = {}
         self.members: dict[int, dict[int, None]] = {}
         """The indexes of the nodes in each class; empty classes are deleted."""
-        self.classes_made = 0
-        self.layout = 0  # grows when a node is added, removed or changes its class
+        self.classes_made: int = 0
+        self.layout: int = 0  # grows when a node is added, removed or changes its class
         self.tasks: dict[str, Task] = {}  # every task from ASSIGNED to RUNNING, as last seen
         self.orphans: dict[str, dict[str, Task]] = {}
         """Those of ``tasks`` whose node is unknown, by node id."""
         self.services: dict[str, dict[int, int]] = {}
         self.trees: dict[str, list[Tree]] = {}
-        self.plain = Shape(NO_NEEDS)  # the shape of tasks without any needs, which most tasks have
+        self.plain: Shape = Shape(
+            NO_NEEDS
+        )  # the shape of tasks without any needs, which most tasks have
         self.shapes: dict[Needs, Shape] = {}
         self._shapes_size = 0  # in kilobytes, of the shapes added since the last trim
         self._neighbours_kept = 0  # entries of `on_neighbours` after the last trim
@@ -67,9 +69,9 @@ class ClusterState:
         self.preassigned_by_node: dict[str, dict[str, None]] = {}
         self.preassigned_due: dict[str, None] = {}
         self.to_shut_down: dict[str, Task] = {}  # waiting tasks that are to be shut down
-        self.failures = Failures()
-        self.freed = ChangeLog()
-        self.altered = ChangeLog()
+        self.failures: Failures = Failures()
+        self.freed: ChangeLog = ChangeLog()
+        self.altered: ChangeLog = ChangeLog()
         self.fewer_tasks: dict[str, list[int]] = {}
         """By service, the nodes that lost tasks of it since the last decision. Tasks that a limit
         of replicas per node kept off these nodes may now fit."""

@@ -94,7 +94,7 @@ class FileDirectory:
     ) -> None:
         self.path = path
         self.ring = ring
-        self.disk = DiskThread(deliver)
+        self.disk: DiskThread = DiskThread(deliver)
         self._lock = lock
         self._files = files
         self._log: FileStorage | None = None

@@ -95,7 +95,7 @@ class disk_errors:
     __slots__ = ("what",)
 
     def __init__(self, what: str) -> None:
-        self.what = what
+        self.what: str = what
 
     def __enter__(self) -> None: ...
 

@@ -49,6 +49,7 @@ class FileStorage:
         segment_bytes: int = SEGMENT_BYTES,
         cleared: Callable[[], None] | None = None,
     ) -> None:
+        self.directory: Path
         self.directory = directory = checked_path(directory, "the log's directory")
         self.identity = identity
         self.ring = ring

@@ -17,7 +17,7 @@ ring of two keys, which shows that the change is unfinished.
 from __future__ import annotations
 
 import hmac
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any
 from zlib import crc32
@@ -57,8 +57,8 @@ class FileSeal:
     __slots__ = ("cipher", "encrypt")
 
     def __init__(self, data_key: bytes, salt: bytes) -> None:
-        self.cipher = AESGCM(hmac.digest(data_key, _FILE_PURPOSE + salt, "sha256"))
-        self.encrypt = self.cipher.encrypt
+        self.cipher: AESGCM = AESGCM(hmac.digest(data_key, _FILE_PURPOSE + salt, "sha256"))
+        self.encrypt: Callable[[bytes, bytes | memoryview, bytes], bytes] = self.cipher.encrypt
 
     def decrypt(self, nonce: bytes, data: bytes, associated_data: bytes, /) -> bytes | None:
         try:
@@ -76,7 +76,7 @@ class KeyRing:
         self._entropy = entropy
         self._keys: dict[int, bytes] = {}
         self._kek: UnlockKey | None = None
-        self.kek_version = 0
+        self.kek_version: int = 0
 
     def __repr__(self) -> str:
         return f"<KeyRing {list(self._keys)} {'locked' if self._kek else 'open'}>"

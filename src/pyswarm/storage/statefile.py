@@ -55,7 +55,7 @@ class StateFile:
     def __init__(
         self, path: Path, ring: KeyRing | None, disk: DiskThread, *, files: Files | None = None
     ) -> None:
-        self.path = checked_path(path, "the state file")
+        self.path: Path = checked_path(path, "the state file")
         self.ring = ring
         self.disk = disk
         self.notes: list[str] = []

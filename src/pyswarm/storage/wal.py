@@ -77,6 +77,10 @@ class Terms:
 
     __slots__ = ("first", "last", "last_term", "starts", "terms")
 
+    first: int
+    last: int
+    last_term: int
+
     def __init__(self, last: int = 0, term: int = 0) -> None:
         self.reset(last, term)
 
@@ -138,21 +142,22 @@ class WriteAheadLog:
         self.files = files
         self.segment_bytes = segment_bytes
         self.segments: list[Segment] = []
-        self.next_sequence = 1
-        self.hard_state = HardState()
+        self.next_sequence: int = 1
+        self.hard_state: HardState = HardState()
         self.mark: SnapshotMark | None = None
-        self.terms = Terms()
+        self.terms: Terms = Terms()
         self.entries: list[Entry] = []
         self.notes: list[str] = []
         self.torn: tuple[str, int] | None = None
         self.leftovers: list[str] = []
-        self.has_manifest = False
-        self.fd = -1
+        self.has_manifest: bool = False
+        self.fd: int = -1
         self.codec: RecordCodec | None = None
-        self.offset = 0
-        self.reserved = 0  # the size of the current segment, which no write goes beyond
-        self.filled = 0  # up to where the segment's blocks have been written, if only with zeros
-        self.group = 0
+        self.offset: int = 0
+        self.reserved: int = 0  # the size of the current segment, which no write goes beyond
+        # Up to where the segment's blocks have been written, if only with zeros.
+        self.filled: int = 0
+        self.group: int = 0
         self.pack: Callable[[object], bytes] = msgpack.Packer().pack  # `packb` makes one each time
 
     # -- reading

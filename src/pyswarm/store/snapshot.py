@@ -33,7 +33,11 @@ SLICE_OBJECTS_MAX = 500
 SLICE_PAYLOAD_MAX = 1024 * 1024
 """A chunk ends with the object that brings it to this many bytes."""
 
-MALFORMED_CHUNK = (*MALFORMED, msgpack.UnpackException, msgpack.exceptions.ExtraData)
+MALFORMED_CHUNK: tuple[type[Exception], ...] = (
+    *MALFORMED,
+    msgpack.UnpackException,
+    msgpack.exceptions.ExtraData,
+)
 
 
 class SnapshotWriter:

@@ -60,7 +60,7 @@ class Delta:
         self._kind = kind
         self._keys = keys
         self.moves: dict[Hashable, dict[str, bool]] = {}
-        self.position = 0
+        self.position: int = 0
 
     def catch_up(self, log: list[Change]) -> None:
         """Apply the writes since the last call."""
@@ -139,11 +139,11 @@ class Transaction(Reader):
         self._deltas: dict[tuple[str, str], Delta] = {}
         self._followers: list[Follower] = []
         self._grown = dict.fromkeys(tables, 0)
-        self.based_on = based_on
-        self.version = version
-        self.now = now
-        self.is_fork = is_fork
-        self.changes_max = changes_max
+        self.based_on: int = based_on
+        self.version: int = version
+        self.now: float = now
+        self.is_fork: bool = is_fork
+        self.changes_max: int = changes_max
         self.bytes_max: int | None = None
         """The :attr:`size` at which the transaction has no :attr:`room` left; None: no limit."""
         self._sizes = [0]  # the size after each number of writes, as far as they were measured

@@ -8,7 +8,7 @@ changed.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, Final
 
 from pyswarm.model import Node, Replicated, Service, Task, TaskState
 from pyswarm.model.specs import MODE_WORDS, ReplicatedJob
@@ -18,7 +18,7 @@ from pyswarm.orchestrator.event_messages import hindrance, plainly
 
 Row = dict[str, Any]
 
-KINDS = ("node", "service", "task")
+KINDS: Final = ("node", "service", "task")
 
 
 class Overview:

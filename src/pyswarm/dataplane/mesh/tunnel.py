@@ -288,6 +288,8 @@ class Stream(Side):
         *("is_joined", "number", "on_answer", "on_datagram", "on_lost", "tunnel"),
     )
 
+    events: int
+
     def __init__(self, tunnel: Tunnel, number: int) -> None:
         super().__init__(tunnel.loop, tunnel.sock, self._say)
         self.tunnel: Tunnel = tunnel

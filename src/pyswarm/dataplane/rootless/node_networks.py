@@ -50,6 +50,8 @@ def _hide() -> Sequence[None]:
 class NodeNetworks(overlay.TaskNetworks):
     """The networks of one node's tasks, with or without root."""
 
+    is_on: bool
+
     def __init__(self, agent: Agent, view: NetworksView, observe: Observe) -> None:
         super().__init__(agent, view, observe)
         self.space: UserNamespace | None = None

@@ -30,6 +30,7 @@ from pyswarm.docker.api.client import (
 )
 from pyswarm.docker.api.client.refusals import LEADERLESS
 from pyswarm.docker.api.convert.payloads import payload_of, unsealed
+from pyswarm.docker.registry.resolver import ImageResolver
 from pyswarm.docker.swarm.adapters import PLUGINS, SINCE, EngineImages, TaskLogs
 from pyswarm.docker.swarm.engine import SwarmEngine
 from pyswarm.docker.swarm.watch import ChangeWatcher
@@ -46,12 +47,13 @@ from pyswarm.errors import (
 )
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.collector import not_collecting
-from pyswarm.ioutil.loops import trio_loop
+from pyswarm.ioutil.loops import TrioLoop, trio_loop
 from pyswarm.ioutil.observe import log_event
 from pyswarm.model import Config, Node, Sealed, Secret, ServiceSpec
 from pyswarm.model.requests import CreateService, Step, Together
 from pyswarm.node.batch import about, with_ids
 from pyswarm.node.stack_record import remember
+from pyswarm.runtime.log_broker import LogSource
 from pyswarm.scheduler import Constraint, Scheduler
 from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.sdk.convergence import Blocked
@@ -87,15 +89,17 @@ class DockerMember(Member):
     ) -> None:
         self.engine = engine
         self.info = info  # what the engine said of its node when the connection was made
-        self.loop = trio_loop()
+        self.loop: TrioLoop = trio_loop()
         self.nursery = nursery
         # The first answer told the engine's version.
-        self.images = EngineImages(engine.client) if engine.client.api >= SINCE else None
-        self.log_broker = TaskLogs(engine.client)
-        self.mirror = Mirror()
+        self.images: ImageResolver | None = (
+            EngineImages(engine.client) if engine.client.api >= SINCE else None
+        )
+        self.log_broker: LogSource = TaskLogs(engine.client)
+        self.mirror: Mirror = Mirror()
         self.may_write = write
-        self.clock = SystemClock()
-        self.news = ChangeWatcher(engine.client, self.clock, self.mirror, self.fetch)
+        self.clock: SystemClock = SystemClock()
+        self.news: ChangeWatcher = ChangeWatcher(engine.client, self.clock, self.mirror, self.fetch)
 
     def __getattr__(self, name: str) -> NoReturn:
         if name.startswith("_"):

@@ -44,6 +44,8 @@ async def attach(
 class Attachment(ContainerExecution):
     """Implements :class:`pyswarm.agent.abilities.Execution` for a container itself."""
 
+    exit_code: int | None
+
     def __init__(
         self,
         client: EngineClient,

@@ -23,7 +23,7 @@ from pyswarm.executors.process.launcher import source
 from pyswarm.ioutil import private_paths
 from pyswarm.ioutil.capabilities import effective
 
-logger = logging.getLogger("pyswarm.executor")
+logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 NODE_FILES = frozenset(
     {"keys", "state", "raft", "certificates", "lock", "host", "page-address", "control"}
@@ -34,7 +34,7 @@ belongs to the user, and tasks still see it."""
 
 USER_FILES_MAX = 256  # that stay visible in one state directory; each takes a mount
 
-NO_MOUNTS = {
+NO_MOUNTS: dict[str, object] = {
     "hostname": "",
     "ipc": False,
     "sysctls": {},

@@ -39,7 +39,9 @@ class Log:
     def __init__(
         self, directory: str, size_max: int, files_max: int, is_terminal: bool = False
     ) -> None:
-        self.directory, self.size_max, self.files_max = directory, size_max, files_max
+        self.directory: str = directory
+        self.size_max: int = size_max
+        self.files_max: int = files_max
         self.is_terminal = is_terminal
         self.generation: int = 0
         self.size: int = 0

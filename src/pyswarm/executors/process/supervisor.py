@@ -70,31 +70,34 @@ class Supervisor:
         self.sandbox = sandbox
         self.given = given
         take = iter(fields)
-        self.secrets_dir = next(take)
+        self.secrets_dir: str = next(take)
         log = next(take), int(next(take)), int(next(take))
-        self.directory = next(take)
-        self.uid, self.gid = int(next(take)), int(next(take))
-        self.groups = numbers(next(take))
-        self.limits = [tuple(map(int, x.split(":"))) for x in next(take).split(",") if x]
-        self.no_new_privileges = next(take) == "1"
-        self.oom_score = next(take)
-        self.tty = next(take) == "1"
-        self.log = Log(*log, self.tty)
-        self.plan = next(take)
-        self.cgroups = [path for path in next(take).split("\n") if path]
-        self.argv = [next(take) for _ in range(int(next(take)))]
-        self.check = [next(take) for _ in range(int(next(take)))]
-        self.env = dict(x.split("=", 1) for x in take)
-        self.own_pid = os.getpid()
-        self.main = 0
+        self.directory: str = next(take)
+        self.uid: int = int(next(take))
+        self.gid: int = int(next(take))
+        self.groups: list[int] = numbers(next(take))
+        self.limits: list[tuple[int, ...]] = [
+            tuple(map(int, x.split(":"))) for x in next(take).split(",") if x
+        ]
+        self.no_new_privileges: bool = next(take) == "1"
+        self.oom_score: str = next(take)
+        self.tty: bool = next(take) == "1"
+        self.log: Log = Log(*log, self.tty)
+        self.plan: str = next(take)
+        self.cgroups: list[str] = [path for path in next(take).split("\n") if path]
+        self.argv: list[str] = [next(take) for _ in range(int(next(take)))]
+        self.check: list[str] = [next(take) for _ in range(int(next(take)))]
+        self.env: dict[str, str] = dict(x.split("=", 1) for x in take)
+        self.own_pid: int = os.getpid()
+        self.main: int = 0
         self.status: int | None = None
-        self.dying = False
-        self.telling = False
-        self.commands = b""
+        self.dying: bool = False
+        self.telling: bool = False
+        self.commands: bytes = b""
         self.outputs: dict[int, int | bytearray] = {}  # streams of the log, and of probes
         self.probes: dict[int, tuple[str, int, bytearray]] = {}
         self.beside: dict[int, str] = {}
-        self.line = socket.socket(fileno=CONTROL)
+        self.line: socket.socket = socket.socket(fileno=CONTROL)
         self.received: list[int] = []
 
     # -- the task

@@ -37,6 +37,8 @@ class Zygote:
         self.supervisors: dict[int, None] = {}
         size = int.from_bytes(line.recv(4, socket.MSG_WAITALL), "big")
         programs = line.recv(size, socket.MSG_WAITALL).split(b"\0")
+        self.sandbox: dict[str, Any]
+        self.supervisor: dict[str, Any]
         log, self.supervisor, self.sandbox, landlock = map(loaded, programs)
         self.supervisor["Log"] = log["Log"]  # programs that are text cannot import each other
         self.sandbox.update({name: landlock[name] for name in ("deny", "hide_other_processes")})

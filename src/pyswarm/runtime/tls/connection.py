@@ -33,7 +33,11 @@ IDLE_S = 300.0
 STRANGER_S = 30.0  # the timeout for a peer without a certificate, request and answer included
 RETIRE_S = 1.0  # how long a replaced connection still receives
 DRAIN_S = 1.0  # how long a node that stops waits until its last messages are sent
-Broken = (trio.BrokenResourceError, trio.ClosedResourceError, OSError)
+Broken: tuple[type[Exception], type[Exception], type[Exception]] = (
+    trio.BrokenResourceError,
+    trio.ClosedResourceError,
+    OSError,
+)
 
 
 class Refused(Exception):
@@ -47,16 +51,16 @@ class Connection:
         self.channel = channel
         self.dialed = dialed
         self.identity: Identity | None = None
-        self.valid_until = float("inf")
-        self.leaf = b""  # the peer's certificate, DER
-        self.hello = Hello()
-        self.queue = SendQueue()
+        self.valid_until: float = float("inf")
+        self.leaf: bytes = b""  # the peer's certificate, DER
+        self.hello: Hello = Hello()
+        self.queue: SendQueue = SendQueue()
         self.addr = ""  # the sender's address for messages that arrive here
-        self.retired = False
-        self.began = trio.current_time()
-        self.last_heard = self.began
-        self.last_said = self.began
-        self.last_message = self.began
+        self.retired: bool = False
+        self.began: float = trio.current_time()
+        self.last_heard: float = self.began
+        self.last_said: float = self.began
+        self.last_message: float = self.began
         self._news = trio.Event()
         self._is_writing = False
         self._is_idle = False  # the writer sleeps, and everything before has been sent

@@ -64,6 +64,8 @@ FORGED = "forged"  # the config that is requested by nodes without the right to 
 class MemberWorkload(Workload):
     """Random changes of membership, ``every_s`` seconds apart on average."""
 
+    asked: int
+
     def __init__(self, world: World, rng: Rng, *, every_s: float = 1.0) -> None:
         super().__init__(world, rng, every_s=every_s)
         self._waiting: dict[str, None] = {}
