@@ -218,7 +218,7 @@ def is_memory(place: Path, mounts: Path = Path("/proc/self/mounts")) -> bool:
     except OSError:
         return False
     kinds = [line.split()[2] for line in lines if line.split()[1:2] == [str(place)]]
-    return kinds[-1:] in (["tmpfs"], ["ramfs"]) and os.access(place, os.W_OK)
+    return kinds[-1:] in (["tmpfs"], ["ramfs"], ["devtmpfs"]) and os.access(place, os.W_OK)
 
 
 def native_path(text: str) -> str:
