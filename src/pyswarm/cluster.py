@@ -355,7 +355,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         return await sdk.backup(self._member, path, stale=stale)
 
-    @reads
+    @reads(on_workers=True)
     async def resolve(self, name: str) -> sdk.resolution.Resolved:
         """Return the addresses of a service, alias or task, as DNS gives them on its network.
 
