@@ -28,7 +28,8 @@ print(*sys.modules)
 """
 UNUSED_BY_A_NODE = {
     *("pyswarm.daemon", "pyswarm.docker.api", "pyswarm.docker.swarm", "pyswarm.raftnode"),
-    *("pyswarm.templating.parser", "pyswarm.web", "pyswarm.sim"),
+    *("pyswarm.compose.loader", "pyswarm.compose.services", "pyswarm.templating.parser"),
+    *("pyswarm.web", "pyswarm.sim"),
     *("pyswarm.executors.container", "jinja2", "yaml", "h11", "click"),
 }
 USED_BY_A_NODE = {"pyswarm.model", "pyswarm.node", "pyswarm.runtime", "pyswarm.sdk", "cryptography"}

@@ -3,14 +3,28 @@
 The package is pure: the caller passes the function that reads files, and no swarm is asked.
 """
 
-from pyswarm.compose.dotenv import read_dotenv
-from pyswarm.compose.export import export_stack
-from pyswarm.compose.loader import load_stack, merge_files
-from pyswarm.compose.rules import Rules, check_stack
+from typing import TYPE_CHECKING
+
 from pyswarm.compose.stack import ExportedStack, External, Stack
 from pyswarm.compose.variables import Dialect
 from pyswarm.document.place import Place
-from pyswarm.exports import export_classes
+from pyswarm.exports import export_classes, on_first_use
+
+if TYPE_CHECKING:
+    from pyswarm.compose.dotenv import read_dotenv
+    from pyswarm.compose.export import export_stack
+    from pyswarm.compose.loader import load_stack, merge_files
+    from pyswarm.compose.rules import Rules, check_stack
+else:  # every node needs the classes, but only a deployment needs the code that reads files
+    __getattr__ = on_first_use(
+        __name__,
+        {
+            "pyswarm.compose.dotenv": "read_dotenv",
+            "pyswarm.compose.export": "export_stack",
+            "pyswarm.compose.loader": "load_stack merge_files",
+            "pyswarm.compose.rules": "Rules check_stack",
+        },
+    )
 
 __all__ = [
     "Dialect",

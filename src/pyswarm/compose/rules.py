@@ -16,6 +16,7 @@ from pyswarm.compose.specs import Origin
 from pyswarm.compose.stack import Kind, Stack
 from pyswarm.document import SequenceNode
 from pyswarm.errors import InvalidArgument
+from pyswarm.exports import exported_by
 from pyswarm.model.specs import ConfigSpec, SecretSpec, ServiceSpec
 from pyswarm.model.states import PublishMode
 
@@ -37,6 +38,7 @@ KEYS: dict[str, tuple[str, ...]] = {
 """The file's keys for the parts of a service that rules concern."""
 
 
+@exported_by("pyswarm.compose")
 @attrs.frozen
 class Rules:
     """A swarm's rules. ``constraint`` and ``payload`` raise ``InvalidArgument``; ``service``

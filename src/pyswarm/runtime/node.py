@@ -166,10 +166,13 @@ class RunningNode:
         )
         self.endpoint: Endpoint = network.attach(addr, lambda: machine.identity, self._receive)
         self._is_over_sockets = not isinstance(network, MemoryNetwork)
+        self._create_data_plane()
+
+    def _create_data_plane(self) -> None:
         self.networks = NetworksView()  # this node's view of its tasks' networks
         self.names = TaskNames(self.networks)
-        self.overlay = NodeNetworks(machine.agent, self.networks, self._observe)
-        self.mesh = Mesh(machine.agent, self.endpoint, self._observe, self.overlay)
+        self.overlay = NodeNetworks(self.machine.agent, self.networks, self._observe)
+        self.mesh = Mesh(self.machine.agent, self.endpoint, self._observe, self.overlay)
         self.overlay.followers = self.names.update, self.mesh.follow
 
     # -- for callers ------------------------------------------------------------------------

@@ -10,18 +10,19 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, Literal, get_args
+from typing import TYPE_CHECKING, Any, Literal, get_args
 
 import attrs
 import trio
 
-from pyswarm.compose import Stack, check_stack, load_stack
-from pyswarm.compose.normalize import DROPPED_BY_DOCKER
+from pyswarm import compose
+from pyswarm.compose import Stack
 from pyswarm.compose.variables import USE_COMPOSE, Dialect
 from pyswarm.docker.registry.dockerconfig import docker_credentials
 from pyswarm.docker.registry.resolver import keep_pinned
 from pyswarm.document.reader import SIZE_MAX
 from pyswarm.errors import InvalidArgument, NotFound
+from pyswarm.exports import LazyModule
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.model import ServiceSpec
 from pyswarm.model.differences import Difference
@@ -32,7 +33,6 @@ from pyswarm.node.batch import PAYLOADS_BYTES_MAX
 from pyswarm.node.control import payload_size
 from pyswarm.node.lookup import find
 from pyswarm.node.stack_record import undo_plan
-from pyswarm.node.stack_rules import RULES, check_content
 from pyswarm.node.stack_undo import inverse
 from pyswarm.node.stacks import (
     PAYLOAD_KINDS,
@@ -51,6 +51,13 @@ from pyswarm.sdk.member import ComparesSecrets, Member
 from pyswarm.sdk.pinning import pin_image
 from pyswarm.secretstore import Kind
 from pyswarm.store import Reader
+
+if TYPE_CHECKING:
+    from pyswarm.compose import normalize
+    from pyswarm.node import stack_rules
+else:  # these load the whole compose reader
+    normalize = LazyModule("pyswarm.compose.normalize")
+    stack_rules = LazyModule("pyswarm.node.stack_rules")
 
 REGISTRY_QUESTIONS_MAX = 8  # images that registries are asked about at once
 ONE_FILE = (str, os.PathLike)
@@ -75,7 +82,7 @@ async def read_stack(
                 "the stack has been read already, so dialect and profiles cannot be applied",
                 hint="pass them to load_stack",
             )
-        check_stack(files, RULES)
+        compose.check_stack(files, stack_rules.RULES)
         return files
     paths = [os.fspath(one) for one in ([files] if isinstance(files, ONE_FILE) else files)]
     variables = dict(os.environ if env is None else env)
@@ -95,13 +102,13 @@ def _load(
         with open(path, "rb") as file:
             return file.read(SIZE_MAX + 1)  # one byte more than allowed
 
-    return load_stack(
+    return compose.load_stack(
         name,
         paths,
         env=env,
         read=read,
         folder=folder,
-        rules=RULES,
+        rules=stack_rules.RULES,
         dialect=dialect,
         profiles=profiles,
     )
@@ -238,7 +245,7 @@ def _keeping_dockers_reading(
             services[name] = spec
             warnings.append(
                 f"{name} stays as docker stack deploy created it, without the keys that it drops "
-                f"({', '.join(DROPPED_BY_DOCKER)}); to apply them now, {USE_COMPOSE}"
+                f"({', '.join(normalize.DROPPED_BY_DOCKER)}); to apply them now, {USE_COMPOSE}"
             )
     return attrs.evolve(stack, services=services, warnings=tuple(warnings))
 
@@ -291,7 +298,7 @@ async def _version(
     member: Member, kind: Kind, spec: Any, payload: bytes | None, taken: list[str]
 ) -> Chosen:
     """Return the latest version with the same payload, or a new version."""
-    check_content(kind, spec, payload)
+    stack_rules.check_content(kind, spec, payload)
     for one in await member.read(lambda view: versions(view, kind, spec.name, taken)):
         if await _is_same(member, one, spec, payload):
             return Chosen(one.spec.name)
