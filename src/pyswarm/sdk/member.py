@@ -18,6 +18,7 @@ from pyswarm.docker.registry.resolver import ImageResolver
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError, Unavailable
 from pyswarm.ioutil.fork import check_not_forked
 from pyswarm.ioutil.loops import TrioLoop
+from pyswarm.ioutil.operations import Remote
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Config, NetworkSpec, Node, Sealed, Secret, ServiceSpec
 from pyswarm.model.strings import trimmed
@@ -31,7 +32,6 @@ from pyswarm.runtime.secret_drivers import Drivers
 from pyswarm.runtime.usage import UsageBroker
 from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.sdk import traces
-from pyswarm.sdk.operations import Remote
 from pyswarm.storage import StateDirectory
 from pyswarm.store import Store
 
