@@ -7,8 +7,8 @@ All names are new in every cycle, so whatever a node keeps for a removed object 
 
 Each row has the resident memory, the number of objects that the garbage collector tracks, open
 files, threads, the size of the state directory and the share of one core that was used. The last
-row is the growth of memory in the last third of the run. Histories and logs have limits, so memory
-rises until they are full.
+row compares the peak in the last third of the run with the peak before. Memory rises until the
+watch history is full, and the log adds a sawtooth, since it is compacted every 10,000 entries.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from pyswarm import CallableExecutor, Cluster, Converged, TaskContext
 
 MANAGER, WORKER = "127.0.4.1", "127.0.4.2"
 TIMEOUT_S = 120.0
+PAYLOAD_BYTES = 20 * 1024  # removed payloads fill the watch history within 400 cycles
 
 
 async def idle(task: TaskContext) -> None:
@@ -50,8 +51,8 @@ async def converge(service: Any) -> None:
 
 async def cycle(cluster: Cluster, name: str, port: int) -> None:
     network = await cluster.networks.create(name)
-    secret = await cluster.secrets.create(name, os.urandom(4096))
-    config = await cluster.configs.create(name, os.urandom(4096))
+    secret = await cluster.secrets.create(name, os.urandom(PAYLOAD_BYTES))
+    config = await cluster.configs.create(name, os.urandom(PAYLOAD_BYTES))
     uses = {"networks": [name], "secrets": [name], "configs": [name], "ports": [f"{port}:80"]}
     web = await cluster.services.create(name, image="idle", replicas=2, update_monitor=0.01, **uses)
     await converge(web)
@@ -102,7 +103,7 @@ async def churn(state_dir: str, period: float, every_s: float) -> None:
                 await trio.sleep_until(next_cycle)
 
 
-def measure(minutes: float = 60.0, period: float = 3.0, samples: int = 30) -> Iterator[Row]:
+def measure(minutes: float = 60.0, period: float = 4.0, samples: int = 30) -> Iterator[Row]:
     every, memory = minutes / samples, []
     workload = f"one cycle every {period:g} s"
     with (
@@ -113,8 +114,9 @@ def measure(minutes: float = 60.0, period: float = 3.0, samples: int = 30) -> It
             found = nodes.read(every * 60 + period + TIMEOUT_S)
             memory.append(found.pop("memory_mib"))
             yield row(f"memory after {number * every:g} min", memory[-1], "MiB", workload, **found)
-    growth = memory[-1] - memory[-1 - samples // 3]
-    yield row("growth in the last third", growth, "MiB", workload)
+    third = max(samples // 3, 1)
+    growth = max(memory[-third:]) - max(memory[:-third])
+    yield row("growth of the peak in the last third", growth, "MiB", workload)
 
 
 if __name__ == "__main__":
