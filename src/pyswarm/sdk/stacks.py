@@ -9,7 +9,8 @@ from typing import Any, Unpack
 
 import attrs
 
-from pyswarm.compose import Dialect, ExportedStack, Stack, export_stack
+from pyswarm import compose
+from pyswarm.compose import Dialect, ExportedStack, Stack
 from pyswarm.env import Rng, system_entropy
 from pyswarm.errors import (
     AlreadyExists,
@@ -434,7 +435,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
             for one in configs
             if one.id in used and one.payload is not None
         }
-        return export_stack(
+        return compose.export_stack(
             name, services, networks=networks, configs=configs, contents=contents, nodes=nodes
         )
 
