@@ -35,6 +35,7 @@ autodoc_default_options = {
     # Show inherited members, except for those of these classes.
     "inherited-members": "object,BaseException,OSError,AttributeError,dict,tuple,int,str,Enum",
 }
+autodoc_use_type_comments = False  # there are none, and looking for them is slow
 python_use_unqualified_type_names = True
 maximum_signature_line_length = 100
 
