@@ -12,7 +12,6 @@ from contextlib import suppress
 from pathlib import Path
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.strings import trimmed
 
 SOCKET_PATH_BYTES_MAX = 103  # `sun_path` holds 104 bytes on macOS and 108 on Linux, with a NUL
 PARENT_MODE = 0o755
@@ -60,6 +59,8 @@ def absolute_socket_path(path: str | os.PathLike[str], what: str) -> str:
 def absolute_url(url: str | os.PathLike[str]) -> str | os.PathLike[str]:
     """Return the address of a daemon or engine, with an absolute path if it names a Unix socket.
     Anything else, such as ``tcp://host`` or the name of a docker context, is returned unchanged."""
+    from pyswarm.model.strings import trimmed  # importing Cluster must not load the model
+
     if isinstance(url, os.PathLike):
         return Path(absolute_socket_path(url, "the socket"))
     text = trimmed(url) if isinstance(url, str) else ""
