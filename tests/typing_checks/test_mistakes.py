@@ -12,7 +12,7 @@ import pytest
 PROGRAM = Path(__file__).with_name("program.py")
 
 CHECKERS = {
-    "mypy": ["--strict", "--follow-imports=silent"],
+    "mypy": ["--strict"],
     "pyright": ["--pythonpath", sys.executable],
 }
 

@@ -171,6 +171,8 @@ class NodeHandle(Handle[Node], target="node"):
         self, *, stale: bool = False, **filters: Unpack[TaskFilters]
     ) -> list[TaskHandle]:
         """Return the node's tasks, ended ones included; filters as in ``tasks.list``."""
+        if "node" in filters:
+            raise InvalidArgument("the tasks of a node cannot be filtered by node")
         return await Tasks(self._member)._list({**filters, "node": self.id}, stale)
 
 

@@ -102,6 +102,11 @@ class _Payloads(Collection[H]):
 
         The leader calls it, so register it on every manager, under the same name.
         """
+        if self._member.remote is not None:
+            raise FailedPrecondition(
+                "a driver function cannot be sent to a daemon",
+                hint="call this method in the process that runs the manager",
+            )
         self._member.drivers.register(name, function)
 
     @writes(prepare=_read_data)

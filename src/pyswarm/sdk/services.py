@@ -9,7 +9,13 @@ from typing import Any, Unpack
 import attrs
 
 from pyswarm.docker.registry.resolver import ImageResolver
-from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequence
+from pyswarm.errors import (
+    AlreadyExists,
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    OutOfSequence,
+)
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.operations import reads, streams, writes
@@ -187,6 +193,8 @@ class ServiceHandle(Handle[Service], target="service"):
         self, *, stale: bool = False, **filters: Unpack[TaskFilters]
     ) -> list[TaskHandle]:
         """Return the service's tasks, ended ones included; filters as in ``tasks.list``."""
+        if "service" in filters:
+            raise InvalidArgument("the tasks of a service cannot be filtered by service")
         return await Tasks(self._member)._list({**filters, "service": self.id}, stale)
 
     @reads
@@ -314,6 +322,11 @@ class Services(Collection[ServiceHandle], target="services"):
         set; never for another change. If the resolver does not know a digest, the handle's
         ``warnings`` say why and the tag stays. ``None`` ends the pinning.
         """
+        if self._member.remote is not None:
+            raise FailedPrecondition(
+                "an image resolver cannot be sent to a daemon",
+                hint="call this method in the process that runs the manager",
+            )
         self._member.images = resolver
 
     @writes(prepare=resolve_host_paths)

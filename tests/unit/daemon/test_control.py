@@ -117,6 +117,10 @@ async def test_long_lists_go_in_slices(tmp_path: Path, monkeypatch: pytest.Monke
 async def test_first_mistakes_are_explained_as_in_the_nodes_process(tmp_path: Path) -> None:
     async with a_swarm(tmp_path) as cluster:
         await check_first_mistakes(cluster)
+        with pytest.raises(FailedPrecondition, match="driver function cannot be sent"):
+            cluster.secrets.register_driver("vault", print)
+        with pytest.raises(FailedPrecondition, match="image resolver cannot be sent"):
+            cluster.services.resolve_images(None)
 
 
 async def test_errors_are_those_of_the_front(tmp_path: Path) -> None:
