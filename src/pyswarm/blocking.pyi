@@ -707,6 +707,7 @@ class _Payloads(Collection[H]):
 
 class ServiceHandle(Handle[Service]):
     """One service."""
+    value: Service
     warnings: tuple[str, ...]
     spec: ServiceSpec
     version: int
@@ -825,6 +826,7 @@ class Services(Collection[ServiceHandle]):
 
 class StackHandle(Handle[DeployedStack]):
     """One stack: all objects that have its label."""
+    value: DeployedStack
     warnings: tuple[str, ...]
     networks: tuple[Network_, ...]
     secrets: tuple[Secret, ...]

@@ -20,7 +20,7 @@ from pyswarm.model.parse import parse_cpus
 
 Service = dict[str, Any]
 
-UNDER_DEPLOY = {
+UNDER_DEPLOY: dict[str, tuple[str, ...]] = {
     "mem_limit": ("resources", "limits", "memory"),
     "cpus": ("resources", "limits", "cpus"),
     "pids_limit": ("resources", "limits", "pids"),

@@ -32,7 +32,7 @@ from pyswarm.daemon.wire import Wire, peer_format
 from pyswarm.errors import InvalidArgument, PermissionDenied, Unavailable, decode_error
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.errorgroups import plain_errors
-from pyswarm.ioutil.loops import trio_loop
+from pyswarm.ioutil.loops import TrioLoop, trio_loop
 from pyswarm.ioutil.operations import TARGETS, ApiObject, Operation, has_state
 from pyswarm.model import Node
 from pyswarm.model.formats import FORMAT
@@ -71,9 +71,9 @@ class Connection:
         self._is_broken = False
         self._about: list[Any] | None = None
         self.may_write = True  # whether methods that change something are sent
-        self.loop = trio_loop()
+        self.loop: TrioLoop = trio_loop()
         self.remote = self
-        self.wire = Wire(self._handle, trusted=True)
+        self.wire: Wire = Wire(self._handle, trusted=True)
 
     # -- the node, as the daemon last reported it
 

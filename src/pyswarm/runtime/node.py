@@ -127,7 +127,7 @@ class RunningNode:
             SafeObserver(observer, name) if observer is not None else Counters()
         )
         self.halted: Halted | None = None
-        self.lag_s = 0.0
+        self.lag_s: float = 0.0
         config = machine.config
         ticks = (config.raft or RaftConfig(id=1)).election_timeout_ticks
         self._lag = LagMonitor(
@@ -145,9 +145,9 @@ class RunningNode:
         self._news: dict[Callable[[], None], None] = {}
         self._sealer: tuple[Any, Sealer] | None = None
         self._bridge: ExecutorBridge | None = None
-        self.began = trio.Event()
+        self.began: trio.Event = trio.Event()
         self._halted = trio.Event()
-        self.keys = KeyWrapper(
+        self.keys: KeyWrapper = KeyWrapper(
             disk, lambda needs: self.driver.post(KeysWrapped(needs)), self._perform
         )
         self._life = trio.CancelScope(shield=True)
@@ -155,8 +155,8 @@ class RunningNode:
         """Handlers of messages (logs) that the machine does not see, by class."""
         self.completing: dict[type, Callable[[str, Any], None]] = {}
         """Functions that complete and send the machine's messages of a class."""
-        self.drivers = Drivers(lambda: self.machine.store, self._send_now)
-        self.driver = Driver(
+        self.drivers: Drivers = Drivers(lambda: self.machine.store, self._send_now)
+        self.driver: Driver = Driver(
             machine,
             clock,
             wake=self._wake,
@@ -169,10 +169,10 @@ class RunningNode:
         self._create_data_plane()
 
     def _create_data_plane(self) -> None:
-        self.networks = NetworksView()  # this node's view of its tasks' networks
-        self.names = TaskNames(self.networks)
-        self.overlay = NodeNetworks(self.machine.agent, self.networks, self._observe)
-        self.mesh = Mesh(self.machine.agent, self.endpoint, self._observe, self.overlay)
+        self.networks: NetworksView = NetworksView()  # this node's view of its tasks' networks
+        self.names: TaskNames = TaskNames(self.networks)
+        self.overlay: NodeNetworks = NodeNetworks(self.machine.agent, self.networks, self._observe)
+        self.mesh: Mesh = Mesh(self.machine.agent, self.endpoint, self._observe, self.overlay)
         self.overlay.followers = self.names.update, self.mesh.follow
 
     # -- for callers ------------------------------------------------------------------------

@@ -71,7 +71,7 @@ class Member:
         self.loop = loop
         self.nursery = nursery  # for background tasks in the node's loop; they end with the node
         self.log_broker: LogSource = LogBroker(node, nursery)
-        self.usage_broker = UsageBroker(node, nursery)
+        self.usage_broker: UsageBroker = UsageBroker(node, nursery)
         self.images: ImageResolver | None = None
         """Resolves the tag of a service's image to a digest."""
         self._disk = disk

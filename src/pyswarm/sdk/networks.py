@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Mapping
-from typing import Unpack
+from typing import ClassVar, Unpack
 
 import attrs
 
@@ -51,7 +51,7 @@ class NetworkHandle(Handle[Network], target="network"):
 class Networks(Collection[NetworkHandle], target="networks"):
     """``cluster.networks``."""
 
-    handle = NetworkHandle
+    handle: ClassVar[type[NetworkHandle]] = NetworkHandle
 
     @reads
     async def list(

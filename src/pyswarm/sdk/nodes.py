@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Callable, Mapping
-from typing import Any, Unpack
+from typing import Any, ClassVar, Unpack
 
 import attrs
 
@@ -180,7 +180,7 @@ class NodeHandle(Handle[Node], target="node"):
 class Nodes(Collection[NodeHandle], target="nodes"):
     """``cluster.nodes``. Nodes are not created here: they join (``Cluster.join``)."""
 
-    handle = NodeHandle
+    handle: ClassVar[type[NodeHandle]] = NodeHandle
 
     @reads
     async def list(

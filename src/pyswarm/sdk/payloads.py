@@ -177,15 +177,15 @@ class _Payloads(Collection[H]):
 class Secrets(_Payloads[SecretHandle], target="secrets"):
     """``cluster.secrets``."""
 
-    handle = SecretHandle
-    spec_class = SecretSpec
-    create_class = CreateSecret
+    handle: ClassVar[type[SecretHandle]] = SecretHandle
+    spec_class: ClassVar[type[SecretSpec]] = SecretSpec
+    create_class: ClassVar[type[CreateSecret]] = CreateSecret
 
 
 @exported_by("pyswarm")
 class Configs(_Payloads[ConfigHandle], target="configs"):
     """``cluster.configs``."""
 
-    handle = ConfigHandle
-    spec_class = ConfigSpec
-    create_class = CreateConfig
+    handle: ClassVar[type[ConfigHandle]] = ConfigHandle
+    spec_class: ClassVar[type[ConfigSpec]] = ConfigSpec
+    create_class: ClassVar[type[CreateConfig]] = CreateConfig

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Iterable, Mapping
-from typing import Any, Unpack
+from typing import Any, ClassVar, Unpack
 
 import attrs
 
@@ -65,6 +65,7 @@ class ServiceHandle(Handle[Service], target="service"):
     """One service."""
 
     kind = "service"
+    value: Service
     warnings: tuple[str, ...] = ()
     """Warnings of the last request that set the spec, as in Docker's ``Warnings``."""
 
@@ -283,7 +284,7 @@ class ServiceHandle(Handle[Service], target="service"):
 class Services(Collection[ServiceHandle], target="services"):
     """``cluster.services``."""
 
-    handle = ServiceHandle
+    handle: ClassVar[type[ServiceHandle]] = ServiceHandle
 
     @reads
     async def list(

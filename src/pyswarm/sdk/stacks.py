@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Unpack
+from typing import Any, ClassVar, Unpack
 
 import attrs
 
@@ -123,6 +123,7 @@ class StackHandle(Handle[DeployedStack], target="stack"):
     """One stack: all objects that have its label."""
 
     kind = "stack"
+    value: DeployedStack
     warnings: tuple[str, ...] = ()
     """Settings in the files of the last deployment that swarm mode does not have, and images that
     could not be pinned."""
@@ -323,7 +324,7 @@ async def _read_files(_: Stacks, arguments: dict[str, Any]) -> None:
 class Stacks(Collection[StackHandle], target="stacks"):
     """``cluster.stacks``."""
 
-    handle = StackHandle
+    handle: ClassVar[type[StackHandle]] = StackHandle
 
     @writes(prepare=_read_files)
     async def deploy(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Mapping
-from typing import Unpack
+from typing import ClassVar, Unpack
 
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock
@@ -115,7 +115,7 @@ class TaskHandle(Handle[Task], target="task"):
 class Tasks(Collection[TaskHandle], target="tasks"):
     """``cluster.tasks``: the tasks of all services."""
 
-    handle = TaskHandle
+    handle: ClassVar[type[TaskHandle]] = TaskHandle
 
     @reads
     async def running(

@@ -22,7 +22,7 @@ from pyswarm.sdk.events import EVENT_KINDS
 def test_declared_attributes_have_the_types_of_the_object(kind: str) -> None:
     handle, model = TARGETS[kind], KINDS[kind]
     fields, hints = typing.get_type_hints(model), typing.get_type_hints(handle)
-    for name in inspect.get_annotations(handle).keys() - vars(handle).keys():
+    for name in inspect.get_annotations(handle).keys() - {*vars(handle), "value"}:
         wanted = fields.get(name) or typing.get_type_hints(getattr(model, name).fget)["return"]
         assert hints[name] == wanted, name
 
