@@ -12,7 +12,7 @@ def test_the_list_of_events_is_whole() -> None:
     """Every event that the code names is on the page, and none else."""
     source = Path(__file__).parents[3] / "src" / "pyswarm"
     named = set()
-    for path in (*source.glob("node/**/*.py"), *source.glob("runtime/**/*.py")):
+    for path in source.rglob("*.py"):
         text = path.read_text(encoding="utf-8")
         named |= set(re.findall(r"\b(?:out\.|_out\.|_)observe\(\s*\"([a-z.]+)\"", text))
         named |= set(re.findall(r"Observed\(\s*\"([a-z.]+)\"", text))
