@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import inspect
 import re
+import sys
 from importlib import import_module
 from importlib.metadata import version as installed_version
 from pathlib import Path
+from types import UnionType
 from typing import Any, get_type_hints, is_typeddict
+
+from sphinx.pycode import ModuleAnalyzer
 
 from pyswarm import blocking
 from pyswarm.exports import defining_module
@@ -82,10 +86,15 @@ def home_of(module: str, thing: Any) -> str:
     return module
 
 
+def is_constant(thing: Any) -> bool:
+    return not inspect.isclass(thing) and not inspect.isroutine(thing)
+
+
 def skip_reexport(app: Any, what: str, name: str, thing: Any, *_: object) -> bool | None:
     module = app.env.temp_data.get("autodoc:module")
-    is_reexport = name in OBJECTS.get(module, ()) and home_of(module, thing) != module
-    return True if what == "module" and is_reexport else None
+    if what != "module" or name not in OBJECTS.get(module, ()):
+        return None
+    return True if is_constant(thing) or home_of(module, thing) != module else None
 
 
 def list_reexports(
@@ -99,6 +108,30 @@ def list_reexports(
         lines += ["", f"You can also import these names from ``{module}``: {', '.join(links)}.", ""]
 
 
+def list_constants(
+    app: Any, what: str, module: str, _: Any, options: Any, lines: list[str]
+) -> None:
+    """Add the constants and type aliases that a package imports, which autodoc leaves out."""
+    if what != "module":
+        return
+    for name, thing in OBJECTS.get(module, {}).items():
+        if not is_constant(thing) or name.startswith("_"):
+            continue
+        lines += ["", f".. py:data:: {name}"]
+        if isinstance(thing, int | float | str | UnionType):
+            lines.append(f"   :value: {thing!r}")
+        lines += ["", *(f"   {line}" for line in constant_docstring(name, thing)), ""]
+
+
+def constant_docstring(name: str, thing: Any) -> list[str]:
+    for source, module in list(sys.modules.items()):
+        if not source.startswith("pyswarm.") or vars(module).get(name) is not thing:
+            continue
+        if found := ModuleAnalyzer.for_module(source).find_attr_docs().get(("", name)):
+            return found
+    return []
+
+
 def hide_constructor(app: Any, what: str, name: str, thing: Any, *_: object) -> Any:
     """Collections and handles come from a ``Cluster``, so their constructors are not for users."""
     is_internal = what == "class" and issubclass(thing, ApiObject | SyncProxy)
@@ -108,4 +141,5 @@ def hide_constructor(app: Any, what: str, name: str, thing: Any, *_: object) -> 
 def setup(app: Any) -> None:
     app.connect("autodoc-skip-member", skip_reexport)
     app.connect("autodoc-process-docstring", list_reexports)
+    app.connect("autodoc-process-docstring", list_constants)
     app.connect("autodoc-process-signature", hide_constructor)
