@@ -87,7 +87,7 @@ def home_of(module: str, thing: Any) -> str:
 
 
 def is_constant(thing: Any) -> bool:
-    return not inspect.isclass(thing) and not inspect.isroutine(thing)
+    return not (inspect.isclass(thing) or inspect.isroutine(thing) or inspect.ismodule(thing))
 
 
 def skip_reexport(app: Any, what: str, name: str, thing: Any, *_: object) -> bool | None:
