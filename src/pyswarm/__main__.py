@@ -1,4 +1,4 @@
-"""``python -m pyswarm …`` does whatever ``pyswarm …`` does."""
+"""``python -m pyswarm …`` is equivalent to the ``pyswarm`` command."""
 
 from __future__ import annotations
 

@@ -490,7 +490,7 @@ class Handle(SyncProxy, Generic[T]):
         """The object's id."""
     @property
     def name(self) -> str:
-        """The name people gave it."""
+        """The object's name."""
     def to_dict(self) -> dict[str, Json]:
         """Return the object as plain JSON data, with its ``name``. It never contains a secret."""
     def refresh(self, *, stale: bool = False) -> T:
@@ -681,9 +681,10 @@ class _Payloads(Collection[H]):
     ) -> H:
         """Store a payload of 1 to 511,999 bytes.
 
-        ``data`` is bytes, text (UTF-8), a ``pathlib.Path`` or an object with ``read``. With a
-        ``driver`` instead (see :meth:`register_driver`), the payload is fetched when a task needs
-        it. Raises ``InvalidArgument`` (name, size), ``AlreadyExists``, ``NotFound`` (the driver).
+        ``data`` is bytes, a string (stored as UTF-8), a ``pathlib.Path`` or an object with
+        ``read``. With a ``driver`` instead (see :meth:`register_driver`), the payload is fetched
+        when a task needs it. Raises ``InvalidArgument`` (name, size), ``AlreadyExists``,
+        ``NotFound`` (the driver).
         """
     def rotate(
         self,
@@ -730,11 +731,11 @@ class ServiceHandle(Handle[Service]):
     def update(self, spec: ServiceSpec | None = None, **changes: Unpack[ServiceChanges]) -> None:
         """Give the service a new spec, or change keywords of the one it has.
 
-        ``update(image="v2", parallelism=2)`` changes the present spec, also if others set it, and
-        so do Docker's forms: ``env_add``, ``label_rm``, ``publish_add``, ``secret_rm``,
-        ``force=True`` … (:class:`pyswarm.model.ServiceChanges`). A
-        whole ``spec`` replaces what this handle last saw, and is refused (``OutOfSequence``) if
-        somebody set another one meanwhile: ``await service.refresh()`` and decide anew.
+        ``update(image="v2", parallelism=2)`` changes the current spec, even if another client wrote
+        it. So do Docker's add and remove options: ``env_add``, ``label_rm``, ``publish_add``,
+        ``secret_rm``, ``force=True`` … (:class:`pyswarm.model.ServiceChanges`). A whole ``spec``
+        replaces what this handle last saw, and is refused (``OutOfSequence``) if somebody set
+        another one meanwhile: ``await service.refresh()`` and retry.
         """
     def rollback(self) -> None:
         """Return to the previous spec. Raises ``FailedPrecondition`` if there is none."""
@@ -782,8 +783,8 @@ class ServiceHandle(Handle[Service]):
         """Stream the output of its tasks, as it arrives from their nodes: ``follow``, ``tail``,
         ``since``, ``timestamps``, ``details``, ``stdout``, ``stderr`` (see :class:`LogOptions`).
 
-        With ``follow`` it goes on, with the tasks the service gets meanwhile, until it is removed
-        or you stop. Raises ``InvalidArgument``.
+        With ``follow`` the stream includes tasks that start later, and ends when the service is
+        removed. Raises ``InvalidArgument``.
         """
 
 class Services(Collection[ServiceHandle]):
@@ -846,21 +847,21 @@ class StackHandle(Handle[DeployedStack]):
     ) -> StackOutcome:
         """Wait until each of its services has converged, or cannot.
 
-        ``print(outcome)`` says what failed, and why. A task must have run for a second, since many
-        programs that are set up wrongly end at once; with ``monitored``, for the monitor period of
+        ``print(outcome)`` says what failed, and why. A task must have run for a second, since
+        misconfigured programs often exit immediately; with ``monitored``, for the monitor period of
         its service's updates. Raises ``DeadlineExceeded`` after ``timeout`` seconds with the
         services that are still under way, ``NotFound`` if the stack is gone.
         """
     def rollback(self) -> None:
-        """Make the stack what it was before the last deployment, in one request: services that it
-        created go, those that it removed return, and the others get their previous specs. If a
-        service was changed since by other means, only that is undone. A second rollback goes
-        forward again.
+        """Restore the stack to its state before the last deployment, in one request. Services that
+        the deployment created are removed, those that it removed are recreated, and the others get
+        their previous specs. If a service was changed since by other means, only that is undone. A
+        second rollback goes forward again.
 
         Raises ``FailedPrecondition`` if there is nothing to go back to.
         """
     def remove(self, *, timeout: float | None = None) -> None:
-        """Remove all of it, and wait until it is gone: tasks, networks, secrets and configs.
+        """Remove the stack, and wait until its tasks, networks, secrets and configs are gone.
         Volumes stay, with their data.
 
         Raises ``FailedPrecondition`` or ``InvalidArgument`` while something outside the stack uses
@@ -882,7 +883,7 @@ class Stacks(Collection[StackHandle]):
         dialect: Dialect = 'stack',
         profiles: Sequence[str] | None = None,
     ) -> StackHandle:
-        """Deploy what the stack's compose files ask for, in one request: all of it, or nothing.
+        """Deploy the stack's compose files atomically, in one request.
 
         Objects that are unchanged are left alone. A changed secret or config becomes a new version
         (``shop_key_v2``), and the services that use it are updated. ``env`` are the variables that

@@ -1,7 +1,7 @@
 """The exceptions of pyswarm, all derived from :class:`SwarmError`.
 
 Each class is one kind of failure. It has a ``code`` (as in gRPC), which APIs map to their own, and
-can have a ``hint``: what the user can do next. Code decides by class or code, never by message. A
+can have a ``hint``: what the user can do next. Handle errors by class or code, never by message. A
 mistake of the *programmer* is an ``AssertionError``.
 """
 

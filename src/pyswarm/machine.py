@@ -1,11 +1,11 @@
-"""The two protocols for code that decides: machines and reconcilers.
+"""The two protocols of the sans-IO core: machines and reconcilers.
 
 A :class:`Machine` takes one input at a time and returns effects. A :class:`Reconciler` reads what
 changed in the store and writes what must follow into the open transaction. Neither reads a clock,
 draws random numbers or waits: the caller passes ``now`` and ``rng``. So one driver, one simulator
 and one recorder serve all of them.
 
-An effect is a value that names its addressee. An effect after a commit is only a hint, because it
+An effect is a value that names its recipient. An effect after a commit is only a hint, because it
 can be derived again from the store. A receiver treats a repeated effect as done.
 """
 

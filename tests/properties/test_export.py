@@ -32,4 +32,4 @@ def test_what_a_file_cannot_say_is_told(spec: ServiceSpec) -> None:
             assert f"{mistake['at']} has to be changed" in told
         return
     for one in differences(comparable(spec, "web"), comparable(read.services["shop_web"], "web")):
-        assert f"shop_web is not the same by the file: {one}" in told
+        assert f"shop_web differs when deployed from this file: {one}" in told

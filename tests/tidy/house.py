@@ -1,6 +1,8 @@
-"""The house as data: who may import whom, what is harmless, what no pure code calls, how large.
+"""The architecture rules as data: allowed imports, calls that pure code must not make, and size
+limits.
 
-To add a package, add its row. To widen a row is a decision about the architecture: say why here.
+To add a package, add its row. Widening a row is an architectural decision, so give the reason in a
+comment.
 """
 
 from __future__ import annotations
@@ -87,12 +89,13 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "testing": None,
     "cli": None,
     "__main__": {"cli"},
-    "__init__": None,  # read by type checkers only; the test of the public names holds them
+    # read by type checkers only; the test of the public names checks these imports
+    "__init__": None,
 }
-# Never at the head of a module, so that importing the package does not load them.
+# Never imported at module level, so that importing the package does not load them.
 ONLY_INSIDE_FUNCTIONS = {("env", "os"), ("document", "yaml")}
 
-# What rings 0-2 may take from the standard library: it neither reads the world nor waits.
+# The standard modules that the pure packages may import. They do no I/O and never block.
 # fmt: off
 HARMLESS = {
     "__future__", "abc", "array", "base64", "binascii", "bisect", "collections", "contextlib",
@@ -128,7 +131,7 @@ INIT_LINES_MAX = 150
 # The public names twice: for run time and for types.
 INIT_LINES_EXCEPTIONS = {"pyswarm": 400}
 
-# Brought by extras: nothing but what the extra is for may load them.
+# Installed by extras. Only the feature that an extra is for may import them.
 OPTIONAL = {"click", "rich", "yaml", "h11", "pytest", "pyroute2"}
 OPTIONAL |= {"hypothesis", "sphinx"}
 HEAVY = {"trio", "cryptography", "jinja2", "dnslib"}

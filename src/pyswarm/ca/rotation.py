@@ -102,7 +102,8 @@ def _check_cross_signed(current: RootCA, to: RootCA, cross_signed_pem: bytes) ->
     is_one = not rest and is_ca(bridge) and Issuer.of(bridge) == to.issuer
     if not (is_one and any(signed_by(bridge, one) for one in load_bundle(current.cert_pem))):
         raise InvalidCertificate(
-            "the cross-signed certificate is not the wanted root's, signed by the present one"
+            "the cross-signed certificate is not the new root's certificate signed by the "
+            "current root"
         )
 
 

@@ -13,9 +13,9 @@ ON = click.option(
     "--on",
     envvar="PYSWARM_ON",
     metavar="ADDRESS",
-    help="The swarm to ask: a daemon's control socket, an engine (unix://, tcp://, ssh://), a "
-    "docker context, or `docker` for the engine that the docker CLI uses (default: $PYSWARM_ON, "
-    "then $PYSWARM_CONTROL).",
+    help="The swarm to connect to: a daemon's control socket, an engine (unix://, tcp://, "
+    "ssh://), a docker context, or `docker` for the engine that the docker CLI uses "
+    "(default: $PYSWARM_ON, then $PYSWARM_CONTROL).",
 )
 
 

@@ -44,7 +44,7 @@ class SwarmGroup(click.Group):
 @click.version_option(package_name="pyswarm-orchestrator")
 @ON
 def pyswarm(on: str | None) -> None:
-    """Docker Swarm mode as a Python library: try it, ask it, put it to the test."""
+    """Run, inspect and simulate swarms with pyswarm, Docker Swarm mode as a Python library."""
 
 
 pyswarm.add_command(stack)
@@ -55,7 +55,7 @@ for _command in ASKING:
 
 @pyswarm.command()
 def demo() -> None:
-    """Run a swarm of 3 managers and 2 workers here, in one process, through its paces."""
+    """Demonstrate a swarm of 3 managers and 2 workers in this process."""
     from pyswarm.cli import demo as story
 
     story.run()
@@ -73,54 +73,55 @@ def demo() -> None:
     "--state-dir",
     type=click.Path(file_okay=False, path_type=Path),
     required=True,
-    help="Where all that must outlive the process is kept.",
+    help="The directory for the node's persistent state.",
 )
 @click.option(
     "--control",
     type=click.Path(dir_okay=False, path_type=Path),
     help="The control socket, for Cluster.connect (default: control.sock in the state directory).",
 )
-@click.option("--hostname", help="What the node is called (default: this system's name).")
+@click.option("--hostname", help="The node's host name (default: that of this system).")
 @click.option("--label", multiple=True, metavar="K=V", help="A label of the engine (repeatable).")
 @click.option(
     "--generic-resource",
     multiple=True,
     metavar="KIND=N",
-    help="What tasks can reserve here: gpu=2, or gpu=NAME for each one (repeatable).",
+    help="A resource that tasks can reserve: gpu=2, or gpu=NAME for each named one (repeatable).",
 )
 @click.option(
     "--image",
     multiple=True,
     metavar="NAME=COMMAND",
-    help="A name that services may use, and what it runs: nginx='sleep infinity' (repeatable).",
+    help="Define an image name and the command that it runs: nginx='sleep infinity' (repeatable).",
 )
 @click.option("--executor", type=click.Choice(["process"]), default="process", show_default=True)
 @click.option(
     "--engine",
     metavar="ADDRESS",
-    help="Run tasks as containers of this Docker or Podman (unix:///run/podman/podman.sock), which "
-    "answers at -H what is not swarm mode.",
+    help="Run tasks as containers of this Docker or Podman (unix:///run/podman/podman.sock). API "
+    "requests outside swarm mode are forwarded to it.",
 )
 @click.option(
     "--web",
     metavar="ADDRESS",
-    help="Serve a page that shows the swarm, and metrics, at 127.0.0.1:8090 or another address.",
+    help="Serve the dashboard and metrics at this address, such as 127.0.0.1:8090.",
 )
 @click.option(
     "--web-cert",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="The page's certificate, a PEM file (default: one that signs itself).",
+    help="The dashboard's TLS certificate, a PEM file (default: a self-signed one).",
 )
 @click.option(
     "--web-key", type=click.Path(dir_okay=False, path_type=Path), help="The certificate's key."
 )
-@click.option("--log-json", is_flag=True, help="Log each event as a JSON object in a line.")
-@click.option("-D", "--debug", is_flag=True, help="Log what is of use when something is wrong.")
+@click.option("--log-json", is_flag=True, help="Log each event as one line of JSON.")
+@click.option("-D", "--debug", is_flag=True, help="Log debugging details.")
 def daemon(**options: Any) -> None:
-    """Run a node in the background, in a swarm or not yet: what dockerd is to swarm mode.
+    """Run a node as a daemon, as dockerd does for swarm mode.
 
-    It goes on where its state directory left off. `docker -H unix:///path.sock swarm init` (or
-    join, or unlock), or pyswarm.Daemon from Python, does the rest. Ends by SIGTERM.
+    The daemon resumes from its state directory. To create, join or unlock a swarm, use the docker
+    CLI (`docker -H unix:///path.sock swarm init`) or pyswarm.Daemon from Python. SIGTERM stops the
+    daemon.
     """
     # The daemon must survive these while it starts and stops, too. Unlike SIG_IGN, a handler is not
     # inherited by the programs that it runs.
@@ -163,9 +164,9 @@ def plan(file: str, as_json: bool) -> None:
 def backup(source: Path, target: Path, as_json: bool) -> None:
     """Back up a manager into the new directory TARGET.
 
-    STATE_DIR is a stopped manager's, or that of a daemon that runs; SOCKET is a daemon's control
-    socket. No key is needed, and what is sealed stays so. A manager within a program is backed up
-    from there: `await cluster.backup(path)`.
+    STATE_DIR is the state directory of a stopped manager or a running daemon; SOCKET is a daemon's
+    control socket. No key is needed, and encrypted data stays encrypted. To back up a manager that
+    is embedded in a program, call `await cluster.backup(path)`.
     """
     made = _backed_up(source, target)
     if as_json:
@@ -199,11 +200,13 @@ def _backed_up(source: Path, target: Path) -> Backup:
 @click.argument("source", type=click.Path(exists=True, file_okay=False, path_type=Path))
 @click.argument("state_dir", type=click.Path(path_type=Path))
 @click.option("--unlock-key", help="The swarm's unlock key; `-` asks for it.", metavar="KEY")
-@click.option("--advertise-addr", help="Where others will find the node (default: as before).")
+@click.option(
+    "--advertise-addr", help="The address at which other nodes reach this one (default: unchanged)."
+)
 def restore(
     source: Path, state_dir: Path, unlock_key: str | None, advertise_addr: str | None
 ) -> None:
-    """Make the new STATE_DIR of the backup SOURCE, for a swarm with this manager alone.
+    """Restore the backup SOURCE into the new STATE_DIR, as a swarm with a single manager.
 
     Every file is checked first. All objects, tokens and secrets are kept; workers find the manager
     at the address they know. The swarm's other managers must not be started again.

@@ -45,7 +45,8 @@ def resources(given: tuple[str, ...]) -> tuple[GenericResource, ...]:
         is_count = value.isascii() and value.isdigit()
         if not kind or not value or (known is not None and (is_count or known.count)):
             raise click.BadParameter(
-                f"{text!r}: one gpu=2, or gpu=NAME for each that has a name",
+                f"{text!r}: expected a single count such as gpu=2, or gpu=NAME for each "
+                "named resource",
                 param_hint="--generic-resource",
             )
         if is_count:
@@ -117,7 +118,7 @@ def run(options: dict[str, Any]) -> None:
     )
     cert, key = options["web_cert"], options["web_key"]
     if (cert is None) != (key is None):
-        raise click.UsageError("--web-cert and --web-key belong together")
+        raise click.UsageError("--web-cert and --web-key must be given together")
     control = options["control"] or options["state_dir"] / CONTROL  # a link may keep it short
     config = DaemonConfig(
         host=host,

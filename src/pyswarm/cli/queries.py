@@ -1,4 +1,4 @@
-"""Commands that ask a swarm: status, ls, ps, logs, explain, whatif, rebalance, check, export.
+"""Commands that query a swarm: status, ls, ps, logs, explain, whatif, rebalance, check, export.
 
 ``pyswarm --on ADDRESS`` names the swarm: a daemon's control socket, or whatever else
 :meth:`pyswarm.Cluster.connect` takes, such as ``docker``. All but ``rebalance`` only read. Output
@@ -43,7 +43,7 @@ PORTS_SHOWN = 3
 @CONTROL
 @JSON
 def status(control: str, as_json: bool) -> None:
-    """Show the state of the swarm, and the services that are not what they should be."""
+    """Show the state of the swarm, and the services that have not converged."""
     with connected(control) as cluster:
         found = cluster.status()
         services = [one.value for one in cluster.services.list()]
@@ -186,9 +186,13 @@ def ps(service: str | None, ended: bool, control: str, as_json: bool) -> None:
 
 @click.command()
 @click.argument("reference", metavar="SERVICE|TASK")
-@click.option("-f", "--follow", is_flag=True, help="Go on with what comes.")
+@click.option("-f", "--follow", is_flag=True, help="Keep streaming new output.")
 @click.option("-n", "--tail", metavar="N", help="The last N lines of each task.")
-@click.option("--since", metavar="TIME", help="Not what is older: 10m, or a date and time.")
+@click.option(
+    "--since",
+    metavar="TIME",
+    help="Show only lines since this time: a duration such as 10m, or a date and time.",
+)
 @click.option("-t", "--timestamps", is_flag=True, help="Show the time of each line.")
 @CONTROL
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object a line.")
@@ -201,7 +205,7 @@ def logs(
     control: str,
     as_json: bool,
 ) -> None:
-    """Print what the tasks of a service wrote, or one task."""
+    """Print the logs of a service or a task."""
     from pyswarm.errors import NotFound
 
     with connected(control) as cluster:
@@ -218,7 +222,8 @@ def logs(
                     form = {"task": line.task_name, "stream": line.stream, "time": line.time}
                     print_json({**form, "text": line.text})
                 else:
-                    text = str(line).removesuffix("\r")  # a task with a terminal ends lines so
+                    # a task with a terminal ends its lines with CR LF
+                    text = str(line).removesuffix("\r")
                     print_line(f"{line.task_name.rpartition('.')[0]} | {text}")
 
 
@@ -280,7 +285,7 @@ def explanation_form(one: Any, name: str) -> dict[str, Any]:
     "--lose",
     multiple=True,
     metavar="NODE|LABEL=VALUE",
-    help="A node goes down, or all with this label (repeatable).",
+    help="Simulate the loss of a node, or of all nodes with this label (repeatable).",
 )
 @click.option(
     "--scale", multiple=True, metavar="SERVICE=N", help="A service gets N tasks (repeatable)."
@@ -373,15 +378,15 @@ def check(control: str, as_json: bool) -> None:
 
 @click.command()
 @click.argument("folder", type=click.Path(file_okay=False, path_type=Path))
-@click.option("--name", default="swarm", show_default=True, help="What the stack is called.")
+@click.option("--name", default="swarm", show_default=True, help="The name of the stack.")
 @CONTROL
 @JSON
 def export(folder: Path, name: str, control: str, as_json: bool) -> None:
     """Write all services of the swarm into FOLDER, as a compose file with their networks, configs
     and the nodes' labels.
 
-    Other swarms can deploy it, a pyswarm one on a laptop too. BY-HAND.txt lists what must be added:
-    nobody can read the contents of secrets.
+    Any swarm can deploy the file, including pyswarm on a laptop. BY-HAND.txt lists what you must
+    add, such as the contents of secrets, which cannot be read.
     """
     with connected(control) as cluster:
         found = cluster.stacks.export(name, everything=True)
@@ -399,7 +404,7 @@ def export(folder: Path, name: str, control: str, as_json: bool) -> None:
 
 @click.command()
 @click.argument("services", metavar="[SERVICE]...", nargs=-1)
-@click.option("--dry-run", is_flag=True, help="Only say which tasks would move, and why.")
+@click.option("--dry-run", is_flag=True, help="Only show which tasks would move, and why.")
 @click.option("--max-moves", type=click.IntRange(min=1), metavar="N", help="Move N tasks at most.")
 @CONTROL
 @JSON
@@ -408,7 +413,8 @@ def rebalance(
 ) -> None:
     """Move tasks to where they would be placed now, as after a node came back or was added.
 
-    Each new task is healthy before the old one stops. Exits 1 if one could not move, which ends it.
+    Each new task is healthy before the old one stops. Stops and exits 1 if a task could not be
+    moved.
     """
     with connected(control, write=True) as cluster:
         found = cluster.rebalance(services or None, max_moves=max_moves, dry_run=dry_run)

@@ -27,7 +27,12 @@ CHUNK = 8  # histories that a process gets at once: a few seconds' work
 
 
 @click.command()
-@click.option("--seeds", type=click.IntRange(min=1), default=100, help="How many histories (100).")
+@click.option(
+    "--seeds",
+    type=click.IntRange(min=1),
+    default=100,
+    help="The number of histories (default: 100).",
+)
 @click.option("--first", type=click.IntRange(min=0), default=0, help="The first seed.")
 @click.option("--managers", type=click.IntRange(min=1), default=MANAGERS_DEFAULT)
 @click.option("--workers", type=click.IntRange(min=0), default=WORKERS_DEFAULT)
@@ -46,29 +51,30 @@ CHUNK = 8  # histories that a process gets at once: a few seconds' work
         ]
     ),
     default="mixed",
-    help="What people do meanwhile: a little of everything, services' whole lives, members that "
-    "come and go, certificates that run out (over 400 days) and roots that are replaced, roots "
-    "alone, stacks that are deployed, specs of megabytes, "
-    "updates that wait for a person, services that choose "
-    "their neighbours, or services that do not fit. `any` is for many short histories: each has "
-    "one of these, a size up to the given one, and four times as many faults.",
+    help="The requests that clients send: a mix of everything, service life cycles, nodes that "
+    "join and leave, certificate expiry (over 400 days) with root rotation, root rotation "
+    "alone, stack deployments, specs of megabytes, updates that wait for approval, services "
+    "with affinities, or services that do not fit. `any` is for many short histories: each "
+    "has one of these, a size up to the given one, and four times as many faults.",
 )
 @click.option(
     "--stack",
     "files",
     multiple=True,
     metavar="FILE",
-    help="In place of a workload: the services of this stack file, such as `export` writes, with "
-    "the nodes' labels that it has under x-nodes (repeatable).",
+    help="Use the services of this stack file as the workload, with the node labels under "
+    "x-nodes, as `export` writes them (repeatable).",
 )
-@click.option("--processes", type=click.IntRange(min=1), default=1, help="How many work at once.")
+@click.option(
+    "--processes", type=click.IntRange(min=1), default=1, help="The number of worker processes."
+)
 @click.option(
     "--log",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="Keep each result in this file, and go on from there the next time.",
+    help="Append each result to this file, and resume from it on the next run.",
 )
-@click.option("--shrink", is_flag=True, help="Make the first failing history small.")
-@click.option("--only", metavar="NAMES", help="The decisions that a small history consists of.")
+@click.option("--shrink", is_flag=True, help="Shrink the first failing history.")
+@click.option("--only", metavar="NAMES", help="Replay only these decisions of a shrunk history.")
 @click.option("--trace", is_flag=True, help="Print what happens in the first history.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def simulate(

@@ -34,14 +34,14 @@ FILES = click.option(
     multiple=True,
     required=True,
     metavar="FILE",
-    help="The stack file; `-` is standard input. Later ones add to those before (repeatable).",
+    help="The stack file; `-` is standard input. Later files override earlier ones (repeatable).",
 )
 ENV_FILES = click.option(
     "--env-file",
     "env_files",
     multiple=True,
     type=click.Path(exists=True, dir_okay=False),
-    help="Lines of NAME=VALUE for the file's variables; the shell's own come first.",
+    help="A file of NAME=VALUE lines for variable substitution; the environment takes precedence.",
 )
 DIALECT = click.option(
     "--dialect",
@@ -83,7 +83,7 @@ def config(
 ) -> None:
     """Print the files of the stack NAME as one, with all variables replaced.
 
-    No swarm is asked. Warnings and mistakes are told with file and line.
+    No swarm is needed. Warnings and errors are reported with file and line.
     """
     from pyswarm.compose import merge_files
 

@@ -65,18 +65,20 @@ TIMEOUT = click.option(
     "--timeout",
     type=click.FloatRange(min=0, min_open=True),
     metavar="SECONDS",
-    help="How long to wait (default: as long as it takes).",
+    help="How long to wait (default: no limit).",
 )
 SOURCE = with_options(
     FILES,
     ENV_FILES,
     DIALECT,
     PROFILES,
-    click.option("--prune", is_flag=True, help="Remove what the stack has and the file has not."),
+    click.option(
+        "--prune", is_flag=True, help="Remove the stack's objects that are no longer in the file."
+    ),
     click.option(
         "--with-registry-auth",
         is_flag=True,
-        help="Give the services the registry credentials that the docker CLI keeps.",
+        help="Pass the docker CLI's registry credentials to the services.",
     ),
     click.option(
         "--resolve-image",
@@ -136,7 +138,7 @@ def diff_to_dict(changes: StackDiff) -> dict[str, Any]:
 @click.option(
     "--rollback-on-failure",
     is_flag=True,
-    help="Go back to the stack before if a service fails, also within its monitor period.",
+    help="Roll the stack back if a service fails, including within its monitor period.",
 )
 def deploy(
     name: str,
@@ -151,13 +153,15 @@ def deploy(
     rollback_on_failure: bool,
     **options: Any,
 ) -> None:
-    """Make the swarm have the stack NAME as its files say, all of it in one request.
+    """Create or update the stack NAME from its files, atomically.
 
-    What says the same as before is left alone. Waits until every service has converged, and exits 1
-    if one has not.
+    Unchanged objects are left alone. Waits until every service has converged, and exits 1 if one
+    has not.
     """
     if detach and (rollback_on_failure or timeout):
-        raise click.UsageError("--detach waits for nothing: leave out the other option")
+        raise click.UsageError(
+            "--detach does not wait, so it cannot be combined with options that wait"
+        )
     found = read_stack(name, files, env_files, dialect, profiles)
     started = time.monotonic()
     with connected(control, write=True) as cluster:
@@ -224,7 +228,7 @@ def _went_back(deployed: Any) -> bool:
     except SwarmError as error:
         print_line(f"Not rolled back: {error}", err=True)
         return False
-    print_line("Rolled back to the stack before.", err=True)
+    print_line("Rolled back to the previous deployment.", err=True)
     return True
 
 
@@ -241,13 +245,13 @@ def _states(outcome: StackOutcome | None) -> Mapping[str, str]:
     "--output",
     type=click.Path(file_okay=False, path_type=Path),
     metavar="FOLDER",
-    help="Write NAME.yml there, and beside it the configs that are not text.",
+    help="Write NAME.yml and the binary configs to this directory.",
 )
 @CONTROL
 def export(name: str, everything: bool, output: Path | None, control: str) -> None:
     """Print the compose file of the stack NAME, also of one that the docker CLI deployed.
 
-    What must be added by hand is told on stderr: nobody can read the contents of secrets.
+    Anything that must be added by hand, such as the contents of secrets, is reported on stderr.
     """
     with connected(control) as cluster:
         found = cluster.stacks.export(name, everything=everything)

@@ -1,6 +1,6 @@
 """Stack files: converts compose files to specs of the model, and back.
 
-The package is pure: the caller passes the function that reads files, and no swarm is asked.
+The package is pure: the caller passes the function that reads files, and no swarm is contacted.
 """
 
 from typing import TYPE_CHECKING

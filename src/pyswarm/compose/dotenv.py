@@ -56,7 +56,7 @@ def parse_dotenv(
         try:
             value = _value(entry, variables)
         except InvalidArgument as error:
-            hint = "in single quotes a $ stands for itself"
+            hint = "use single quotes for a literal $"
             problem = f"{entry['name']}: {error.message}"
             raise Place(None, file).refuse(problem, hint, line=number) from None
         if value is not None:

@@ -1,7 +1,7 @@
-"""A value of a stack file, with its variables replaced and its mistakes collected.
+"""A value of a stack file, with variable substitution and error collection.
 
-An :class:`Entry` is a :class:`~pyswarm.document.Place` that continues after a mistake, so that all
-mistakes are reported at once: :class:`Notes` has them, and the warnings.
+An :class:`Entry` is a :class:`~pyswarm.document.Place` that continues after an error, so that all
+errors are reported at once. :class:`Notes` collects the errors and warnings.
 """
 
 from __future__ import annotations
@@ -207,7 +207,7 @@ class Entry(Place):
         hint = "" if near or len(known) > KNOWN_MAX else f"known: {', '.join(known)}"
         inner = self.value[key]
         if inner.__class__ is MappingNode and "image" in inner:
-            hint = "a service? It belongs under 'services:', as deep as the others"
+            hint = "is this a service? Indent it under 'services:' like the others"
             problem = "unknown key"
         place = Place(key, self.file, f"{self.path}.{key}" if self.path else str(key))
         self.notes.mistake(place.refuse(problem, hint))

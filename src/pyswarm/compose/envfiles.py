@@ -101,7 +101,9 @@ def _lines(data: bytes, path: str, notes: Notes) -> dict[str, tuple[str | None, 
         node.file, node.line = path, number
         place = Entry(node, path, "", notes)
         if not key or key.split() != [key]:
-            problem = "a name has white space in it" if key else "a name is missing before '='"
+            problem = (
+                "a variable name contains white space" if key else "a name is missing before '='"
+            )
             raise place.refuse(problem, f"write KEY=VALUE, or {USE_COMPOSE}")
         found[key] = (value if sign else None, place)
     return found

@@ -107,7 +107,7 @@ class _Export:
             self._note("labels of nodes are under x-nodes: set them on the nodes there")
         for key in self._said["secrets"]:
             full = self._said["secrets"][key]["name"]
-            self._note(f"secret {full} has to be created: nobody can read its content")
+            self._note(f"secret {full} has to be created: its content cannot be read")
         self._compare(data, specs)
         return ExportedStack(self._stack, data, self._files, tuple(self._notes))
 
@@ -193,7 +193,7 @@ class _Export:
         if name in NODES_OWN:
             return {"name": name, "external": True}
         if spec is None or spec.labels.get(NAMESPACE, self._stack) not in self._owners:
-            self._note(f"network {name} has to be there: it belongs to another stack")
+            self._note(f"network {name} must already exist: it belongs to another stack")
             return {"name": name, "external": True}
         named = {} if name == f"{self._stack}_{key}" else {"name": name}
         ipam = {
@@ -231,7 +231,7 @@ class _Export:
             said["volume"] = _filled({"nocopy": options.no_copy, "subpath": options.subpath})
             if mount.source:
                 said["source"] = self._named_volume(mount.source, options)
-                self._note(f"volume {mount.source} comes without its data")
+                self._note(f"volume {mount.source} is exported without its data")
         return VolumeUse(_filled(said), None)  # type: ignore[arg-type]
 
     def _named_volume(self, name: str, options: VolumeOptions) -> str:
@@ -274,7 +274,7 @@ class _Export:
         if kind == "secrets" or spec is None or content is None:
             things[key] = {"name": name, "external": True}
             if kind == "configs":
-                self._note(f"config {name} has to be there: its content is not known")
+                self._note(f"config {name} must already exist: its content is not known")
             return key
         named = {} if name == f"{self._stack}_{key}" else {"name": name}
         said = {
@@ -318,7 +318,7 @@ class _Export:
             if spec.name != again.name:
                 self._note(f"service {spec.name} is called {again.name} in a stack")
             for one in differences(comparable(spec, key), comparable(again, key)):
-                self._note(f"service {spec.name} is not the same by the file: {one}")
+                self._note(f"service {spec.name} differs when deployed from this file: {one}")
 
 
 def comparable(spec: ServiceSpec, key: str = "") -> ServiceSpec:

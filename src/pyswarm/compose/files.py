@@ -189,11 +189,15 @@ class Files:
         if documents is None:
             return top, None
         if not documents:
-            self.notes.mistake(top.refuse("the file is empty", "it needs 'services:' at least"))
+            self.notes.mistake(
+                top.refuse("the file is empty", "it needs at least a 'services:' section")
+            )
             return top, None
         if len(documents) > 1:
             hint = "make it a file of its own: -c FILE -c FILE2"
-            Entry(documents[1], file, "", self.notes).warn("all from here on is ignored", hint)
+            Entry(documents[1], file, "", self.notes).warn(
+                "everything from here on is ignored", hint
+            )
         entry = Entry(documents[0], file, "", self.notes)
         return entry, entry.attempt(lambda at: at.fields(FILE))
 

@@ -57,7 +57,9 @@ class Ignored:
     merge: Merge = later
 
     def __call__(self, entry: Entry) -> None:
-        entry.warn("swarm mode does not have this, it is ignored", self.instead, self.severity)
+        entry.warn(
+            "swarm mode does not support this, so it is ignored", self.instead, self.severity
+        )
 
 
 @attrs.frozen
@@ -68,7 +70,7 @@ class Refused:
     merge: Merge = later
 
     def __call__(self, entry: Entry) -> None:
-        raise entry.refuse("swarm mode does not have this", self.instead)
+        raise entry.refuse("swarm mode does not support this", self.instead)
 
 
 @attrs.frozen

@@ -142,7 +142,7 @@ def _assembled(name: str, found: Files, files: tuple[str, ...], require_contents
     said, services = found.said, found.said.get("services", {})
     top = Entry(None, files[0], "", found.notes)
     if not services and not found.notes.mistakes:
-        top.warn("there is no service in it", "name one under 'services:'")
+        top.warn("the file defines no services", "add one under 'services:'")
     shared = Shared(
         name,
         networks={

@@ -208,7 +208,7 @@ def _mount(use: VolumeUse, volumes: Mapping[str, SharedResource], base: Base) ->
     said, kind = use.said, MountType(use.said["type"])
     for option in ("bind", "volume", "tmpfs"):
         if option in said and said["type"] != option:
-            raise use.entry.refuse(f"options of a {option} do not go with a {kind}")
+            raise use.entry.refuse(f"{option} options cannot be used with a {kind} mount")
     source = said.get("source", "")
     more: dict[str, Any] = {}
     if kind is MountType.BIND:

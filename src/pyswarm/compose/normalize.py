@@ -205,4 +205,4 @@ def _no_restart(service: Service, origin: Origin) -> None:
         service["deploy"] = {**deploy, "restart_policy": {"condition": "none"}}
     else:
         instead = f"set deploy.restart_policy.condition: none, or {USE_COMPOSE}"
-        place.warn("a swarm restarts it all the same", instead, Severity.SERIOUS)
+        place.warn("a swarm restarts it regardless", instead, Severity.SERIOUS)

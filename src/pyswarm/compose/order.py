@@ -57,11 +57,13 @@ def _condition(name: str, use: Use, services: Mapping[str, Mapping[str, Any]]) -
             use.entry.warn(f"there is no service {name!r} to wait for", "leave it out")
         return None
     if use.said.get("restart"):
-        use.entry.warn("a swarm restarts no service because of another", "leave out 'restart'")
+        use.entry.warn(
+            "a swarm does not restart a service when its dependency changes", "leave out 'restart'"
+        )
     condition = CONDITIONS[use.said.get("condition", "service_started")]
     is_job = services[name].get("deploy", {}).get("mode", "").endswith("-job")
     if condition == "completed" and not is_job:
         instead = f"remove 'deploy.mode' and 'restart' from {name!r}"
-        use.entry.warn(f"{name!r} runs for ever, and is never completed", instead)
+        use.entry.warn(f"{name!r} is not a job, so it never completes", instead)
         return None
     return condition

@@ -89,7 +89,7 @@ def _of_text(entry: Entry) -> tuple[PortConfig, ...]:
     if "-" in published and "-" not in target:  # one port of the tasks, published at several
         first, _, last = published.partition("-")
         if not 0 < int(first) <= int(last) <= PORT_MAX:
-            raise entry.refuse(f"{text(entry)!r} is not a port: they go from 1 to {PORT_MAX}")
+            raise entry.refuse(f"{text(entry)!r} is not a port: ports range from 1 to {PORT_MAX}")
         PORTS.check(int(last) - int(first) + 1)
         texts = [f"{port}:{target}{protocol}" for port in range(int(first), int(last) + 1)]
     else:

@@ -119,7 +119,7 @@ def things(keys: Keys, kind: str) -> Key:
             for key in said:
                 if key in BESIDE_EXTERNAL:
                     continue
-                problem = f"an external {kind} is there already, and is not made by this"
+                problem = f"an external {kind} already exists, so this key is ignored"
                 if kind == "volume":  # as with the docker CLI
                     raise entry.at(key).refuse(problem, f"leave out {key!r} or 'external'")
                 entry.at(key).warn(problem, f"leave out {key!r}")
@@ -198,4 +198,4 @@ def undefined(kind: str, key: str, known: Mapping[str, Any], entry: Entry) -> In
     """Return the error for an undefined name."""
     near = entry.nearest(key, known)
     problem = f"there is no {kind} {key!r}" + (f", did you mean {near!r}?" if near else "")
-    return entry.refuse(problem, "" if near else f"name it under '{kind}s:' of the file")
+    return entry.refuse(problem, "" if near else f"add it to the top-level '{kind}s:'")

@@ -113,7 +113,7 @@ def _test(entry: Entry) -> tuple[str, ...]:
         return "CMD-SHELL", text(entry)
     test = texts(entry)
     if test and test[0] not in ("CMD", "CMD-SHELL", "NONE"):
-        entry.warn("nothing is checked by this list", "begin it with CMD")
+        entry.warn("this list runs no health check", "begin it with CMD")
     return test
 
 
@@ -165,7 +165,9 @@ def _file_mode(entry: Entry) -> int:
         except ValueError:
             value = -1
         if not written.startswith("0") and not set(written) & {"8", "9"}:
-            raise entry.refuse(f"{written!r} is octal to some and decimal to others", "write 0440")
+            raise entry.refuse(
+                f"{written!r} is ambiguous: tools read it as octal or as decimal", "write 0440"
+            )
     if not isinstance(value, int) or not 0 <= value <= 0o7777:
         raise entry.wrong("the mode of a file, like 0440")
     return value

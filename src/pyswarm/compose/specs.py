@@ -88,12 +88,12 @@ class Shared:
 def spec_of(key: str, said: Mapping[str, Any], origin: Origin, shared: Shared) -> ServiceSpec:
     """Return the spec of the service ``key``. Raises ``InvalidArgument`` with the place."""
     if "image" not in said:
-        hint = "a swarm builds none: push it, and write its name"
+        hint = "a swarm does not build images: push the image, and give its name"
         raise origin.find().refuse("'image' is missing", hint)
     wanted = said.get("deploy", {})
     if "replicas" in wanted and wanted.get("mode", "replicated").startswith("global"):
         place = origin.find("deploy", "replicas")
-        raise place.refuse(f"replicas do not go with mode {wanted['mode']!r}")
+        raise place.refuse(f"replicas cannot be used with mode {wanted['mode']!r}")
     marked = {NAMESPACE: shared.stack}
     added, dropped = _capabilities(said.get("cap_add", ()), said.get("cap_drop", ()))
     found = {
@@ -232,7 +232,7 @@ def _files(
         more = {key: use.said[key] for key in ("uid", "gid", "mode") if key in use.said}
         target = use.said.get("target", use.key)
         if target in found:
-            use.entry.note(use.entry.refuse(f"another {kind} is the file {target!r} already"))
+            use.entry.note(use.entry.refuse(f"another {kind} already has the target {target!r}"))
         found[target] = cls("", known[use.key].name, target, **more)
     return sorted(found.values(), key=lambda one: named(one).name)
 

@@ -1,6 +1,7 @@
 """Reads single values of stack files in the required type.
 
-If the docker CLI accepts a number as a text, the text is what Go prints: ``1.10`` is ``1.1``.
+If the docker CLI accepts a number in place of a string, the string is what Go prints: ``1.10`` is
+``1.1``.
 """
 
 from __future__ import annotations

@@ -84,7 +84,7 @@ class Variables:
                 part, done = "$", at + 1
             else:
                 where = "at its end" if at + 1 == len(text) else "in it"
-                hint = "write $$ for a $ that stands for itself"
+                hint = "write $$ for a literal $"
                 raise InvalidArgument(f"the $ {where} does not begin a variable", hint=hint)
             parts.append(part)
             self._size += len(part)
@@ -102,7 +102,7 @@ class Variables:
         if not self.is_set(name, warn) and name not in self._missed:
             self._missed.add(name)
             instead = f"set it, name a .env file with --env-file, or write ${{{name}:-}}"
-            warn(f"variable {name} is not set, and taken for empty", instead)
+            warn(f"variable {name} is not set, so an empty string is used", instead)
         return self.env.get(name, "")
 
     def _braced(self, text: str, found: re.Match[str], depth: int, warn: Warn) -> tuple[str, int]:

@@ -85,7 +85,7 @@ class PortInUse(InvalidArgument):
     ) -> None:
         super().__init__(
             f"port '{port}' is already in use by service '{name}' ({id}) {_AS[mode]}",
-            hint="publish another port, or none to have one chosen",
+            hint="publish another port, or omit the published port to get a free one",
             details={"port": port, "protocol": protocol, "service": name, "service_id": id},
         )
 

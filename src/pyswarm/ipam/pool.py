@@ -161,7 +161,7 @@ class AddressPool:
         *,
         journal: Journal | None = None,
     ) -> None:
-        assert not isinstance(pools, str), "pools are a sequence of CIDR texts"
+        assert not isinstance(pools, str), "pools must be a sequence of CIDR strings"
         self.pools: tuple[str, ...] = tuple(pools) or DEFAULT_POOLS
         self.subnet_size: int = subnet_size
         self.journal: Journal = journal if journal is not None else Journal()

@@ -1,7 +1,8 @@
-"""Registry credentials in a service's spec: sealed (encrypted), but still a text.
+"""Registry credentials in a service's spec: sealed (encrypted), but still a string.
 
-Docker's API defines the field as a text, so the sealed form is a text with a prefix. The manager
-that takes the request seals it, and it is opened only when it is sent to the node that runs a task.
+Docker's API defines the field as a string, so the sealed form is a string with a prefix. The
+manager that takes the request seals it, and it is opened only when it is sent to the node that runs
+a task.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ def auth_text(sealed: Sealed) -> str:
 
 
 def sealed_auth(text: str) -> Sealed | None:
-    """Decode a text of :func:`auth_text`; None for any other text."""
+    """Decode the result of :func:`auth_text`; return None for any other string."""
     if not text.startswith(MARK):
         return None
     try:

@@ -398,7 +398,7 @@ def split_forms(options: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, A
         if whole in plain:
             raise InvalidArgument(
                 f"{whole} and {key} contradict each other",
-                hint="give the whole, or what to add and remove",
+                hint="pass either the whole list, or the entries to add and remove",
             )
     return plain, forms
 

@@ -117,8 +117,8 @@ class ImageReference:
         return attrs.evolve(self.tagged, digest="") == attrs.evolve(other.tagged, digest="")
 
 
-# Services share few images, and each update checks its image again. A refused text, which may be of
-# any size, raises and so is not kept.
+# Services share few images, and each update checks its image again. An invalid string, which may be
+# of any size, raises and so is not cached.
 _parsed = lru_cache(maxsize=256)(ImageReference.parse)
 
 

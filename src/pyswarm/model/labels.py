@@ -44,4 +44,4 @@ no_labels: Labels = FrozenDict()
 """The empty mapping: the default of every field of labels or options."""
 
 NAMESPACE = "com.docker.stack.namespace"
-"""The label of all that belongs to a stack; its value is the stack's name."""
+"""The label of every object in a stack; its value is the stack's name."""

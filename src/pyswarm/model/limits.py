@@ -1,6 +1,6 @@
 """The limits on what users may ask for; ``docs/limits.md`` lists them.
 
-Each limit lies far above real use. It turns a slip of the finger or a runaway program into a quick
+Each limit lies far above real use. It turns a typo or a runaway program into a quick
 ``InvalidArgument``, instead of a manager that runs out of memory or stalls.
 
 Limits apply to requests only, never to stored data. An object that an earlier release stored above

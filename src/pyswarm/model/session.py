@@ -15,9 +15,10 @@ from pyswarm.model.specs import Driver, PortConfig
 from pyswarm.model.value import since, value
 
 OVERLAY_LABEL = "pyswarm.overlay"
-"""The engine label of nodes that carry the traffic of networks between tasks."""
+"""The engine label of nodes that have overlay networking."""
 
-NO_OVERLAY_LABEL = "pyswarm.overlay.lacks"  # the label of other nodes, with what they lack for it
+# the label of other nodes; its value says what they lack
+NO_OVERLAY_LABEL = "pyswarm.overlay.lacks"
 
 TUNNEL_LABEL = "pyswarm.overlay.key"
 """The label of nodes whose kernel encrypts networks: the public key of this run, in Base64."""
@@ -48,7 +49,7 @@ class Trust:
     as_of: tuple[float, int] = (0.0, 0)
 
     def told(self, news: Trust) -> Trust:
-        """Return the newer of the two, since a deposed leader's message may arrive late."""
+        """Return the newer of the two, because a deposed leader's message may arrive late."""
         return news if news.as_of >= self.as_of else self
 
 
@@ -221,11 +222,11 @@ WIDE = "*"  # the name of a port of a :class:`NetworkMember` that listens there 
 @value
 @attrs.frozen(weakref_slot=False)
 class NetworkMember:
-    """The holder of ``addresses`` on a network: a task, or a node, for its load balancer.
+    """The owner of ``addresses`` on a network: a task, or a node, for its load balancer.
 
     ``name`` and ``service_id`` are those of a task. ``host`` is the address of its node for the
-    traffic of networks (VXLAN, at the UDP port ``vxlan_port``), "" if the node carries none.
-    ``addresses`` have no prefix length.
+    traffic of networks (VXLAN, at the UDP port ``vxlan_port``), "" if the node has no overlay
+    networking. ``addresses`` have no prefix length.
     """
 
     id: str

@@ -202,7 +202,8 @@ class PortConfig(Spec):
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class EndpointSpec(Spec):
-    """The ways to a service: a virtual IP or its tasks' addresses, and its published ports."""
+    """How clients reach a service: by a virtual IP or its tasks' addresses, and by its published
+    ports."""
 
     mode: EndpointMode = EndpointMode.VIP
     ports: tuple[PortConfig, ...] = ()

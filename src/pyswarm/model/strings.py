@@ -1,4 +1,4 @@
-"""Cleans the text that users give, and escapes the text that is shown to them.
+"""Trims strings from users, and escapes strings that are shown to them.
 
 A token, key, address or name from a file or from command output often ends with a newline. So
 :func:`trimmed` is applied wherever a user's text becomes one of these. Payloads, arguments,
@@ -24,7 +24,7 @@ tab is not among them."""
 
 
 def trimmed(given: T) -> T:
-    """Strip a text, or each text of a list or tuple; anything else is returned unchanged."""
+    """Strip a string, or each string of a list or tuple; anything else is returned unchanged."""
     result: Any = given
     if isinstance(given, str):
         result = given.strip()

@@ -37,7 +37,7 @@ class RootRotation:
 
     ``cross_signed`` is its certificate signed by the current root. ``key`` is empty if an external
     CA has it. Its join tokens replace the swarm's at the end; they exist from the start because a
-    turn cannot create secrets.
+    transaction cannot generate secrets.
     """
 
     cert: bytes

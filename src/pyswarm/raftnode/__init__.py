@@ -2,8 +2,8 @@
 
 Read in this order: ``statemachine`` (what an application provides), ``node``, ``lifecycle`` (how it
 is run), ``bootstrap`` (how it starts); ``handshake``, ``peers`` and ``addresses`` (the other
-members), ``transport`` below them; ``snapshots``, ``outcomes`` (what callers are told), ``clock``
-and ``metrics``.
+members), ``transport`` below them; ``snapshots``, ``outcomes`` (the errors that callers get),
+``clock`` and ``metrics``.
 """
 
 from __future__ import annotations

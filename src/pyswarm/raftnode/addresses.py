@@ -13,7 +13,7 @@ from pyswarm.raft.configuration import Configuration
 
 logger: Logger = getLogger("pyswarm.raft")
 
-ADDRESSES_MAX = 64  # peers whose own statements of their addresses are remembered
+ADDRESSES_MAX = 64  # the most peers whose self-reported addresses are remembered
 
 
 def is_anywhere(address: str) -> bool:
@@ -32,13 +32,13 @@ def check_places(places: Mapping[str, str]) -> None:
     vague = next((who for who, address in places.items() if is_anywhere(address)), None)
     if vague is None or len(places) == 1:
         return
-    where = f"{vague} is listed at {places[vague]}, which means every host itself"
+    where = f"{vague} is listed at the wildcard address {places[vague]}"
     for who, address in places.items():
         if is_elsewhere(address):
             raise InvalidArgument(
                 f"raft: {vague} cannot be reached from {address} ({who}): {where}",
-                hint="name the address at which the others reach it, among the founders or by "
-                "UpdateMember; TcpTransport may listen at another one",
+                hint="give the address at which the other members reach it, in founders or with "
+                "UpdateMember; TcpTransport may listen on a different one",
             )
     logger.warning("%s: all members must stay on this host", where)
 
@@ -64,7 +64,7 @@ def check_change(change: MembershipChange, configuration: Configuration) -> None
         address = ""
     if not address:
         raise InvalidArgument(
-            "raft: a member's context is its address", hint='AddMember(b"host:port")'
+            "raft: a member's context must be its address", hint='AddMember(b"host:port")'
         )
     changed = change.id if isinstance(change, UpdateMember) else None
     places = {
@@ -76,12 +76,12 @@ def check_change(change: MembershipChange, configuration: Configuration) -> None
 
 
 class Addresses:
-    """The members' addresses, from the log. Peers that the log does not name (a newcomer's leader,
-    removed members that still ask) state their own.
+    """The members' addresses, from the log. Peers that are not in the log (the leader of a joining
+    member, or removed members that still send) report their own addresses.
 
     At its start, a member may be given another address for a peer than the log has. It tries both:
-    the group may have moved, or the program may still name the founders' first addresses. The peer
-    is where it says it is.
+    the group may have moved, or the program may still name the founders' first addresses. The
+    address that the peer itself reports takes precedence.
     """
 
     __slots__ = ("_configuration", "_given", "_left", "_listed", "_told")
@@ -119,8 +119,8 @@ class Addresses:
         return given if given != address else None
 
     def own(self, id: MemberID, configuration: Configuration, listens: str) -> str:
-        """Return the address that a member with a wildcard address tells the others: the one in the
-        log, or the given one if it has moved there."""
+        """Return the address that a member listening on a wildcard advertises: the one in the log,
+        or the configured one if it has moved there."""
         listed = self.of(id, configuration) or listens
         given = self.other(id, listed)
         port = listens.rpartition(":")[2]
@@ -152,7 +152,7 @@ class Addresses:
     def note(self, id: MemberID, address: object) -> None:
         """Note the address that a peer gives for itself. Raises ``InvalidArgument``."""
         if not isinstance(address, str):
-            raise InvalidArgument("a member's address must be a text: host:port")
+            raise InvalidArgument("a member's address must be a string: host:port")
         if self._told.get(id) == address:
             return
         self._told[id] = address

@@ -1,4 +1,4 @@
-"""The start of a :class:`~pyswarm.raftnode.RaftNode`: with nothing, or from its disk.
+"""Starts a :class:`~pyswarm.raftnode.RaftNode`, with empty storage or from its disk.
 
 A group that has lost its majority for good continues from one member's disk, as a group of one. The
 entry that records this is on disk before that member sends anything: see ``raft/disaster.py`` for
@@ -94,8 +94,8 @@ def newcomer(config: RaftConfig, rng: Rng, founders: Mapping[MemberID, str], epo
 
 
 def alone(id: MemberID, found: Recovered, address: str) -> tuple[Recovered, Batch]:
-    """Return what the disk holds once this member is a group of its own, and the batch that makes
-    it so."""
+    """Return the disk's contents after this member is forced into a single-member group, and the
+    batch that writes them."""
     forced = force_new_cluster(
         id,
         found.hard_state,

@@ -1,8 +1,8 @@
-"""A replica's ticks from trio's clock, with as few wake-ups as possible.
+"""Drives a replica's ticks from trio's clock, with as few wake-ups as possible.
 
-Most ticks of an idle member only count (``Replica.quiet_ticks``). The clock sleeps through those
-and gives them late and together: when the sleep is over, or before something happens that depends
-on the time. An idle group wakes up for its heartbeats alone.
+Most ticks of an idle member only advance a counter (``Replica.quiet_ticks``). The clock sleeps
+through those and delivers them in one batch: when the sleep is over, or before something happens
+that depends on the time. An idle group wakes up for its heartbeats alone.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ class TickClock:
         self._given_until = self.now = self._time()
 
     async def nap(self, *, watchful: bool) -> None:
-        """Sleep until the next tick that may do something, and give it; the very next if
-        ``watchful``."""
+        """Sleep until the next tick that can have an effect, and deliver it. With ``watchful``,
+        skip no tick."""
         self._nap_ticks = self._plan(watchful)
         with trio.CancelScope(deadline=self._end()) as self._nap:
             await trio.sleep_forever()
@@ -51,7 +51,7 @@ class TickClock:
             self._catch_up()
 
     def hurry(self, *, watchful: bool) -> None:
-        """End the nap sooner, if what has just happened requires it."""
+        """Wake up earlier if a recent input requires it."""
         if self._nap_ticks > 1:
             plan = self._plan(watchful)
             if plan < self._nap_ticks:
@@ -61,7 +61,7 @@ class TickClock:
 
     def _plan(self, watchful: bool) -> int:
         """Return after how many ticks to wake. A follower wakes one tick before its timeout: after
-        a nap that was too long, it still receives what its leader sent meanwhile."""
+        oversleeping, it still receives what its leader sent meanwhile."""
         if watchful:
             return 1
         leads = self._replica.leader == self._replica.id

@@ -29,7 +29,8 @@ WAITING_FRAMES_MAX = 4
 """Frames that wait for a peer's handshake. Older ones were repeated since, or are out of date."""
 
 PEERS_MAX = 256
-"""Addresses that a member remembers. Peers send their own, so strangers could fill the memory."""
+"""The most addresses that a member remembers. Peers report their own, so unknown peers could
+otherwise exhaust memory."""
 
 Handshake = tuple[Any, ...]
 

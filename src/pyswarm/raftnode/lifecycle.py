@@ -33,7 +33,7 @@ def run_raft(node: RaftNode) -> Startable[RaftNode]:
     for, but raises ``DiskFull`` when a new group is started by force. Raises ``DiskLost`` when the
     disk is not the one that the other members know, and ``OSError`` if the transport cannot listen
     on its address. When the state machine could not make or restore a snapshot, its exception comes
-    in a group whose text names the method (``node.failure`` is a ``MachineFailed``).
+    in a group whose message names the method (``node.failure`` is a ``MachineFailed``).
     """
     return Startable("RaftNode", _running(node))
 

@@ -146,7 +146,8 @@ class RaftNode:
         self._number = 0
         self._led_by: MemberID | None = None
         self._applied = self.replica.applied_index
-        self._late: deque[Ready] = deque()  # a leader's snapshot, and what waits for it
+        # a snapshot from the leader, and the Readys that wait for it
+        self._late: deque[Ready] = deque()
         self._snapshots = Snapshots(
             machine, replica, storage, snapshot_entries, self._wakeup.notify
         )
@@ -193,7 +194,7 @@ class RaftNode:
         """
         check_not_forked(self._pid)
         clock, replica = self._clock, self.replica
-        if not self._proposed:  # else another caller of this round has done so
+        if not self._proposed:  # otherwise another caller in this loop iteration already has
             clock.refresh()
         deadline = clock.now + (timeout if timeout is PROPOSE_SECONDS else checked_timeout(timeout))
         try:  # the leader's fast path; errors take the slow one
@@ -277,7 +278,8 @@ class RaftNode:
         if self._proposed >= PUMP_ENTRIES or (self._answered <= 1 and len(self._waiting) == 1):
             self._pump()
             if self._polled_peers is not None and self._is_driven and not self._pipeline.waiting:
-                self._polled_peers.poll()  # near followers have answered while this member wrote
+                # nearby followers may have answered during this member's write
+                self._polled_peers.poll()
         elif not self._wakeup.is_pending:
             self._wakeup.notify()
         return waiter
@@ -330,7 +332,7 @@ class RaftNode:
             return
 
     def _fail(self, failure: DiskLost | MachineFailed) -> None:
-        """Stop this member: its disk has lost promises, or its state machine failed."""
+        """Stop this member: its disk has lost acknowledged writes, or its state machine failed."""
         self.failure, self._pipeline = failure, Pipeline(self.replica)
         self._stop()
 
@@ -355,7 +357,7 @@ class RaftNode:
                 self._is_driven = False
                 trio.lowlevel.remove_instrument(lull)
             nursery.cancel_scope.cancel()
-        self.end()  # removed, or without its disk, it answers no more callers
+        self.end()  # a member that was removed or lost its disk answers no more callers
         if (problem := self.failure or self._problem) is not None:
             raise problem
 

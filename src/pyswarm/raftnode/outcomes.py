@@ -1,4 +1,4 @@
-"""The callers that wait for a ``RaftNode``, and their possible outcomes."""
+"""Retries and error values for the callers that wait for a ``RaftNode``."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def lost() -> Unavailable:
     """Return the error for a proposal of unknown outcome."""
     return Unavailable(
         "raft: the leader was lost before the proposal was committed",
-        hint="it may still be applied: propose again only what may be applied twice",
+        hint="it may still be applied: only retry commands that are safe to apply twice",
         outcome="unknown",
     )
 

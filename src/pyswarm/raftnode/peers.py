@@ -1,10 +1,10 @@
 """The frames that a :class:`~pyswarm.raftnode.RaftNode` sends to its peers, and when.
 
-Every message costs its sender and its receiver time. So *news*, heartbeats that only tell of a
-commit, wait a moment: a caller that was just answered often proposes again, and that append tells
-the followers too. If nobody proposes, the news are sent by themselves. They do not wait for another
-follower's reply: that follower may be far away, or lost, and a read or a forwarded proposal needs
-the news.
+Every message costs its sender and its receiver time. So commit notifications (heartbeats that only
+announce a new commit index) are delayed briefly: a caller that was just answered often proposes
+again, and that append carries the commit index too. If nobody proposes, the notifications are sent
+separately. They do not wait for another follower's reply, because that follower may be far away or
+down, and reads and forwarded proposals depend on them.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ from pyswarm.raftnode.transport import RaftTransport
 from pyswarm.storage.protocol import HasStorageId, LogStorage
 
 LONE_WAITERS = 4
-"""With at most so many proposals under way, peers are answered at once. With more, it pays to wait
-one round of the loop and answer all their messages together."""
+"""With at most this many proposals under way, peers are answered at once. With more, it pays to
+wait one round of the loop and answer all their messages together."""
 
 PUMP_ENTRIES = 128
-"""After so many proposals they are sent, even while more are being made, so that with very many
-callers the followers and the disks can begin with the first ones."""
+"""Pending proposals are sent once there are this many, even while more arrive, so that the
+followers and the disks can start on the first ones."""
 
 SHARED_ENTRIES_MIN = 8  # fewer entries are packed faster than they are shared
 

@@ -1,8 +1,8 @@
 """The snapshots of one member of a :class:`~pyswarm.raftnode.RaftNode` group.
 
 A snapshot is taken only after the log has grown by the size of the last one (Raft dissertation,
-5.1.3), so that the cost of a commit does not grow with the state. Each member takes it at a time of
-its own, so that the disks of a majority are always free for commits.
+5.1.3), so that the cost of a commit does not grow with the state. Each member takes it at a
+different time, so that the disks of a majority are always free for commits.
 
 The state machine makes or restores a snapshot one slice at a time; then the disk writes it in
 slices of its own.

@@ -16,8 +16,8 @@ from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.raft import SlicePacker, split_chunks, unpack_slices
 
 SLICED = b"pyswarm: slices, format 1"
-"""The whole first chunk of a snapshot in slices. No other snapshot begins like this: its first
-chunk is full, or the whole state."""
+"""The marker that is the whole first chunk of a sliced snapshot. No other snapshot starts with it,
+because its first chunk is either full or the whole state."""
 
 
 class StateMachine(Protocol):
@@ -66,7 +66,7 @@ class MachineFailed(FailedPrecondition):
         name = f"{type(machine).__name__}.{method}()"
         super().__init__(
             f"raft: {name} {what}",
-            hint="nothing is lost: mend the method, and start this member from its disk again",
+            hint="no data is lost: fix the method, and restart this member from its disk",
             details={"method": method},
         )
 
@@ -96,7 +96,7 @@ def check_machine(machine: object) -> None:
         if iscoroutinefunction(getattr(machine, method, None)):
             raise InvalidArgument(
                 f"raft: {type(machine).__name__}.{method}() is async",
-                hint="write it with `def`: it is called between two turns of the loop",
+                hint="define it with `def`, not `async def`: nothing may run between two commands",
             )
 
 

@@ -38,9 +38,10 @@ _LENGTH_BYTES = _LENGTH.size
 RECONNECT_SECONDS = 0.1
 CONNECT_TIMEOUT_SECONDS = 2.0
 LINKS_MAX = 256
-"""Peers to send to. They report their own addresses: claiming many must not fill the memory."""
+"""The most peers to send to. Peers report their own addresses, so the number must be bounded."""
 INCOMING_MAX = 256
-"""Connections accepted at once: each member has one, so the rest are strangers or leftovers."""
+"""The most incoming connections. Each member opens one, so any others are stale or from unknown
+clients."""
 
 
 class RaftTransport(Protocol):
@@ -125,9 +126,9 @@ class PeerQueue:
         self.frames: list[bytes] = []  # each with its length before it
         self.waiting_bytes: int = 0
         self.channel: Channel | None = None
-        """None without a connection, and while it takes no more."""
+        """None while there is no connection, or while it cannot accept more data."""
         self.stuck: trio.Event = trio.Event()
-        """Wakes the link's task: the peer takes no more, or the connection has failed."""
+        """Wakes the connection's task when the peer stops reading or the connection fails."""
 
     def add(self, frame: bytes) -> None:
         if self.waiting_bytes + len(frame) > QUEUE_BYTES_MAX and self.frames:

@@ -1,7 +1,8 @@
 """Internal: the public API behind :class:`pyswarm.Cluster`.
 
-In order: ``bootstrap``, ``recovery``, ``startup`` (how a node begins), ``member``, ``handles``, the
-objects (``services``, ``tasks`` …), ``swarm`` (with ``backup``), ``authority``, ``events``.
+Start with ``startup`` (how a node starts), ``member`` (access to the running node) and ``handles``.
+The other modules each implement one collection (``services``, ``tasks`` …) or one group of
+``Cluster`` methods.
 """
 
 from __future__ import annotations

@@ -81,7 +81,8 @@ class Rotation(ApiObject, target="rotation"):
         def late() -> DeadlineExceeded:
             return DeadlineExceeded(
                 f"the root's rotation did not end within {timeout:g} s",
-                hint="it goes on; a node that is down holds it up until it is back, or removed",
+                hint="the rotation continues; a node that is down blocks it until it is back, or "
+                "removed",
             )
 
         def done(store: Store) -> RotationProgress | None:
@@ -220,7 +221,8 @@ async def check_external(member: Member, cert: bytes, key: bytes) -> None:
 
 
 def given_root(cert: Pem | None, key: Pem | None, network: Network) -> RootCA | None:
-    """Return the founder's own root, checked. Raises ``InvalidArgument``."""
+    """Validate and return the root CA that was passed to ``Cluster.init``. Raises
+    ``InvalidArgument``."""
     is_external = isinstance(network, TlsNetwork) and network.external_ca is not None
     wanted, with_key = _pem(cert, "root_cert"), _pem(key, "root_key")
     if not wanted:
@@ -229,7 +231,7 @@ def given_root(cert: Pem | None, key: Pem | None, network: Network) -> RootCA | 
                 "if a signing CA key is provided, the signing CA cert must also be provided"
             )
         if is_external:
-            raise InvalidArgument("an external CA needs the root that it signs for: root_cert=…")
+            raise InvalidArgument("an external CA requires its root certificate: pass root_cert=…")
         return None
     if not with_key and not is_external:
         raise InvalidArgument(

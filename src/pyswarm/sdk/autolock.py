@@ -3,7 +3,7 @@
 While autolock is on, the swarm object holds the unlock key, so every manager can show it, and it
 wraps the data keys on every manager's disk. A manager that restarts needs it:
 ``Cluster.open(state_dir, unlock_key=...)``. Key material is drawn here and travels in the request,
-since a turn draws no secrets.
+because transactions have no access to secure randomness.
 """
 
 from __future__ import annotations
@@ -60,8 +60,8 @@ async def rotate_unlock_key(member: Member) -> str:
 
 
 async def wrapped_here(member: Member, written: Swarm) -> None:
-    """Wait until this node's keys are wrapped as the swarm object ``written`` says. A user who sees
-    a new key may stop the node at once, and must then need that key.
+    """Wait until this node's data keys are wrapped with the unlock key of the swarm object
+    ``written``. A user who sees a new key may stop the node at once, and must then need that key.
     """
 
     if not member.tells_all:

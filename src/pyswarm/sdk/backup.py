@@ -78,7 +78,8 @@ async def take_image(node: RunningNode, directory: StateDirectory) -> Image:
         record=machine.record(),
         hard_state=HardState(status.term, status.vote, status.epoch),
         snapshot=head,
-        # What follows is not settled yet. It is kept, as after a crash: see raft/disaster.py.
+        # Later entries are not known to be committed. They are kept, as after a crash: see
+        # raft/disaster.py.
         entries=tuple(entry for entry in replica.entries() if entry.index > index),
         blobs=blobs,
         unlock_key=key,

@@ -101,7 +101,7 @@ class Chained(Coroutine[Any, Any, None]):
 def chained(
     verb: Callable[Concatenate[S, P], Coroutine[Any, Any, None]],
 ) -> Callable[Concatenate[S, P], Chained]:
-    """Let ``.wait_converged(…)`` follow a call of ``verb``."""
+    """Let ``.wait_converged(…)`` follow a call of the decorated method."""
 
     @functools.wraps(verb)
     def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> Chained:

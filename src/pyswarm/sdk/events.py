@@ -65,7 +65,8 @@ class Position:
 
 
 After = int | str | Position | None
-"""Where to resume: a position, its text, a version of the current epoch, or None (from now on)."""
+"""Where to resume: a position, its string form, a version of the current epoch, or None (from now
+on)."""
 
 
 def version_of(after: After, epoch: int) -> int | None:
@@ -76,8 +77,9 @@ def version_of(after: After, epoch: int) -> int | None:
         return after
     if after.epoch != epoch:
         raise Compacted(
-            "the position is of an earlier cluster: the swarm was restored, or begun anew by force",
-            hint="list the objects and watch anew",
+            "the position is of an earlier cluster: the swarm was restored, or restarted "
+            "with force_new_cluster",
+            hint="list the objects and start a new watch",
         )
     return after.version
 
@@ -267,7 +269,7 @@ class _Watching:
                 return None
             if member.store is not self._store:
                 raise Compacted(
-                    "a snapshot replaced the store", hint="list the objects and watch anew"
+                    "a snapshot replaced the store", hint="list the objects and start a new watch"
                 )
             await member.wait_changed()
         return [event for commit in commits for event in events_of(commit, self._epoch)]

@@ -65,7 +65,7 @@ class Handle(ApiObject, Generic[T]):
 
     @property
     def name(self) -> str:
-        """The name people gave it."""
+        """The object's name."""
         value: Any = self.value
         return str(value.spec.name)
 

@@ -38,7 +38,7 @@ from pyswarm.store import Store
 T = TypeVar("T")
 
 READ_ONLY = "this connection only reads the swarm"
-MAY_WRITE = "Cluster.connect(…, write=True) may change it"
+MAY_WRITE = "connect with Cluster.connect(…, write=True) to allow changes"
 
 READ_TIMEOUT_S = REQUEST_TIMEOUT_S  # how long a read waits for a leader that confirms it
 
@@ -110,7 +110,7 @@ class Member:
 
     @property
     def tells_all(self) -> bool:
-        """Whether the store has all that the swarm's managers know."""
+        """Whether the store is complete. The mirror of a Docker swarm is not."""
         return True
 
     def ignored_settings(self, spec: ServiceSpec | NetworkSpec) -> tuple[str, ...]:
@@ -161,7 +161,7 @@ class Member:
 
     @property
     def drivers(self) -> Drivers:
-        """The drivers that bring payloads of secrets and configs."""
+        """The drivers that supply payloads of secrets and configs."""
         return self.node.drivers
 
     # -- asking for changes
@@ -187,7 +187,7 @@ class Member:
         async def seal() -> Sealed:
             # Sealing keys are never removed, so even a stale store has a valid one.
             while not (self.node.store.has_swarm or (await self.node.barrier()).has_swarm):
-                await self.node.wait_changed()  # the swarm is being founded
+                await self.node.wait_changed()  # the swarm is still being initialized
             return self.node.seal(data)
 
         return await self.loop.run(seal)
@@ -227,7 +227,7 @@ class Member:
         return self.node.halted is not None
 
     async def barrier(self) -> Store:
-        """Return the store with all that was settled before this call."""
+        """Return the store with everything that was committed before this call."""
         return await self.node.barrier()
 
     async def wait_changed(self) -> None:

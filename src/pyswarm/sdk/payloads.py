@@ -70,7 +70,9 @@ class ConfigHandle(Handle[Config], target="config"):
         """Return the payload: configs are not secret."""
         config = await self.refresh()
         if config.payload is None:
-            raise FailedPrecondition("a driver brings this config, to tasks only")
+            raise FailedPrecondition(
+                "this config is supplied by a driver, so only tasks can read it"
+            )
         return await self._member.open_sealed(config.payload)
 
     @writes
@@ -122,9 +124,10 @@ class _Payloads(Collection[H]):
     ) -> H:
         """Store a payload of 1 to 511,999 bytes.
 
-        ``data`` is bytes, text (UTF-8), a ``pathlib.Path`` or an object with ``read``. With a
-        ``driver`` instead (see :meth:`register_driver`), the payload is fetched when a task needs
-        it. Raises ``InvalidArgument`` (name, size), ``AlreadyExists``, ``NotFound`` (the driver).
+        ``data`` is bytes, a string (stored as UTF-8), a ``pathlib.Path`` or an object with
+        ``read``. With a ``driver`` instead (see :meth:`register_driver`), the payload is fetched
+        when a task needs it. Raises ``InvalidArgument`` (name, size), ``AlreadyExists``,
+        ``NotFound`` (the driver).
         """
         name = trimmed(name)
         check_name(name)
@@ -133,7 +136,7 @@ class _Payloads(Collection[H]):
         sealed = None
         if chosen is not None:
             if data is not None:
-                raise InvalidArgument("give a payload, or a driver that brings it, not both")
+                raise InvalidArgument("pass either a payload or a driver, not both")
             self._member.drivers.check(driver)
         else:
             if data is None:

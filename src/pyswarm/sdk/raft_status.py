@@ -41,7 +41,7 @@ class LogStatus(Serializable):
     """``leader``, ``follower``, ``candidate`` …"""
     term: int
     elections: int
-    """How often this member has stood for election since it started."""
+    """The number of elections that this member has started since its own start."""
     voters: int
     learners: int
     first_index: int
@@ -56,7 +56,7 @@ class LogStatus(Serializable):
     snapshots: int
     """Snapshots that this member has taken since it started."""
     followers: tuple[Follower, ...]
-    """Empty unless this member leads."""
+    """The followers; empty unless this member is the leader."""
     disk: Histogram | None
     """How long each group of writes and its sync took, since the start; None in memory."""
     disk_error: str

@@ -45,7 +45,8 @@ class Resolved(Serializable):
         """The first address. Raises ``Unavailable`` if there is none."""
         if not self.addresses:
             raise Unavailable(
-                f"no task of {self.name} runs and is healthy", hint="wait, or see its tasks' errors"
+                f"no task of {self.name} is running and healthy",
+                hint="wait for its tasks to start, or check their errors",
             )
         return self.addresses[0]
 
@@ -108,7 +109,7 @@ def _found(names: Names, own: Names, node_id: str, name: str, store: Reader | No
     for id in names.view.networks:
         there = own.view.networks.get(id)
         node = there.members.get(node_id) if there is not None else None
-        # Where the kernel carries a network, it is for the namespaces of tasks alone.
+        # The addresses of a kernel overlay network are only reachable from tasks' namespaces.
         is_here = there is not None and (node is None or not node.host)
         found = answer(names, Asker((id,), on_loopback=is_here), name)
         if found is not None and found.exists:

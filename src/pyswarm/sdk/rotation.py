@@ -79,7 +79,7 @@ async def rotate(
     def late() -> DeadlineExceeded:
         return DeadlineExceeded(
             f"the rotation of {kind} {name} did not end within {timeout:g} s",
-            hint="updates under way go on; the old version is still there",
+            hint="the running updates continue, and the old version still exists",
         )
 
     begin = partial(_rotated, member, kind, name, sealed, remove_old)
@@ -93,7 +93,9 @@ async def _rotated(
     old, ids = versions[0], tuple(version.id for version in versions)
     check_name(next_name)
     if old.spec.driver is not None:
-        raise InvalidArgument(f"a driver brings {kind} {old.spec.name}: rotate it there")
+        raise InvalidArgument(
+            f"{kind} {old.spec.name} is supplied by a driver: rotate it in the driver's backend"
+        )
     spec = attrs.evolve(old.spec, name=next_name)
     create: Any = CreateSecret if kind == "secret" else CreateConfig
     new: Payload = await member.request(create(spec, sealed))
@@ -109,8 +111,8 @@ async def _rotated(
     failed = [results[service.id] for service in users if results.get(service.id)]
     if failed:
         raise FailedPrecondition(
-            f"{kind} {next_name} was not taken by every service: {'; '.join(failed)}",
-            hint=f"{kind} {old.spec.name} stays: mend the services, then rotate again",
+            f"{kind} {next_name} was not rolled out to every service: {'; '.join(failed)}",
+            hint=f"{kind} {old.spec.name} was kept: fix the services, then rotate again",
             details={"new": new.id},
         )
     if remove_old:

@@ -127,7 +127,7 @@ class Scaling:
         if self.rule is None and not self.min:
             raise InvalidArgument(
                 "min must be at least 1 for the rule by CPU use",
-                hint="without a task there is no use that could ask for one",
+                hint="without a running task there is no CPU usage that could trigger scaling up",
             )
         every = parse_duration(self.every)
         if every <= 0:

@@ -119,11 +119,11 @@ class ServiceHandle(Handle[Service], target="service"):
     ) -> None:
         """Give the service a new spec, or change keywords of the one it has.
 
-        ``update(image="v2", parallelism=2)`` changes the present spec, also if others set it, and
-        so do Docker's forms: ``env_add``, ``label_rm``, ``publish_add``, ``secret_rm``,
-        ``force=True`` … (:class:`pyswarm.model.ServiceChanges`). A
-        whole ``spec`` replaces what this handle last saw, and is refused (``OutOfSequence``) if
-        somebody set another one meanwhile: ``await service.refresh()`` and decide anew.
+        ``update(image="v2", parallelism=2)`` changes the current spec, even if another client wrote
+        it. So do Docker's add and remove options: ``env_add``, ``label_rm``, ``publish_add``,
+        ``secret_rm``, ``force=True`` … (:class:`pyswarm.model.ServiceChanges`). A whole ``spec``
+        replaces what this handle last saw, and is refused (``OutOfSequence``) if somebody set
+        another one meanwhile: ``await service.refresh()`` and retry.
         """
         if spec is not None:
             if changes:
@@ -153,7 +153,8 @@ class ServiceHandle(Handle[Service], target="service"):
             if (current.spec_version, current.spec_written) != seen:
                 raise OutOfSequence(
                     "update out of sequence",
-                    hint="somebody changed the service: refresh() the handle and decide anew",
+                    hint="the service was changed concurrently: call refresh() on the handle and "
+                    "retry",
                 )
             await self._ask(_update(current, spec))
 
@@ -268,8 +269,8 @@ class ServiceHandle(Handle[Service], target="service"):
         """Stream the output of its tasks, as it arrives from their nodes: ``follow``, ``tail``,
         ``since``, ``timestamps``, ``details``, ``stdout``, ``stderr`` (see :class:`LogOptions`).
 
-        With ``follow`` it goes on, with the tasks the service gets meanwhile, until it is removed
-        or you stop. Raises ``InvalidArgument``.
+        With ``follow`` the stream includes tasks that start later, and ends when the service is
+        removed. Raises ``InvalidArgument``.
         """
 
         def those(store: Store) -> Iterable[Task]:

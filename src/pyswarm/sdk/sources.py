@@ -49,7 +49,8 @@ async def read_payload(kind: Kind, source: Source) -> bytes:
     if callable(getattr(source, "read", None)):
         return await _read_all(kind, source)
     raise InvalidArgument(
-        f"{kind} data must be bytes, text, a path or something to read, not {type(source).__name__}"
+        f"{kind} data must be bytes, a string, a path or a readable file, not "
+        f"{type(source).__name__}"
     )
 
 

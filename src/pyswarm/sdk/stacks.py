@@ -76,8 +76,8 @@ from pyswarm.store import Reader, Store
 SHOWN_MAX = 5  # services that a timeout's message names; its ``details`` name all
 
 PROVEN_S = 1.0
-"""Seconds that a task must have run before its service counts as converged. Programs that are set
-up wrongly mostly end at their start."""
+"""Seconds that a task must have run before its service counts as converged. Misconfigured programs
+usually exit right after they start."""
 
 FASTER = (AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence)
 """Errors of a request which may mean that somebody changed the stack after it was read."""
@@ -166,8 +166,8 @@ class StackHandle(Handle[DeployedStack], target="stack"):
     ) -> StackOutcome:
         """Wait until each of its services has converged, or cannot.
 
-        ``print(outcome)`` says what failed, and why. A task must have run for a second, since many
-        programs that are set up wrongly end at once; with ``monitored``, for the monitor period of
+        ``print(outcome)`` says what failed, and why. A task must have run for a second, since
+        misconfigured programs often exit immediately; with ``monitored``, for the monitor period of
         its service's updates. Raises ``DeadlineExceeded`` after ``timeout`` seconds with the
         services that are still under way, ``NotFound`` if the stack is gone.
         """
@@ -185,10 +185,10 @@ class StackHandle(Handle[DeployedStack], target="stack"):
 
     @writes
     async def rollback(self) -> None:
-        """Make the stack what it was before the last deployment, in one request: services that it
-        created go, those that it removed return, and the others get their previous specs. If a
-        service was changed since by other means, only that is undone. A second rollback goes
-        forward again.
+        """Restore the stack to its state before the last deployment, in one request. Services that
+        the deployment created are removed, those that it removed are recreated, and the others get
+        their previous specs. If a service was changed since by other means, only that is undone. A
+        second rollback goes forward again.
 
         Raises ``FailedPrecondition`` if there is nothing to go back to.
         """
@@ -204,7 +204,7 @@ class StackHandle(Handle[DeployedStack], target="stack"):
 
     @writes
     async def remove(self, *, timeout: float | None = None) -> None:
-        """Remove all of it, and wait until it is gone: tasks, networks, secrets and configs.
+        """Remove the stack, and wait until its tasks, networks, secrets and configs are gone.
         Volumes stay, with their data.
 
         Raises ``FailedPrecondition`` or ``InvalidArgument`` while something outside the stack uses
@@ -339,7 +339,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
         dialect: Dialect = "stack",
         profiles: Sequence[str] | None = None,
     ) -> StackHandle:
-        """Deploy what the stack's compose files ask for, in one request: all of it, or nothing.
+        """Deploy the stack's compose files atomically, in one request.
 
         Objects that are unchanged are left alone. A changed secret or config becomes a new version
         (``shop_key_v2``), and the services that use it are updated. ``env`` are the variables that

@@ -33,7 +33,7 @@ FOUND_TIMEOUT_S = 20.0  # how long a first manager may take to elect itself and 
 
 
 async def until_ready(member: Member) -> None:
-    """Wait until a founder is its own leader."""
+    """Wait until the first manager of a new swarm has become the leader."""
     await wait_ready(member, FOUND_TIMEOUT_S)
 
 

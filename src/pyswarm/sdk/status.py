@@ -41,7 +41,7 @@ class Status(Serializable):
     role: Role
     is_leader: bool
     leader_id: str
-    """The node that leads, "" while there is none or it is not known."""
+    """The id of the leader, "" while there is none or it is not known."""
     has_session: bool
     """Whether this node's agent has a session with the leader."""
     reason: str
@@ -62,7 +62,7 @@ class Status(Serializable):
     log: LogStatus | None
     """This manager's replica of the managers' log; None on a worker."""
     counters: Mapping[str, float]
-    """What the default observer has counted; empty with one of your own."""
+    """What the default observer has counted; empty with a custom observer."""
     objects: Mapping[str, int] = {}
     """Number of networks, secrets and configs."""
     times: Mapping[str, Histogram] = {}

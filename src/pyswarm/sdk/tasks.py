@@ -1,4 +1,4 @@
-"""Tasks: the present and past attempts at a slot. They cannot be created by hand."""
+"""Tasks: the current and past instances of a service's replicas. They cannot be created by hand."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The progress of an update as a person wants to see it: slots, and the last monitor period.
+"""The progress of an update, for display: slots, and the last monitor period.
 
 The steps are those that ``docker service update`` shows: overall progress, the state of each slot,
 ``verify: …`` once all tasks run, and the outcome. Each step is a value; the caller draws it.

@@ -6,7 +6,7 @@ from pyswarm.errors import FailedPrecondition, Internal, InvalidArgument
 
 
 class InvalidUnlockKey(InvalidArgument):
-    """The text is not an unlock key (``SWMKEY-1-`` and 43 characters)."""
+    """The string is not an unlock key (``SWMKEY-1-`` and 43 characters)."""
 
     def __init__(self) -> None:
         super().__init__(

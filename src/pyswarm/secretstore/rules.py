@@ -64,7 +64,7 @@ def check_only_labels_changed(
     if not (same and same_data):
         raise InvalidArgument(
             "only updates to Labels are allowed",
-            hint="create another one under a new name and move its services over",
+            hint="create a new one under another name, and update its services to use it",
         )
 
 

@@ -131,7 +131,7 @@ class Sealer:
 
     def forget(self, key_id: int) -> None:
         """Delete an old key, not the sealing one. Payloads that still need it become unreadable."""
-        assert key_id != self.key_id, "the key that seals cannot be dropped"
+        assert key_id != self.key_id, "the current sealing key cannot be removed"
         if self._keys.pop(key_id, None) is None:
             raise UnknownSealingKey(key_id)
         self._ciphers.pop(key_id, None)

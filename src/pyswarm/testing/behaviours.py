@@ -1,4 +1,4 @@
-"""The tasks that the checks of executors run: as shell scripts, and as functions."""
+"""The tasks that the executor conformance checks run, as shell scripts and as functions."""
 
 from __future__ import annotations
 

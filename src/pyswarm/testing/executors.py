@@ -1,4 +1,4 @@
-"""A conformance test for executors of your own.
+"""The conformance tests for custom executors.
 
 An executor that passes these checks can run the tasks of a node. In a test suite::
 
@@ -72,7 +72,8 @@ class Bench:
         self.made += 1
         container = attrs.evolve(container, stop_grace_period=grace, env=env)
         task = Task(
-            # Executors find leftovers on the whole host by this id, and suites run side by side.
+            # Executors find their leftover tasks host-wide by this id, and test suites run in
+            # parallel.
             id=f"task{os.getpid():010d}{self.made:011d}",
             service_id="service1",
             spec=TaskSpec(container=container),
@@ -134,10 +135,12 @@ Check = Callable[[Bench], Awaitable[None]]
 
 async def describes_itself(bench: Bench) -> None:
     described = bench.executor.describe()
-    assert described.hostname, "a node has a host name"
-    assert described.resources.nano_cpus > 0, "a node has a processor"
-    assert described.resources.memory_bytes > 0, "a node has memory"
-    assert bench.executor.describe() == described, "a description does not change by itself"
+    assert described.hostname, "the node description must have a host name"
+    assert described.resources.nano_cpus > 0, "the node description must report at least one CPU"
+    assert described.resources.memory_bytes > 0, "the node description must report memory"
+    assert bench.executor.describe() == described, (
+        "two calls of describe() must return the same description"
+    )
 
 
 async def keeps_the_protocol(bench: Bench) -> None:
@@ -194,11 +197,13 @@ async def takes_repeated_calls_as_done(bench: Bench) -> None:
         await bench.executor.prepare(task)
     first = await bench.executor.start(task.id)
     await bench.line(task.id, "ready")
-    assert await bench.executor.start(task.id) == first, "started twice: one answer"
+    assert await bench.executor.start(task.id) == first, (
+        "starting a task twice must return the same result"
+    )
     for _ in range(2):
         await bench.executor.shutdown(task.id)
     lines = [line.data async for line in bench.executor.logs(task.id)]
-    assert lines == [b"ready"], "started twice: runs once"
+    assert lines == [b"ready"], "a task that is started twice must run once"
 
 
 async def keeps_what_a_task_prints(bench: Bench) -> None:
@@ -327,7 +332,9 @@ async def probes_health(bench: Bench) -> None:
         for _ in range(2):
             assert (await executor.probe(id) == 0) == (mood == "well"), f"a task that is {mood}"
         await executor.shutdown(id)
-        assert await executor.probe(id) != 0, "a task that has ended is not healthy"
+        assert await executor.probe(id) != 0, (
+            "a task that has ended must not be reported as healthy"
+        )
         await executor.remove(id)
 
 
@@ -335,7 +342,7 @@ async def keeps_tasks_apart(bench: Bench) -> None:
     one, two = await bench.running("one"), await bench.running("two")
     await bench.executor.shutdown(one)
     usage = await bench.executor.stats(two)
-    assert usage.processes >= 1, "the other one still runs"
+    assert usage.processes >= 1, "the other task must still be running"
     await bench.executor.shutdown(two)
 
 

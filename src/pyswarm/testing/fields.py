@@ -1,8 +1,8 @@
 """A sample of every field of a container, and the check that an executor treats it as it declares.
 
 An executor may declare ``honours``, a table of what it does with each field (see
-:mod:`pyswarm.executors.field_support`). It must then accept a task that sets honoured or carried
-fields, and reject one that sets a refused field, with an error that names the field.
+:mod:`pyswarm.executors.field_support`). It must then accept a task that sets supported or ignored
+fields, and reject one that sets an unsupported field, with an error that names the field.
 """
 
 from __future__ import annotations
@@ -115,7 +115,7 @@ SAMPLES: Mapping[str, dict[str, object]] = {
     "privileges.apparmor_mode": _privileges(apparmor_mode="disabled"),
     "privileges.no_new_privileges": _privileges(no_new_privileges=True),
 }
-"""Field → a container's arguments that set it. Resource limits are no part of a container."""
+"""The container arguments that set each field. Resource limits are not part of a container spec."""
 
 LOOKED_AT_ELSEWHERE = (
     *("image", "command", "args", "healthcheck", "user", "groups"),
@@ -175,7 +175,9 @@ async def _tried(bench: Bench, name: str, task: TaskContext, how: str) -> None:
         await bench.executor.prepare(task)
     except TaskRejected as error:
         assert how == "refused", f"{name} should be {how}: {error}"
-        assert str(error).startswith(name.partition(".")[0]), f"{name} is not named: {error}"
+        assert str(error).startswith(name.partition(".")[0]), (
+            f"the error does not mention {name}: {error}"
+        )
         return
     assert how != "refused", f"{name} should be refused"
     await bench.executor.start(task.id)

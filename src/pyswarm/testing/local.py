@@ -1,10 +1,10 @@
 """A whole swarm in one process, for tests and demonstrations.
 
-``async with LocalSwarm(managers=3, workers=2) as swarm`` founds a swarm on ``node-1``, joins the
+``async with LocalSwarm(managers=3, workers=2) as swarm`` creates a swarm on ``node-1``, joins the
 other managers and then the workers, and is ready when all nodes are. Each node is a real one, with
 its own identity, replica, executor and disk; only the network is in memory. A node can crash, as if
-its process and its tasks had been killed, and start again from its disk; the network can be cut and
-healed (``swarm.network``).
+its process and its tasks had been killed, and start again from its disk; the network can be
+partitioned and healed (``swarm.network``).
 """
 
 from __future__ import annotations
@@ -95,7 +95,9 @@ class LocalSwarm(ApiObject, Closeable):
         **options: Unpack[LocalSwarmOptions],
     ) -> None:
         if managers < 1 or workers < 0:
-            raise InvalidArgument("a swarm has at least one manager, and no negative workers")
+            raise InvalidArgument(
+                "a swarm needs at least one manager, and the number of workers must not be negative"
+            )
         self.network: MemoryNetwork = MemoryNetwork()
         self.names: tuple[str, ...] = tuple(
             f"node-{number}" for number in range(1, managers + workers + 1)
@@ -180,7 +182,7 @@ class LocalSwarm(ApiObject, Closeable):
         """
         check_keywords(self.restart, options)
         if name in self._running or name not in self._states:
-            raise InvalidArgument(f"{name} is no node of this swarm that is down")
+            raise InvalidArgument(f"{name} is not a stopped node of this swarm")
         given: dict[str, Any] = {**self._of(name), **options}
         block = Cluster.open(self._states[name], **given)
         cluster = await self._start(name, block)
@@ -263,7 +265,7 @@ class LocalSwarm(ApiObject, Closeable):
         return MemoryDirectory() if self._state_dir is None else self._state_dir / name
 
     async def _start(self, name: str, block: Any) -> Cluster:
-        assert self._nursery is not None, "the swarm does not run"
+        assert self._nursery is not None, "the swarm is not running"
         node: _Node = await self._nursery.start(_Node.run, block)
         self._running[name] = node
         return node.cluster

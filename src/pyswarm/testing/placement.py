@@ -1,4 +1,5 @@
-"""Tests of placement: builders for nodes and services, fleets, and assertions that explain.
+"""Helpers for testing placement: builders for nodes, services and fleets, and assertions that
+explain their failures.
 
 Under pytest nothing needs importing: the fixture ``placement`` is this module; ``assert_placed``,
 ``assert_pending`` and ``assert_spread`` are fixtures too. The module also works without pytest.
@@ -187,7 +188,8 @@ class Fleet:
         return self._with(services=by_name.values())
 
     def scale(self, name: str, replicas: int) -> Fleet:
-        """Give a service more replicas. (Fewer ones are not the scheduler's decision.)"""
+        """Give a service more replicas. Scaling down is not the scheduler's decision, so it is not
+        supported."""
         for spec in self.services:
             if spec.name == name:
                 return self.deploy(attrs.evolve(spec, mode=Replicated(replicas)))
@@ -216,7 +218,9 @@ class Fleet:
         change: Callable[[Node], Node],
     ) -> Fleet:
         if not names and not labels:
-            raise InvalidArgument("which nodes?", hint='name them, or say a label: rack="1"')
+            raise InvalidArgument(
+                "which nodes?", hint='pass node names, or a label such as rack="1"'
+            )
         chosen = self.chosen(names, labels)
         changed = [change(one) if one.hostname in chosen else one for one in self.nodes]
         return self._with(nodes=changed)

@@ -1,6 +1,6 @@
 """More checks for executors that run programs, with a POSIX shell.
 
-They hold with and without root; in both cases a task learns the real path of a mount from
+They apply with and without root; in both cases a task learns the real path of a mount from
 ``PYSWARM_MOUNT_<n>``. Use them with :class:`.executors.ShellBehaviours`, whose image must have no
 command of its own::
 

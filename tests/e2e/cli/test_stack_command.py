@@ -117,7 +117,7 @@ async def test_a_new_service_that_fails_goes_and_a_removed_one_returns(tmp_path:
         assert failed.exit_code == 1
         assert "shop_new failed: task: non-zero exit (1): RuntimeError; " in failed.stdout
         assert "shop_odd failed: No such image: nothing:1; " in failed.stdout
-        assert "Rolled back to the stack before." in failed.stderr
+        assert "Rolled back to the previous deployment." in failed.stderr
         assert (await stack("diff", "-c", "$DIR/stack.yml", "shop")).exit_code == 0
 
 
@@ -138,7 +138,7 @@ async def test_a_stack_is_exported_and_deployed_again(tmp_path: Path) -> None:
         await stack("deploy", "--detach", "-c", "$DIR/stack.yml", "shop")
         shown = await stack("export", "shop")
         assert shown.stderr.splitlines() == [
-            "By hand: secret shop_key has to be created: nobody can read its content"
+            "By hand: secret shop_key has to be created: its content cannot be read"
         ]
         assert (await stack("export", "-o", "$DIR/out", "shop")).stdout == ""
         assert (tmp_path / "out/shop.yml").read_text() == shown.stdout

@@ -117,9 +117,9 @@ async def test_a_member_is_not_added_where_nobody_could_reach_it(context: bytes)
     """Such an entry would end every member that looks at it, whenever it is started."""
     async with group() as swarm:
         leader = await swarm.leader()
-        with pytest.raises(InvalidArgument, match="is its address"):
+        with pytest.raises(InvalidArgument, match="must be its address"):
             await leader.change(AddMember(context))
-        with pytest.raises(InvalidArgument, match="is its address"):
+        with pytest.raises(InvalidArgument, match="must be its address"):
             await leader.change(UpdateMember(1, context))
         leader.replica.propose_membership(AddMember(context))  # as another driver might
         assert await leader.propose(b"1") == 1

@@ -320,7 +320,7 @@ async def test_names_of_a_local_swarm() -> None:
     with pytest.raises(InvalidArgument, match="executor must be"):
         LocalSwarm(executor="magic")  # type: ignore[arg-type]
     async with local_swarm(1, 0, heartbeat_period=QUICK_S) as swarm:
-        with pytest.raises(InvalidArgument, match="no node of this swarm that is down"):
+        with pytest.raises(InvalidArgument, match="not a stopped node of this swarm"):
             await swarm.restart("node-1")
         with pytest.raises(InvalidArgument, match="part of this swarm already"):
             await swarm.join("node-1")

@@ -243,7 +243,7 @@ async def test_a_rotation_that_fails_keeps_the_old_version() -> None:
         options = {**QUICK, "update_monitor": 5, "update_failure_action": "rollback"}
         web = await cluster.services.create("web", image="picky", secrets=["key"], **options)
         await settled(web)
-        with pytest.raises(FailedPrecondition, match="key_v2 was not taken by every service"):
+        with pytest.raises(FailedPrecondition, match="key_v2 was not rolled out to every service"):
             await cluster.secrets.rotate("key", "bad", timeout=WAIT_S)
         assert [one.name for one in await cluster.secrets.list()] == ["key", "key_v2"]
         await settled(web)
@@ -317,7 +317,7 @@ async def test_drivers_bring_payloads_when_tasks_need_them() -> None:
         [task] = await bad.tasks()
         assert task.err == "secret bad: driver broken failed: OSError"
         assert await web.running(), "nobody else is held up"
-        with pytest.raises(InvalidArgument, match="a driver brings secret key"):
+        with pytest.raises(InvalidArgument, match="secret key is supplied by a driver"):
             await cluster.secrets.rotate("key", "x")
 
 

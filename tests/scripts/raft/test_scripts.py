@@ -48,7 +48,7 @@ def test_a_script_that_is_not_understood(
     assert capsys.readouterr().err == f"{path}:2: unknown command 'fly'\n"
     path.write_bytes(b"\xff\xfe")
     assert main([str(path)]) == 2
-    assert capsys.readouterr().err == f"{path}: is not text in UTF-8\n"
+    assert capsys.readouterr().err == f"{path}: is not valid UTF-8\n"
     assert main([str(tmp_path / "missing.txt")]) == 2
     assert main([]) == 2
     with pytest.raises(ScriptError):
@@ -61,9 +61,9 @@ def test_a_script_that_is_not_understood(
         ("add-nodes", "usage: add-nodes N"),
         ("add-nodes 0", "'0' is not a number from 1"),
         ("add-nodes 60 learners=60", "more than 99 members"),
-        ("add-nodes 3 haste=5", "no setting is called 'haste'"),
+        ("add-nodes 3 haste=5", "unknown setting 'haste'"),
         ("add-nodes 3 election-timeout-ticks=x", "'x' is not a number from 0"),
-        ("add-node 1", "member 1 is there already"),
+        ("add-node 1", "member 1 already exists"),
         ("campaign 9", "there is no member 9"),
         ("campaign 1 2", "usage: campaign ID"),
         ("campaign 1 fast=yes", "usage: campaign ID"),
@@ -72,8 +72,11 @@ def test_a_script_that_is_not_understood(
         ("propose-conf-change 1 remove", "a number is missing"),
         ("tick 1 99999999999", "'99999999999' is not a number"),
         ("tick 1 ²", "'²' is not a number"),
-        ("process-ready 1 sync=maybe", "sync is yes or no"),
-        ("deliver-msgs type=Letter", "no message is a 'Letter': AppendEntries, "),
+        ("process-ready 1 sync=maybe", "sync must be yes or no"),
+        (
+            "deliver-msgs type=Letter",
+            "unknown message type 'Letter'; expected one of AppendEntries, ",
+        ),
         ("crash 1 hard", "usage: crash ID"),
         ("restart 1", "member 1 is up"),
         ("compact 1 keep=-1", "'-1' is not a number from 0"),

@@ -51,4 +51,4 @@ def test_what_is_exported_says_the_same(name: str) -> None:
         assert again.configs[key] == stack.configs[key]
         assert again.config_data[key] == stack.config_data[key]
     assert again.networks == stack.networks
-    assert not [one for one in found.by_hand if "not the same" in one or "changed" in one]
+    assert not [one for one in found.by_hand if "differs" in one or "changed" in one]

@@ -52,9 +52,9 @@ volume: {}
         "1.yml:6: services.web.deploy.resources.limits.memory: invalid size: '1 gig' "
         '(write it like "512M" or "1GiB")',
         "1.yml:9: services.db.networks[0]: there is no network 'back' "
-        "(name it under 'networks:' of the file)",
+        "(add it to the top-level 'networks:')",
         "1.yml:10: services.db.environment.PASSWORD: the $ at its end does not begin a variable "
-        "(write $$ for a $ that stands for itself)",
+        "(write $$ for a literal $)",
         "1.yml:11: volume: unknown key, did you mean 'volumes'?",
     ]
 
@@ -97,7 +97,7 @@ def test_a_secret_is_in_no_error_and_no_repr() -> None:
 def test_what_swarm_mode_has_not_is_a_warning() -> None:
     stack = read("services:\n  a:\n    image: x\n    container_name: y\n    restart: 'no'\n")
     assert [warning.partition("; ")[0] for warning in stack.warnings] == [
-        "/s/1.yml:5: services.a.restart: a swarm restarts it all the same",
+        "/s/1.yml:5: services.a.restart: a swarm restarts it regardless",
         "these keys have no effect in a swarm, and are ignored: container_name (1)",
     ]
 
@@ -130,7 +130,7 @@ def test_services_come_after_those_that_they_wait_for() -> None:
         ("[api]", "[web]", "wait for each other"),
         ("[web]", "[]", "wait for each other"),
         ("[cache]", "[]", "there is no service 'cache'"),
-        ("{db: {condition: service_completed_successfully}}", "[]", "never completed"),
+        ("{db: {condition: service_completed_successfully}}", "[]", "never completes"),
     ],
 )
 def test_what_can_never_come_true_is_left_out(web: str, api: str, says: str) -> None:
@@ -158,7 +158,7 @@ def test_files_of_any_editor(encoding: str) -> None:
 def test_further_documents_are_warned_of() -> None:
     stack = read("services: {a: {image: x}}\n---\nservices: {b: {image: x}}\n")
     assert list(stack.services) == ["shop_a"]
-    assert "1.yml:3: all from here on is ignored" in stack.warnings[0]
+    assert "1.yml:3: everything from here on is ignored" in stack.warnings[0]
 
 
 @pytest.mark.parametrize(
@@ -168,7 +168,10 @@ def test_further_documents_are_warned_of() -> None:
         ("- a", "1.yml:1: ['a'] is not a mapping"),
         ("version: '1'\nservices: {a: {image: x}}", "1.yml:1: version: version 1 is not"),
         ("services: {a: {image: x, env_file: no.env}}", "a.env_file: no.env: no such file"),
-        ("services: {a: {image: x, env_file: a.env}}", "a.env:2: a name has white space in it"),
+        (
+            "services: {a: {image: x, env_file: a.env}}",
+            "a.env:2: a variable name contains white space",
+        ),
         ("secrets: {a: {}}", "1.yml:1: secrets.a: there is no 'file'"),
         ("secrets: {a: {environment: B}}", "secrets.a.environment: variable B is not set"),
         ("secrets: {a: {file: x, content: y}}", "secrets.a: 'file' and 'content' contradict"),

@@ -33,7 +33,7 @@ web.yml:6: services.web.ports[0]: invalid port: '80:99999'
 web.yml:7: services.web.networks[0]: there is no network 'frnt', did you mean 'front'?
 web.yml:8: services.web.secrets[0]: there is no secret 'pasword', did you mean 'password'?
 web.yml:12: services.db.volumes[0]: there is no volume 'dat', did you mean 'data'?
-web.yml:13: services.db.configs[0]: there is no config 'site' (name it under 'configs:' of the file)
+web.yml:13: services.db.configs[0]: there is no config 'site' (add it to the top-level 'configs:')
 web.yml:14: services.db.deploy.replicas: 'two' is not a whole number
 web.yml:15: services: key 'web' is defined twice, first on line 4
 web.yml:15: services.web.labels: '3' is not a list

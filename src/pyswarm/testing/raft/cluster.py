@@ -62,7 +62,7 @@ class LocalRaft:
         counts_starts: int | bool = False,
         **settings: int | bool,
     ) -> None:
-        """Found a cluster of ``voters`` and ``learners``; ``settings`` are RaftConfig's."""
+        """Create a cluster of ``voters`` and ``learners``; ``settings`` are RaftConfig's."""
         self.counts_starts: bool = bool(counts_starts)
         self.settings = settings
         self.nodes: dict[MemberID, LocalMember] = {}
@@ -94,7 +94,7 @@ class LocalRaft:
     # -- hosts
 
     def add(self, id: MemberID) -> None:
-        """Start a new member: a founder, or one that joins and knows only the epoch."""
+        """Start a new member: an initial member, or one that joins and knows only the epoch."""
         config = RaftConfig(id=id, **self.settings)  # type: ignore[arg-type]
         disk = StoredLog() if id in self.founders else StoredLog(HardState(epoch=EPOCH))
         self.nodes[id] = LocalMember(config, disk)
@@ -194,7 +194,7 @@ class LocalRaft:
             if not self.deliver(*(ids or self.nodes)) and not busy:
                 self.messages = [m for m in self.messages if m.to in self.nodes]
                 return
-        raise AssertionError("the members do not come to rest")
+        raise AssertionError("the members did not stabilize")
 
     def tick(self, id: MemberID, count: int = 1) -> None:
         """Let time pass for one member."""

@@ -34,7 +34,7 @@ class Faults:
 
     @classmethod
     def drawn(cls, rng: Rng) -> Faults:
-        """Draw a mixture of faults, some of them left out."""
+        """Draw a random mix of faults; some kinds are disabled."""
 
         def maybe(value: Any) -> Any:
             return value if rng.chance(0.7) else type(value)()
@@ -93,7 +93,7 @@ class RaftHost:
         self.id = id
         self.disk = disk
         self.replica: Replica | None = None
-        self.life = 0  # counts restarts, so that events of an earlier life are ignored
+        self.life = 0  # counts restarts, so that events from before a restart are ignored
         self.value: object = None
         self.log: list[bytes] = []
         self.applied: int = 0

@@ -118,7 +118,9 @@ class Words:
         """Return the filter that ``type=`` and ``from=`` describe."""
         kind, sender = self.named.get("type", ""), self.option("from")
         if not any(name.startswith(kind) for name in MESSAGE_NAMES):
-            raise ScriptError(f"no message is a {kind!r}: {', '.join(MESSAGE_NAMES)}")
+            raise ScriptError(
+                f"unknown message type {kind!r}; expected one of {', '.join(MESSAGE_NAMES)}"
+            )
 
         def choose(message: Message) -> bool:
             right_kind = type(message).__name__.startswith(kind)
@@ -203,7 +205,7 @@ def add_nodes(script: Script, words: Words) -> None:
         if setting in SETTINGS:
             settings[setting] = value == "yes" if value in ("yes", "no") else number(value, 0)
         elif name != "learners":
-            raise ScriptError(f"no setting is called {name!r}")
+            raise ScriptError(f"unknown setting {name!r}")
     if words.number() + learners > MEMBERS_MAX:
         raise ScriptError(f"more than {MEMBERS_MAX} members")
     script.cluster = LocalRaft(words.number(), learners=learners, **settings)
@@ -212,7 +214,7 @@ def add_nodes(script: Script, words: Words) -> None:
 def add_node(script: Script, words: Words) -> None:
     id = words.number()
     if id in script.cluster.nodes:
-        raise ScriptError(f"member {id} is there already")
+        raise ScriptError(f"member {id} already exists")
     script.cluster.add(id)
 
 
@@ -275,7 +277,7 @@ def tick_election(script: Script, words: Words) -> None:
 def process_ready(script: Script, words: Words) -> None:
     sync = words.named.get("sync", "yes")
     if sync not in ("yes", "no"):
-        raise ScriptError("sync is yes or no")
+        raise ScriptError("sync must be yes or no")
     for id in words.ids():
         if not script.take(id, sync == "yes"):
             script.out.append(f"ready {id}: nothing")
@@ -304,7 +306,7 @@ def stabilize(script: Script, words: Words) -> None:
                 busy = True
         if not script.deliver(words.ids(), words.chooses()) and not busy:
             return
-    raise ScriptError("the members do not come to rest")
+    raise ScriptError("the members did not stabilize")
 
 
 def isolate(script: Script, words: Words) -> None:
@@ -470,7 +472,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print(f"{names[0]}:{error}", file=sys.stderr)
         return 2
     except (OSError, UnicodeDecodeError) as error:
-        why = error.strerror if isinstance(error, OSError) else "is not text in UTF-8"
+        why = error.strerror if isinstance(error, OSError) else "is not valid UTF-8"
         print(f"{names[0]}: {why}", file=sys.stderr)
         return 2
     print(final(script), end="")

@@ -237,7 +237,7 @@ class Simulation(RaftWorld):
         self.at(lasts, lambda: self.make_room(host))
 
     def make_room(self, *hosts: RaftHost) -> None:
-        """Let the disks of ``hosts`` (all, if none are given) take writes again."""
+        """Let the disks of ``hosts`` (default: all) accept writes again."""
         for host in hosts or self.hosts.values():
             host.disk.is_full = False
 

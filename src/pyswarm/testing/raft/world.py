@@ -229,7 +229,8 @@ class RaftWorld:
         self.settle(host)
 
     def keep_promises(self, host: RaftHost, replica: Replica, number: int = 0) -> None:
-        """Send what had to wait for the disk, which has everything up to Ready ``number``."""
+        """Send the messages that waited for the disk, which has synced all Readys up to
+        ``number``."""
         for ready in host.pipeline.safe(number):
             for message in ready.messages_after_sync:
                 self.transmit(message)
