@@ -31,7 +31,7 @@ while True:
 
 
 async def main() -> None:
-    """Run both services on one node, and print what they say."""
+    """Run both services on one node, and print their output."""
     db, web = (Image(entrypoint=(sys.executable, "-c", program)) for program in (DB, WEB))
     executor = ProcessExecutor(images={"db": db, "web": web})
     options = {"network": TlsNetwork(), "listen_addr": "127.0.0.1:0"}

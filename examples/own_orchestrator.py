@@ -32,7 +32,7 @@ class Orchestrator:
         self.rests_until = dict.fromkeys(nodes, 0.0)
 
     async def run(self) -> None:
-        """Place what is missing, start it, and begin again whenever a task ends."""
+        """Schedule and start the missing tasks, and repeat whenever a task ends."""
         async with trio.open_nursery() as nursery:
             while True:
                 self.ended = trio.Event()
@@ -42,7 +42,7 @@ class Orchestrator:
                     await self.ended.wait()
 
     async def repair(self) -> list[Task]:
-        """Decide where the missing tasks go, and say why some cannot."""
+        """Place the missing tasks, and print why some cannot be placed."""
         now = trio.current_time()
         nodes = []
         for name, executor in self.executors.items():

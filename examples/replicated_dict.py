@@ -1,10 +1,11 @@
-"""A dict on three processes that agree: kill -9 any one of them, and the others go on.
+"""A dict that is replicated across three processes. Kill any one of them, and the others keep
+working.
 
     python examples/replicated_dict.py 1 &     python examples/replicated_dict.py 2 &
     python examples/replicated_dict.py 3
 
-Each reads commands from its terminal: `key=value` sets, `key` gets, on any of the three. Started
-again, a member comes back from its directory (`--dir`, by default under the working directory).
+Each process reads commands from its terminal: `key=value` sets a key, and `key` prints it. A
+restarted member recovers from its directory (`--dir`, by default under the working directory).
 """
 
 import argparse

@@ -1,9 +1,9 @@
 """Optional abilities of executors, each a protocol of its own.
 
 An executor has an ability if it has the protocol's methods: ``isinstance(executor, HasVolumes)``.
-If it lacks one that a client needs, the request is refused by the ability's name. To let a type
-checker find missing methods, derive from the protocols: ``class MyExecutor(Executor, HasVolumes,
-TakesSignals)``.
+If it lacks one that a client needs, the request fails with an error that names the ability. To let
+a type checker find missing methods, derive from the protocols: ``class MyExecutor(Executor,
+HasVolumes, TakesSignals)``.
 """
 
 from __future__ import annotations
@@ -30,11 +30,12 @@ class HasImages(Protocol):
 @exported_by("pyswarm.executors")
 @runtime_checkable
 class DeclaresFields(Protocol):
-    """Says how it treats each field of a spec, which the conformance kit then checks."""
+    """Declares how it treats each field of a spec, which the conformance tests then check."""
 
     @property
     def honours(self) -> Mapping[str, object]:
-        """By field, a value that prints as a :class:`~pyswarm.executors.field_support.Support`."""
+        """For each field, a value that prints as a
+        :class:`~pyswarm.executors.field_support.Support`."""
         ...
 
 
@@ -117,7 +118,8 @@ class EntersUserNamespaces(Protocol):
 @exported_by("pyswarm.executors")
 @runtime_checkable
 class RejoinsNetworks(Protocol):
-    """Runs tasks that outlive their node in namespaces whose interfaces do not."""
+    """Runs tasks that survive a restart of their node, which must then recreate their network
+    interfaces."""
 
     async def rejoin(self, task: TaskContext, /) -> None:
         """Have :attr:`TaskContext.attach` complete the namespace of a task from before a restart of

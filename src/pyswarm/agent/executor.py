@@ -202,7 +202,7 @@ class Exited:
     code: int
     reason: str = ""
     note: str = attrs.field(default="", eq=False)
-    """What led to it, in plain words, where ``reason`` has Docker's."""
+    """A plain description of the cause, where ``reason`` has Docker's wording."""
 
 
 @exported_by("pyswarm.executors")

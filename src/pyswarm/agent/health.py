@@ -59,7 +59,7 @@ class Prober(Protocol):
 
 @runtime_checkable
 class TellsProbes(Protocol):
-    """An executor that also knows why health checks fail."""
+    """An executor that can also report why health checks fail."""
 
     def probe_output(self, task_id: str, /) -> str:
         """Return the output of a task's last probe, or at least its end."""
@@ -67,7 +67,7 @@ class TellsProbes(Protocol):
 
 
 def probe_failure(code: int, output: str) -> str:
-    """Say how a probe failed: ``exit code 7: curl: (7) Failed to connect``.
+    """Describe how a probe failed: ``exit code 7: curl: (7) Failed to connect``.
 
     Of the output, only the last line is kept, where programs put the reason, without control codes.
     """
@@ -78,10 +78,11 @@ def probe_failure(code: int, output: str) -> str:
 
 
 def health_note(state: HealthState, failures: int, retries: int, why: str) -> str:
-    """Say what failed probes mean for a task. ``why`` is the :func:`probe_failure` of the last."""
+    """Describe what failed probes mean for a task. ``why`` is the :func:`probe_failure` of the
+    last."""
     if state is HealthState.UNHEALTHY:
         note = f"its health check failed {'once' if failures == 1 else f'{failures} times'}"
-    else:  # within the start period none counts
+    else:  # failures within the start period do not count
         count = f", {failures} of {retries or RETRIES} failed" if failures else ""
         note = f"waits for its health check{count}"
     return f"{note}: {why}" if why else note
@@ -126,7 +127,7 @@ class Health:
 
     @property
     def note(self) -> str:
-        """Describe the failed probes for people; "" while the task is healthy."""
+        """Describe the failed probes for display; "" while the task is healthy."""
         if not self.why or self.state is HealthState.HEALTHY:
             return ""
         return health_note(self.state, self.failures, self._check.retries, self.why)

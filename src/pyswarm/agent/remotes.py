@@ -1,4 +1,4 @@
-"""The choice of a manager, weighted by experience.
+"""Chooses a manager to connect to, weighted by past successes and failures.
 
 Success raises a manager's weight and failure lowers it, by exponential smoothing with a factor of a
 half. No weight reaches zero, so a manager that comes back is found again.
@@ -40,7 +40,7 @@ class Remotes:
         self._weights = {addr: self._weights.get(addr, 0.0) for addr in self._managers}
 
     def observe(self, addr: str, weight: float) -> None:
-        """Record an experience with one manager (:data:`GOOD` or :data:`BAD`)."""
+        """Record a success (:data:`GOOD`) or a failure (:data:`BAD`) with one manager."""
         if addr in self._weights:
             smoothed = SMOOTHING * weight + (1 - SMOOTHING) * self._weights[addr]
             self._weights[addr] = max(-WEIGHT_MAX, min(WEIGHT_MAX, smoothed))

@@ -1,4 +1,4 @@
-"""Task statuses on their way to the leader, until it confirms that they are recorded.
+"""Queues task statuses until the leader confirms that it has recorded them.
 
 Only the latest status of each task counts. One report is in flight at a time; later changes wait
 for the next one. An unanswered report is sent again unchanged, so that a late answer to the first
@@ -32,7 +32,7 @@ class Reporter:
     def __init__(self) -> None:
         self._latest: dict[str, TaskStatus] = {}
         self._waiting: dict[str, TaskStatus] = {}
-        self._urgent: dict[str, None] = {}  # those waiting in a state that is not passing
+        self._urgent: dict[str, None] = {}  # the waiting tasks whose state is not transient
         self._in_flight: ReportStatus | None = None
         self._sequence = 0
         self.due_at: float | None = None

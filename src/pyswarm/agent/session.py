@@ -64,7 +64,7 @@ class Phase(Enum):
     OPEN = "open"
 
 
-OPEN = Phase.OPEN  # asked for in every step, and a member of an enum is slow to look up
+OPEN = Phase.OPEN  # checked in every step, and enum members are slow to look up
 
 
 class Session:
@@ -86,7 +86,7 @@ class Session:
         self._period = PERIOD_SECONDS
         self._tried: dict[str, None] = {}
         self._requested: dict[str, None] = {}
-        self._repeats = False  # the leader had another description, and was told again
+        self._repeats = False  # the leader had an outdated description, which was sent again
         self._leader_known = ""
         self._deadline: float | None = None
         self._heartbeat_at: float | None = None

@@ -93,7 +93,8 @@ class TaskUnhealthy:
 
 @attrs.frozen
 class TaskListens:
-    """The ports at which a running task listens have changed: other nodes forward to them."""
+    """The ports on which a running task listens have changed. Other nodes forward traffic to
+    them."""
 
     task_id: str
     ports: tuple[PortConfig, ...]
@@ -101,7 +102,7 @@ class TaskListens:
 
 @attrs.frozen
 class TaskProgress:
-    """The step at which the executor prepares or starts a task, for people who wait for it."""
+    """A progress message from the executor while it prepares or starts a task."""
 
     task_id: str
     message: str
@@ -204,7 +205,7 @@ class NetworksChanged(Effect):
 
 @attrs.frozen
 class SessionMissing(Effect):
-    """A warning for people: no manager has given this node a session for ``seconds``."""
+    """A warning that no manager has given this node a session for ``seconds``."""
 
     seconds: float
     addrs: tuple[str, ...]

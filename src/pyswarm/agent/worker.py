@@ -52,7 +52,7 @@ FILES_TIMEOUT_SECONDS = 20.0
 """How long a resumed task waits for a session to send its secrets again."""
 
 PROGRESSING = (Operation.PREPARE, Operation.START)
-"""Operations that can take long, so that people want to see their progress."""
+"""Operations that can take long, and so report their progress."""
 
 Report = Callable[[str, TaskStatus | None], None]
 """Called with a task's new status, or with None when the task is no longer reported."""

@@ -6,7 +6,7 @@ from pyswarm.errors import InvalidArgument, Unauthenticated
 
 
 class InvalidJoinToken(InvalidArgument):
-    """The text does not have the form of a join token."""
+    """The string does not have the form of a join token."""
 
     def __init__(self) -> None:
         super().__init__(

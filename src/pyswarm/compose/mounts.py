@@ -161,7 +161,9 @@ def _of_text(entry: Entry) -> dict[str, Any]:
     parts = _sections(spec)
     if not all(parts) or len(parts) > 3:
         problem = "has too many colons" if all(parts) else "has nothing between two colons"
-        raise entry.refuse(f"{spec!r} {problem}" if spec else "a text is missing", "SOURCE:TARGET")
+        raise entry.refuse(
+            f"{spec!r} {problem}" if spec else "the value must not be empty", "SOURCE:TARGET"
+        )
     if len(parts) == 1:
         return {"type": "volume", "target": parts[0]}
     source, target, *options = parts

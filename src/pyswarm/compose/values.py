@@ -69,7 +69,7 @@ def _scalar(entry: Entry) -> ScalarNode:
     """Return the text or number here. Other values may hold a secret, and are not shown."""
     if entry.value.__class__ is not ScalarNode:
         found = "a mapping" if entry.value.__class__ is MappingNode else "a list"
-        raise entry.refuse(f"expected a text, not {found}")
+        raise entry.refuse(f"expected a string, not {found}")
     node: ScalarNode = entry.value
     return node
 
@@ -77,7 +77,7 @@ def _scalar(entry: Entry) -> ScalarNode:
 def name(entry: Entry) -> str:
     """Return a text that is not empty."""
     if not text(entry).strip():
-        raise entry.refuse("a text is missing")
+        raise entry.refuse("the value must not be empty")
     return str(entry.value)
 
 

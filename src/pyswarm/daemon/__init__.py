@@ -1,9 +1,9 @@
 """Internal: a process that may become a node of a swarm, as dockerd does.
 
-Read in this order: ``memory`` (what it stores beside its node), ``life`` (one node, from its
-preparation to its end), ``host`` (the verbs: init, join, leave, unlock); then the control socket:
-``frames``, ``wire`` (values), ``verbs`` (the callable methods), ``control`` (the daemon's end),
-``remote`` (the client's).
+Read in this order: ``saved_addresses`` (what it stores beside its node), ``node_runner`` (one node,
+from its preparation to its end), ``host`` (init, join, leave, unlock); then the control socket:
+``frames``, ``wire`` (values), ``rpc_methods`` (the daemon's own methods), ``control`` (the server)
+and ``remote`` (the client).
 """
 
 from pyswarm.daemon.host import Host as Host, HostConfig as HostConfig, open_host as open_host

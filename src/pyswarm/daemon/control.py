@@ -1,4 +1,4 @@
-"""The daemon's end of the control socket: it calls methods of the public API for clients.
+"""The server side of the control socket: it calls methods of the public API for clients.
 
 A user who may open the socket (mode 0660: the daemon's user and group) has a manager's rights in
 the swarm, as with Docker's socket. Limits protect the daemon from its clients: on connections, on
@@ -40,7 +40,8 @@ from pyswarm.sdk.handles import Handle
 
 CONNECTIONS_MAX = 32  # further ones wait until one ends; the clients are people and scripts
 CALLS_MAX = 1024  # calls and streams on one connection; a web application has one per viewer
-QUESTIONS_BYTES_MAX = 2 * QUESTION_BYTES_MAX  # of the questions under way on one connection
+# the total size of the calls in flight on one connection
+QUESTIONS_BYTES_MAX = 2 * QUESTION_BYTES_MAX
 ITEMS_MAX = 500
 """The number of items that are encoded or sent before other tasks get a turn."""
 
@@ -108,7 +109,7 @@ class _Client:
 
     def _take(self, nursery: trio.Nursery, frame: list[Any]) -> None:
         if len(frame) < 2 or not isinstance(frame[1], int):
-            raise BadFrame("a question without a number")
+            raise BadFrame("a call without a number")
         op, number, *rest = frame
         if op in (Op.CANCEL, Op.CLOSE):
             if (given_up := self._calls.pop(number, None)) is not None:
@@ -117,9 +118,9 @@ class _Client:
                 nursery.start_soon(stream.aclose)
         elif op in (Op.CALL, Op.OPEN, Op.TAKE):
             if number in self._calls:
-                raise BadFrame(f"question {number} is under way")
+                raise BadFrame(f"call {number} is already in flight")
             if self._running >= 2 * CALLS_MAX:
-                raise BadFrame("more questions than anybody answers")
+                raise BadFrame("too many unanswered calls")
             scope = self._calls[number] = trio.CancelScope()
             self._running += 1
             size = self._frames.size
@@ -131,7 +132,7 @@ class _Client:
                 job, rest = self._said, [self._open(number, rest)]
             nursery.start_soon(self._answer, scope, number, job, rest, size)
         else:
-            raise BadFrame(f"an unknown question: {op!r}")
+            raise BadFrame(f"an unknown operation: {op!r}")
 
     def _has_room(self) -> bool:
         """Whether another call is accepted; the one just read is counted."""
@@ -164,9 +165,9 @@ class _Client:
 
     async def _refuse(self, number: int, *rest: Any) -> list[Any]:
         raise ResourceExhausted(
-            f"more than {CALLS_MAX} calls and streams, or {QUESTIONS_BYTES_MAX} bytes of questions "
-            "are under way on one connection",
-            hint="wait for an answer, or connect once more",
+            f"more than {CALLS_MAX} calls and streams, or {QUESTIONS_BYTES_MAX} bytes of "
+            "calls are in flight on one connection",
+            hint="wait for an answer, or open another connection",
         )
 
     async def _call(

@@ -105,7 +105,7 @@ class Frames:
         with trio.move_on_after(FRAME_S) as waiting:
             await self._stream.send_all(HEAD.pack(len(data)) + data)
         if waiting.cancelled_caught:
-            raise trio.BrokenResourceError(f"nobody took a frame within {FRAME_S:g} s")
+            raise trio.BrokenResourceError(f"the peer did not read a frame within {FRAME_S:g} s")
 
     async def aclose(self) -> None:
         """Close the connection."""
@@ -133,5 +133,5 @@ def _unpacked(data: bytes) -> list[Any]:
     except Exception as problem:
         raise BadFrame(f"no msgpack: {type(problem).__name__}") from None
     if not isinstance(frame, list) or not frame:
-        raise BadFrame("a frame is an array")
+        raise BadFrame("a frame must be an array")
     return frame

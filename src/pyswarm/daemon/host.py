@@ -1,4 +1,4 @@
-"""The verbs of a host (init, join, leave, unlock) and its status.
+"""The swarm commands of a host (init, join, leave, unlock) and its status.
 
 A host has at most one node. It is in one of five states::
 
@@ -7,8 +7,8 @@ A host has at most one node. It is in one of five states::
     (start)  ──▶ locked ──unlock──▶ active             any ──leave by force──▶ inactive
     (start)  ──▶ error: the disk or the address cannot be used; ``HostStatus.error`` says why
 
-Verbs run one at a time. Each checks all that it can before it changes anything, and one that fails
-leaves the host as it was. What a verb has begun continues if its caller is cancelled.
+Commands run one at a time. Each checks all that it can before it changes anything, and one that
+fails leaves the host as it was. A command that has begun continues if its caller is cancelled.
 """
 
 from __future__ import annotations
@@ -205,7 +205,7 @@ class Host:
     # -- verbs
 
     async def init(self, wish: InitSwarm) -> str:
-        """Found a swarm; return the node's id.
+        """Create a swarm; return the node's id.
 
         With ``force_new_cluster``, a manager that lost its quorum restarts the swarm alone. Raises
         ``AlreadyInSwarm``, ``InvalidArgument``, ``AlreadyExists`` (the address is taken).
@@ -470,7 +470,7 @@ class Host:
 
 
 def _meant(wish: W) -> W:
-    """Return the request with its tokens, addresses and words normalized."""
+    """Return the request with its tokens, addresses and options normalized."""
     texts = {field.name: trimmed(getattr(wish, field.name)) for field in attrs.fields(type(wish))}
     return attrs.evolve(wish, **texts)
 

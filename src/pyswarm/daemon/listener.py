@@ -66,8 +66,8 @@ def parse_address(text: str) -> Address:
         raise InvalidArgument(f"cannot listen at {text!r}: {problem}") from None
     if not _is_loopback(host):
         raise InvalidArgument(
-            f"cannot listen at {text!r}: who reaches this API controls the swarm, so TCP is for "
-            "loopback addresses only",
+            f"cannot listen at {text!r}: anyone who reaches this API controls the swarm, so "
+            "TCP is for loopback addresses only",
             hint="use a unix socket, or a tunnel (ssh -L) to a loopback address",
         )
     return Address(host="127.0.0.1" if host == "localhost" else host, port=port)
@@ -214,7 +214,7 @@ def _remove_stale(path: str) -> None:
             return
         except OSError:
             pass
-    raise OSError(errno.EADDRINUSE, "somebody else listens there")
+    raise OSError(errno.EADDRINUSE, "another process is listening there")
 
 
 def _close(sock: socket.socket, path: str) -> None:

@@ -29,7 +29,7 @@ CONTROL = "control.sock"
 """The control socket's default name, in the state directory."""
 
 PAGE = "page-address"
-"""The file in the state directory that holds the page's address, if that contains a token."""
+"""The file in the state directory that holds the dashboard's address, if that contains a token."""
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
 IGNORED_SIGNALS = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
@@ -49,9 +49,9 @@ class DaemonConfig:
     beside: str = ""
     """The container engine for requests outside swarm mode: ``unix:///run/docker.sock``."""
     web: str = ""
-    """Where the page and the metrics are served: ``127.0.0.1:8090``; "" for nowhere."""
+    """Where the dashboard and the metrics are served: ``127.0.0.1:8090``; "" for nowhere."""
     web_certificate: tuple[Path, Path] | None = None
-    """The page's certificate and key; None: a self-signed one, if it needs one."""
+    """The dashboard's certificate and key; None: a self-signed one, if it needs one."""
 
 
 async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
@@ -120,7 +120,7 @@ async def _serve_page(
     *,
     task_status: trio.TaskStatus[str],
 ) -> None:
-    """Serve the page. Report its address, or the file that holds it if it is secret."""
+    """Serve the dashboard. Report its address, or the file that holds it if it is secret."""
     if not config.web:
         task_status.started("")
         return

@@ -189,7 +189,7 @@ class Connection:
         return content
 
     def tell(self, op: Op, number: int) -> None:
-        """Tell the daemon that a call was cancelled."""
+        """Notify the daemon that a call was cancelled."""
         self._questions.pop(number, None)
         if not self._is_broken:
             self._out.send_nowait(msgpack.packb([op, number]))
@@ -205,7 +205,7 @@ class Connection:
                     self._take(frame)
                 nursery.cancel_scope.cancel()
         except* (BadFrame, trio.BrokenResourceError, trio.ClosedResourceError):
-            pass  # the waiting callers are told below
+            pass  # the waiting callers are notified below
         finally:
             self._is_broken = True
             for question in self._questions.values():
@@ -237,7 +237,7 @@ class Connection:
         if handshake[1] != VERSION:
             raise Unavailable(
                 f"the daemon speaks version {handshake[1]}, this client {VERSION}",
-                hint="use the pyswarm of the daemon's version",
+                hint="use the same version of pyswarm as the daemon",
             )
         self._about = handshake[2]
         self.wire.peer_format = peer_format(handshake[3:])

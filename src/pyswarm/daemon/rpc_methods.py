@@ -42,7 +42,7 @@ class HostVerbs(ApiObject, target="daemon"):
         force_new_cluster: bool = False,
         spec: SwarmSpec | None = None,
     ) -> str:
-        """Found a swarm with the daemon as its first manager; return the node's id.
+        """Create a swarm with the daemon as its first manager; return the node's id.
 
         ``force_new_cluster`` restarts a swarm that lost its quorum, with this manager alone. Raises
         ``AlreadyInSwarm``, ``InvalidArgument``, ``AlreadyExists``.

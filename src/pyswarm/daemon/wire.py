@@ -136,7 +136,7 @@ class Wire:
         if not isinstance(data, list):
             return data
         if depth > DEPTH_MAX:
-            raise InvalidArgument(f"more than {DEPTH_MAX} values within each other")
+            raise InvalidArgument(f"values are nested more than {DEPTH_MAX} deep")
         tag, *content = data
         match tag:
             case "l":

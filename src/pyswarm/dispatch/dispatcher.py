@@ -238,7 +238,7 @@ class Dispatcher:
         known = tuple(managers)
         for change in changes:
             if change.kind == "request":
-                continue  # most commits have one, and no node hears of it
+                continue  # most commits have one, and it concerns no node
             if change.kind == "swarm" and (trust := trust_of(view)) != self._trust:
                 self._trust = trust
                 self.managers_changed(view, known)

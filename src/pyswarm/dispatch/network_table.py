@@ -1,7 +1,7 @@
-"""What a node must know of its tasks' networks: the services and addresses on each.
+"""The network state that a node needs for its tasks: the services and addresses on each network.
 
 All of it is derived from the store. :class:`NetworkTable` remembers only which nodes are on which
-network, and what changed since the last news. A node is told only of its own networks, so the cost
+network, and what changed since the last update. A node is only sent its own networks, so the cost
 of a change grows with the nodes on that network alone. The network ``ingress`` is left out:
 published ports are forwarded by :mod:`pyswarm.dispatch.traffic`.
 """
@@ -36,7 +36,8 @@ Place = tuple[str, int]  # a host and a UDP port
 
 
 def place_of(node: Node | None, view: Reader) -> Place:
-    """Return where a node receives the traffic of networks; the host is "" if it carries none."""
+    """Return where a node receives the traffic of networks; the host is "" if it has no overlay
+    networking."""
     if node is None or node.description is None:
         return "", 0
     if OVERLAY_LABEL not in node.description.engine_labels:
@@ -117,7 +118,7 @@ def plain(address: str) -> str:
 
 
 class NetworkTable:
-    """The nodes on each network, and what changed there since the last news."""
+    """The nodes on each network, and what changed there since the last update."""
 
     def __init__(self, view: Reader) -> None:
         self._nodes: dict[str, dict[str, None]] = {}
@@ -126,8 +127,8 @@ class NetworkTable:
         self._moved: dict[str, dict[str, None]] = {}
         """Node → the networks that it joined or left."""
         self._whole: dict[str, NetworkNews] = {}
-        """Network → all that is on it, cached until something changes there: a new leader tells
-        every node."""
+        """Network → its full state, cached until it changes, because a new leader sends it to every
+        node."""
         for node in view.nodes():
             self._follow(None, node, view)
         self._changed.clear()
@@ -156,7 +157,7 @@ class NetworkTable:
                         self._note(id, "network", id)
 
     def news(self, view: Reader) -> dict[str, tuple[NetworkNews, ...]]:
-        """Return what to tell each node of the changes since the last call."""
+        """Return the update for each node, with the changes since the last call."""
         if not (self._changed or self._moved):
             return {}
         changed, self._changed = self._changed, {}

@@ -1,4 +1,4 @@
-"""What every node must know to forward connections to published ports.
+"""The routing state that every node needs to forward connections to published ports.
 
 All of it is derived from the store. A *frontend* is a service with ingress ports, a *backend* a
 task of such a service that accepts connections. :class:`TrafficTable` has all of them for new

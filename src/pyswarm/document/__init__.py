@@ -1,7 +1,7 @@
-"""Internal: yAML and JSON files of users, parsed to values with their position in the file.
+"""Internal: parses users' YAML and JSON files to values that know their position in the file.
 
 :func:`read_document` parses a file to nodes. :class:`Place` reads nodes, or equivalent plain data,
-and reports errors with file, line and path. PyYAML is imported when the first text is read.
+and reports errors with file, line and path. PyYAML is imported when the first file is read.
 """
 
 from pyswarm.document.nodes import (

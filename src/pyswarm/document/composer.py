@@ -101,7 +101,9 @@ class Composer:
             node.tag = tag
         elif tag not in (*AS_TEXT, *AS_IT_LOOKS):
             shown = tag.replace(STANDARD, "!!")
-            raise self._refuse(node, f"tag {shown!r} is not known", "a text with '!' needs quotes")
+            raise self._refuse(
+                node, f"tag {shown!r} is not known", "a string with '!' needs quotes"
+            )
 
     def _scalar(self, event: Any) -> None:
         node = self._placed(ScalarNode(event.value), event)
@@ -116,7 +118,7 @@ class Composer:
     def _alias(self, event: Any) -> None:
         if event.anchor not in self._anchors:
             node = self._placed(ScalarNode(), event)
-            hint = "a text that begins with '*' needs quotes"
+            hint = "a string that begins with '*' needs quotes"
             raise self._refuse(node, f"alias *{event.anchor} has no anchor above it", hint)
         node, size = self._anchors[event.anchor]
         self._values += size - 1

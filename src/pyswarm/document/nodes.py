@@ -1,8 +1,8 @@
-"""The nodes of a document: texts, lists and dicts with their file, line and column.
+"""The nodes of a document: strings, lists and dicts with their file, line and column.
 
-A scalar *is* its text in the file, so ``rack: 01`` and ``version: 1.10`` lose nothing where a text
-is expected. Its ``value`` is the one that YAML reads, by the rules of the Go library that Docker
-uses: ``0755`` and ``0x1F`` are numbers; ``22:22``, ``yes`` and dates are texts.
+A scalar *is* its text in the file, so ``rack: 01`` and ``version: 1.10`` lose nothing where a
+string is expected. Its ``value`` is the one that YAML reads, by the rules of the Go library that
+Docker uses: ``0755`` and ``0x1F`` are numbers; ``22:22``, ``yes`` and dates are strings.
 """
 
 from __future__ import annotations
@@ -23,7 +23,8 @@ DIGITS_MAX = 64  # of an integer in any base: more digits need more than 64 bits
 
 
 class ScalarNode(str):
-    """A text as it is in its file. ``plain``: without quotes, so it may be another type."""
+    """A scalar as it is written in its file. ``plain`` means that it has no quotes, so it may be of
+    another type."""
 
     __slots__ = ("column", "file", "line", "plain", "tag")
 

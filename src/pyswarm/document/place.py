@@ -1,8 +1,8 @@
 """Reads documents: converts each value to the expected type, and reports errors with their place.
 
 A :class:`Place` is a value with its path. The value is a node of a file, or plain data, which has
-no lines. A text is taken as it is in the file: ``01`` stays ``01``. ``fields`` reads a mapping by a
-table from keys to the functions that read their values.
+no lines. A string is taken as it is in the file: ``01`` stays ``01``. ``fields`` reads a mapping by
+a table from keys to the functions that read their values.
 """
 
 from __future__ import annotations
@@ -95,19 +95,19 @@ class Place:
             raise self.wrong("a mapping")
         for key in self.value:
             if not isinstance(key, str) or not key:
-                raise self.refuse(f"key {shown(key)} is not a text", line=getattr(key, "line", 0))
+                raise self.refuse(f"key {shown(key)} is not a string", line=getattr(key, "line", 0))
         return {str(key): self.at(key) for key in self.value}
 
     def text(self) -> str:
         """Return the text of this value, even if it looks like a number; it must not be empty."""
         value = self.value
         if isinstance(value, str) and not value:
-            raise self.refuse("a text is missing")
+            raise self.refuse("the value must not be empty")
         if isinstance(value, bool):
             return str(value).lower()
         is_text = isinstance(value, str) or (isinstance(value, int) and abs(value) < 1 << 64)
         if not is_text or self.is_null:
-            raise self.wrong("a text")
+            raise self.wrong("a string")
         return str(value)
 
     def texts(self) -> tuple[str, ...]:
@@ -115,7 +115,7 @@ class Place:
         return tuple(place.text() for place in self.items())
 
     def labels(self) -> dict[str, str]:
-        """Return texts by key; the texts may be empty."""
+        """Return strings by key; they may be empty."""
         pairs = self.pairs().items()
         return {key: "" if at.is_null or at.value == "" else at.text() for key, at in pairs}
 
@@ -142,8 +142,10 @@ class Place:
             raise self.wrong(f"a whole number from 0 to {most}")
         text = str(self.value)
         if OLD_OCTAL.fullmatch(text) and int(text, 8) != int(text):
-            hint = "leave out the zero in front"
-            raise self.refuse(f"{text} is {int(text)} to some and {int(text, 8)} to others", hint)
+            hint = "remove the leading zero"
+            raise self.refuse(
+                f"{text} is ambiguous: {int(text)} in decimal, or {int(text, 8)} in octal", hint
+            )
         if value != int(value):
             raise self.wrong("a whole number")
         return int(value)

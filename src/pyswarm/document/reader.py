@@ -16,7 +16,7 @@ from pyswarm.errors import InvalidArgument
 
 SIZE_MAX = 32 << 20  # bytes: a plan of 10,000 nodes has 3 MB, the longest stacks 3,000 lines
 
-# The encoding of a text by its first bytes: a byte order mark, or the position of zeros (YAML 1.2,
+# The encoding of a file by its first bytes: a byte order mark, or the position of zeros (YAML 1.2,
 # 5.2).
 MARKS = (
     (rb"\x00\x00\xfe\xff|\xff\xfe\x00\x00", "utf-32"),
@@ -31,12 +31,12 @@ FORBIDDEN = re.compile("[^\t\n\r -~\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010
 ESCAPE = re.compile(r"\\(?:u([dD][89abAB]..)\\u([dD][c-fC-F]..)|.)", re.DOTALL)
 # A pattern for the faulty line or the parser's message → what to do.
 HINTS = {
-    r"^\s*```": "leave out the lines with ```: they belong to the page that this was copied from",
+    r"^\s*```": "remove the lines with ```: they are Markdown, not YAML",
     r"^\s*//": "comments begin with #",
-    r"[\xa0\u2000-\u200b\u3000]": "a space there is not a plain one: type it again",
-    r"mapping values are not allowed": "a text with ': ' in it needs quotes",
-    r"a tab in the indentation": "YAML indents with spaces alone",
-    r"cannot start any token": "a text that begins with this character needs quotes",
+    r"[\xa0\u2000-\u200b\u3000]": "replace the non-ASCII space with a plain one",
+    r"mapping values are not allowed": "a string that contains ': ' needs quotes",
+    r"a tab in the indentation": "YAML must be indented with spaces",
+    r"cannot start any token": "a string that begins with this character needs quotes",
 }
 
 
@@ -47,7 +47,7 @@ def read_document(text: str | bytes, file: str) -> Any:
     """
     documents = read_documents(text, file)
     if len(documents) > 1:
-        hint = "leave out the '---' above it, or make it a file of its own"
+        hint = "remove the '---' above it, or move the document to its own file"
         raise refusal(file, documents[1].line, "a second document begins here", hint)
     return documents[0] if documents else None
 
@@ -77,7 +77,7 @@ def read_documents(
 
 
 def _malformed(error: Any, text: str, file: str) -> InvalidArgument:
-    """Return the error for a text that is not YAML."""
+    """Return the error for input that is not YAML."""
     mark = error.problem_mark
     problem = error.problem or str(error)
     if error.context and error.context_mark and mark and error.context_mark.line != mark.line:
@@ -106,7 +106,7 @@ def decode(text: str | bytes, file: str) -> str:
         text = re.sub("^\ufeff", "", text, flags=re.MULTILINE)
     if (wrong := FORBIDDEN.search(text)) is not None:
         line = text.count("\n", 0, wrong.start()) + 1
-        raise refusal(file, line, f"character U+{ord(wrong[0]):04X} may not stand in a text file")
+        raise refusal(file, line, f"character U+{ord(wrong[0]):04X} is not allowed in a text file")
     if text.lstrip()[:1] in ("{", "[") and "\\u" in text:
         text = ESCAPE.sub(_joined, text)
     return text

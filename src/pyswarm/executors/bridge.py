@@ -133,14 +133,14 @@ class ExecutorBridge:
         self.networks: NodeNetworks | None = None
         """Creates the tasks' own network namespaces; set if the node has them."""
         self.drain: Callable[[str, float], Awaitable[None]] | None = None
-        """Waits for a task's connections to end, for so many seconds at most."""
+        """Waits for a task's connections to end, up to the given number of seconds."""
         self.make_way: Callable[[Task], Awaitable[None]] | None = None
         """Frees the ports that a task needs, before the task is started."""
         self.publish: Callable[[Task], tuple[PortConfig, ...]] | None = None
         self.withdraw: Callable[[str], None] | None = None
         """These two open and close the ports that a task with a namespace publishes on this node
         alone."""
-        self.names: TaskNames | None = None  # tells tasks how to find each other
+        self.names: TaskNames | None = None  # provides service discovery to tasks
 
     @property
     def busy(self) -> int:
@@ -245,7 +245,7 @@ class ExecutorBridge:
         return exited
 
     async def _rejoin(self, effect: Perform) -> None:
-        """Restore the networks of a task that has outlived a restart of its node."""
+        """Restore the networks of a task that survived a restart of its node."""
         networks, executor = self.networks, self.executor
         if networks is None or not isinstance(executor, RejoinsNetworks):
             return
@@ -358,7 +358,7 @@ class ExecutorBridge:
             return source.payload.data
         if self._unseal is not None and isinstance(source.payload, Sealed):
             return self._unseal(source.payload)
-        raise TaskRejected(f"{source.kind} {source.name} came sealed to this node")
+        raise TaskRejected(f"{source.kind} {source.name} reached this node still encrypted")
 
     def _file(self, source: FileSource) -> TaskFile:
         data = self._opened(source)

@@ -1,9 +1,9 @@
 """Tables of how each executor treats every field of a service's spec, and their enforcement.
 
-``HONOURED``: the task gets it. ``AS_ROOT``: the task gets it on a node that runs as root, and is
-rejected on others. ``CARRIED``: stored and shown without effect; no task can depend on it.
-``REFUSED``: a task that asks for it is rejected, with the field's name. ``docs/executors.md`` shows
-these tables; a test compares them with the model's fields.
+``HONOURED``: supported. ``AS_ROOT``: supported on a node that runs as root, and rejected on others.
+``CARRIED``: stored and shown, but ignored; no task can depend on it. ``REFUSED``: a task that sets
+it is rejected with an error that names the field. ``docs/executors.md`` shows these tables; a test
+compares them with the model's fields.
 """
 
 from __future__ import annotations
@@ -131,8 +131,8 @@ WITHOUT_LINUX = _table(
         Support.REFUSED: "privileges.no_new_privileges",
     }
 )
-"""Where processes of other systems differ. Memory would be limited by the address space, of which
-each process of macOS has hundreds of gigabytes from its start."""
+"""The differences for processes on other systems than Linux. Memory would be limited through the
+address space, but every macOS process starts with hundreds of gigabytes of it."""
 
 EXECUTORS = {"ProcessExecutor": PROCESSES, "CallableExecutor": FUNCTIONS}
 
@@ -141,11 +141,12 @@ HARMLESS: Mapping[str, tuple[object, ...]] = {
     "mounts.bind.propagation": ("private", "rprivate"),
     "dns": (DNSConfig(),),
 }
-"""Values of refused or root-only fields that ask for nothing."""
+"""Values of rejected or root-only fields that have no effect, and so are accepted."""
 
 
 def as_ordinary_user(table: Mapping[str, Support]) -> Mapping[str, Support]:
-    """Return the table for an ordinary user: limits are carried, the rest is refused."""
+    """Return the table for a non-root user: limits are ignored, and other root-only fields are
+    rejected."""
     return {
         name: _without_root(name) if how is Support.AS_ROOT else how for name, how in table.items()
     }

@@ -71,7 +71,8 @@ TaskFunction = Callable[[TaskContext], object]
 
 _AsyncFunction = Callable[[TaskContext], Awaitable[object]]
 
-LOG_LINES_MAX = 10_000  # lines of a task that are kept, in memory; the oldest go first
+# the most log lines of a task that are kept in memory; the oldest are dropped first
+LOG_LINES_MAX = 10_000
 LOG_BYTES_MAX = 1024 * 1024  # bytes of a task's lines that are kept
 
 CANCELLED = Exited(143, "")
@@ -293,7 +294,8 @@ class CallableExecutor:
         return await trio.to_thread.run_sync(find)
 
     async def stats(self, task_id: str, /) -> Usage:
-        """Report only whether the task runs: one function's use cannot be measured."""
+        """Report only whether the task runs: the resource usage of one function cannot be
+        measured."""
         run = self._get(task_id)
         await trio.lowlevel.checkpoint()
         return Usage(processes=int(run.started and not run.ended.is_set()))
@@ -362,14 +364,14 @@ class CallableExecutor:
         with trio.move_on_after(max(grace_seconds, GIVE_UP_SECONDS_MIN)):
             await run.ended.wait()
         if not run.ended.is_set():
-            run.log.write("the task did not end in time: it is given up", "stderr")
+            run.log.write("the task did not stop in time and was abandoned", "stderr")
             run.exited = Exited(137, "given up")
             run.ended.set()
             run.news.set()
 
 
 GIVE_UP_SECONDS_MIN = 0.25
-"""Even without any grace, a cancelled function gets this long to come to its next checkpoint."""
+"""Even without a grace period, a cancelled function gets this long to reach its next checkpoint."""
 
 CLOSE_SECONDS = 5.0  # how long closing waits for functions that do not end
 

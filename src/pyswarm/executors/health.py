@@ -34,14 +34,14 @@ from pyswarm.model.objects import Task
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
-NO_ANSWER = 124  # the code of a probe that took too long, as timeout(1) has it
+NO_ANSWER = 124  # the exit code of a probe that timed out, as in timeout(1)
 
 PAUSE_S = 1.0
 """The least time between two notes on a starting task: each is a write to the swarm's log."""
 
 
 def ended_for(health: Health) -> Exited:
-    """Return the end of a task that was stopped because it was unhealthy."""
+    """Return the exit status of a task that was stopped because it was unhealthy."""
     return Exited(UNHEALTHY_CODE, UNHEALTHY_REASON, health.note)
 
 

@@ -1,4 +1,4 @@
-"""Ensures that an executor belongs to one node, which closes it at its end.
+"""Ensures that an executor belongs to one node, which closes it when it stops.
 
 Two nodes would remove each other's tasks, and after one closed the executor, the other would reject
 every task. So passing one executor to a second node fails at once.

@@ -76,7 +76,7 @@ class TemporaryDirectory:
             while self.path is None or self._lock is None or not self._lock.is_at(self.path):
                 self._release()
                 make_directory(self._place, 0o711)
-                # Until the directory is locked, another node may take it for abandoned.
+                # Until the directory is locked, another node may consider it abandoned.
                 with suppress(FileNotFoundError, BlockingIOError):
                     self._create()
             return self.path

@@ -1,9 +1,9 @@
 """Volumes of a node: directories that outlive the tasks and services that use them.
 
 ``volumes/NAME/data`` holds what tasks write, ``volumes/NAME/volume.json`` the labels and the
-options of the driver ``local`` (:mod:`.volumeoptions`). If these name a file system, tasks find it
-mounted at ``data`` (:mod:`.volumemounts`). A volume is created when a task first names it; an
-existing one stays unchanged, whatever later specs say, as with Docker. Only an explicit call
+options of the driver ``local`` (:mod:`.volume_options`). If these name a file system, tasks find it
+mounted at ``data`` (:mod:`.process.volume_mounts`). A volume is created when a task first names it;
+an existing one stays unchanged, whatever later specs say, as with Docker. Only an explicit call
 removes it. A volume without a name belongs to its task and is removed with it.
 """
 

@@ -1,4 +1,5 @@
-"""Checks that managers promise only what is on their disks, and do not lead with a full disk.
+"""Checks that managers only send votes and acknowledgements that are on their disks, and do not
+lead with a full disk.
 
 A vote that is forgotten in a crash may elect two leaders in a term; a forgotten acknowledgement may
 lose committed entries (dissertation, 3.8). So both are compared with the disk's

@@ -20,7 +20,7 @@ from pyswarm.store import Store
 
 @attrs.define(eq=False)
 class _Told:
-    """What a node knows of ports and networks in one life, and its rules in force."""
+    """What a node knows of ports and networks since its last start, and its rules in force."""
 
     life: int
     traffic: TrafficView = attrs.field(factory=TrafficView)
@@ -106,4 +106,6 @@ def _unlike(told: _Told, table: NetworkTable, node: Node, store: Store) -> Itera
             ]
         )
         if balances and sorted(balances[0].targets) != serving:
-            yield Violation("virtual addresses", f"{balances[0]} has not the tasks at {serving}")
+            yield Violation(
+                "virtual addresses", f"{balances[0]} does not have the tasks at {serving}"
+            )

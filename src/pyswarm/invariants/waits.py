@@ -21,8 +21,8 @@ from pyswarm.store import Reader
 def check_waits(view: Reader) -> Iterator[Violation]:
     """Check a store in which nothing moves any more.
 
-    Whoever waits for a service must have an outcome, and an update may only stand still for slots
-    in which it has stopped a task.
+    A wait for the service must have an outcome, and an update may only stand still for slots in
+    which it has stopped a task.
     """
     for service in view.services():
         if service.job_status is not None:

@@ -22,7 +22,7 @@ LAG_QUIET_S = 10.0
 """The pause between two warnings about a late loop."""
 
 LAG_TIMES = 3
-"""A leader whose loop is late so often within :data:`LAG_QUIET_S` transfers its leadership: late
+"""A leader whose loop is late this often within :data:`LAG_QUIET_S` transfers its leadership: late
 heartbeats would end it anyway. One late wake may only mean that the computer slept."""
 
 

@@ -224,7 +224,7 @@ class HttpServer:
         except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
             pass  # the client went away, or reads nothing
         except Exception:
-            logger.exception("a connection was given up")  # it must not end the others
+            logger.exception("a connection was dropped")  # it must not end the others
         finally:
             with trio.move_on_after(0, shield=True):
                 await stream.aclose()

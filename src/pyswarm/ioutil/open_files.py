@@ -15,7 +15,7 @@ import threading
 from contextlib import suppress
 
 LIMIT = resource.RLIMIT_NOFILE
-OPEN_MAX = 10_240  # macOS allows so many where its hard limit is "unlimited", see setrlimit(2)
+OPEN_MAX = 10_240  # macOS allows this many where its hard limit is "unlimited", see setrlimit(2)
 
 
 class _Raise:

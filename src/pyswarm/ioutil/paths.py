@@ -31,9 +31,9 @@ def absolute_path(path: str | os.PathLike[str], what: str) -> Path:
     except TypeError:
         raise InvalidArgument(f"{what} is a path, not {type(path).__name__}") from None
     if not isinstance(text, str):
-        raise InvalidArgument(f"{what} must be a path of text, not of {type(text).__name__}")
+        raise InvalidArgument(f"{what} must be a str path, not {type(text).__name__}")
     if not text or "\0" in text:
-        raise InvalidArgument(f"{what}: a path is not empty, and has no NUL byte")
+        raise InvalidArgument(f"{what}: a path must not be empty or contain a NUL byte")
     try:
         os.fsencode(text)
         return Path(text).absolute()

@@ -1,7 +1,8 @@
-"""What the system tells of processes: their descendants, what they use, and where they listen.
+"""Queries the system about processes: their descendants, their resource usage, and where they
+listen.
 
-Linux is asked through ``/proc``, which lists a process's children. Other systems are asked through
-psutil, which finds them among all processes of the host, as :func:`kill_rest` does everywhere.
+On Linux this reads ``/proc``, which lists a process's children. On other systems it uses psutil,
+which finds them among all processes of the host, as :func:`kill_rest` does everywhere.
 """
 
 from __future__ import annotations

@@ -60,8 +60,8 @@ def host_cpu_seconds() -> float:
 
 
 def usage_below(pid: int) -> Usage:
-    """Return CPU time, resident memory and number of the descendants. macOS does not tell the time
-    of ended children."""
+    """Return CPU time, resident memory and number of the descendants. macOS does not report the
+    time of ended children."""
     seconds, size, count = 0.0, 0, 0
     for process in _children(pid, recursive=True):
         with suppress(psutil.Error), process.oneshot():

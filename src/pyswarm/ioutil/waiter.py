@@ -11,7 +11,7 @@ import trio
 from pyswarm.errors import InvalidArgument
 
 ROUNDS_MAX = 8
-"""The number of rounds without sleep after which :class:`IdleHook` calls ``wake`` all the same."""
+"""The number of rounds without sleep after which :class:`IdleHook` calls ``wake`` regardless."""
 
 
 class Waiter:
@@ -143,4 +143,4 @@ def checked_timeout(timeout: float) -> float:
             return timeout
     except TypeError:
         pass
-    raise InvalidArgument(f"a timeout is a number of seconds, 0 or more: {timeout!r}")
+    raise InvalidArgument(f"a timeout must be a number of seconds, 0 or more: {timeout!r}")

@@ -1,4 +1,5 @@
-"""Internal: one node as a machine: all decisions of a member of a swarm, without clocks or sockets.
+"""Internal: a node as a sans-IO state machine. It makes all decisions of a swarm member, without
+clocks or sockets.
 
 Read ``machine`` (the wiring), then ``manager`` (a member of the Raft group), ``leadership`` (what
 only the leader has), ``turn`` (how the leader decides) and ``control`` (what each request does).

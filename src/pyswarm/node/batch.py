@@ -1,4 +1,5 @@
-"""Several requests as one: the references between their steps, and the details of their errors."""
+"""Batches of requests that apply atomically: the references between their steps, and the details of
+their errors."""
 
 from __future__ import annotations
 
@@ -22,7 +23,7 @@ it is for the specs, their tasks, and other requests in the same turn."""
 PAYLOADS = Limit(
     "bytes of secrets and configs in one request",
     PAYLOADS_BYTES_MAX,
-    "create the large ones by themselves first",
+    "create the large ones in separate requests first",
 )
 
 

@@ -20,7 +20,7 @@ Done = Callable[[Any, SwarmError | None], None]  # called exactly once, with the
 
 @attrs.frozen
 class Barrier:
-    """Wait until this member's store has everything that was settled before the call.
+    """Wait until this member's store has everything that was committed before the call.
 
     After the reply the store of this member may be read: the read is linearizable.
     """
@@ -28,7 +28,7 @@ class Barrier:
 
 @attrs.frozen
 class Leave:
-    """Leave the swarm: tell the leader, end the tasks, and halt."""
+    """Leave the swarm: notify the leader, stop the tasks, and halt."""
 
 
 @attrs.frozen
@@ -62,7 +62,10 @@ class Calls:
     ) -> None:
         """Forward ``request``; without an answer in time its outcome is unknown."""
         if len(self.forwarded) >= FORWARDED_MAX:
-            done(None, Unavailable(f"{FORWARDED_MAX} requests are under way", hint="retry later"))
+            done(
+                None,
+                Unavailable(f"{FORWARDED_MAX} requests are already in flight", hint="retry later"),
+            )
             return
         self._next += 1
         limit = now + FORWARD_TIMEOUT_S
@@ -86,7 +89,7 @@ class Calls:
 
     def broken(self, addr: str) -> None:
         """Fail all requests forwarded to ``addr``: the connection broke."""
-        self._give_up("the line to the leader broke", lambda call: call.addr == addr)
+        self._give_up("the connection to the leader was lost", lambda call: call.addr == addr)
 
     def follow(self, leader_addr: str) -> None:
         """Fail requests forwarded to a former leader, which can no longer confirm them."""
@@ -106,4 +109,4 @@ class Calls:
     def close(self) -> None:
         """Fail all requests: the node stops."""
         for number in list(self.forwarded):
-            self._finish(number, None, Unavailable("the node stops", outcome="unknown"))
+            self._finish(number, None, Unavailable("the node is stopping", outcome="unknown"))

@@ -12,7 +12,7 @@ from pyswarm.orchestrator.certificates import ROTATE
 
 def role_for(node: Node) -> Role:
     """Return the role for a certificate of this node. Peers must accept a new manager's messages
-    before it has its seat, and a former manager's until it has given up its seat."""
+    before it is a Raft member, and a former manager's until it has left the Raft group."""
     wanted = node.wants_seat or node.role is Role.MANAGER
     return Role.MANAGER if wanted else Role.WORKER
 
@@ -40,15 +40,15 @@ def objection(
     ``given`` are the roots at its issue (the swarm's, and the next one), ``trusted`` those that the
     node trusts. If there is a reason, the node requests another certificate.
 
-    - A certificate as a worker, if the node has got a seat since it asked: the group would count on
-      its vote, but no member would accept its messages. Without a leader, it could get no other
-      certificate.
+    - A worker certificate, if the node has become a Raft member since it asked: the group would
+      count on its vote, but no member would accept its messages. Without a leader, it could get no
+      other certificate.
     - A certificate given while the node trusts other roots. The rotation no longer waits for a node
       with a certificate of the next root, so the node must trust that root before the old one is
       gone.
     """
     if role is not Role.MANAGER and machine.manager is not None:
-        return "the node got a seat while it was given a certificate as a worker"
+        return "the node became a Raft member while a worker certificate was issued to it"
     if given != trusted:
-        return "the swarm's roots are not yet, or no more, those that the node was told to trust"
+        return "the swarm's root certificates differ from those that the node currently trusts"
     return None

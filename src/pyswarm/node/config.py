@@ -25,7 +25,7 @@ TICK_S = 0.05
 FORWARD_TIMEOUT_S = 5.0  # how long a follower waits for the leader's answer to a forwarded request
 
 FORWARDED_MAX = 10_000
-"""Forwarded requests that a follower waits for; the leader's queue holds no more either."""
+"""The most forwarded requests that a follower waits for. The leader's queue has the same limit."""
 
 
 @attrs.frozen

@@ -1,4 +1,4 @@
-"""The third argument of a request's function, beside the transaction and the request."""
+"""The context that request handlers receive, in addition to the transaction and the request."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The table of all requests: each class with the function that carries it out.
+"""The dispatch table of requests: the handler function for each request class.
 
 Every command (Python, another manager, the Docker API, a stack file) becomes one of these request
 values, so validation and errors are the same for all. Each function runs in a savepoint of a turn:
@@ -128,7 +128,7 @@ def check_request(request: Request) -> None:
         check_size(payload_size(body))
     size = size_of(request)
     if size > REQUEST_BYTES.maximum and (spec := getattr(body, "spec", None)) is not None:
-        check_spec(spec)  # its limits are the lower ones, and so the ones to name
+        check_spec(spec)  # its limits are lower, so they are the ones to report
     REQUEST_BYTES.check(size)
 
 

@@ -60,7 +60,7 @@ MONITOR_S = 5.0
 """How long new tasks are monitored if their service sets no period; the docker CLI's value."""
 
 START_FIRST_HINT = (
-    "a start-first update needs room beside the old tasks: add some, or use stop-first"
+    "a start-first update needs room beside the old tasks: add capacity, or use stop-first"
 )
 
 
@@ -405,7 +405,7 @@ def _needs_spare_room(view: Reader, service: Service, unplaced: list[Task]) -> b
 
 
 def _ended(tasks: Iterable[Task]) -> str:
-    """Say in one sentence why tasks ended for good."""
+    """Explain in one sentence why tasks ended and are not restarted."""
     reasons = dict.fromkeys(
         _error(task) or (f"the task is {task.state}" if has_ended(task) else "its node is down")
         for task in tasks
@@ -414,7 +414,7 @@ def _ended(tasks: Iterable[Task]) -> str:
 
 
 def _error(task: Task) -> str:
-    """Return a task's error in Docker's words, with what its health check said."""
+    """Return a task's error in Docker's wording, with the output of its health check."""
     note = split(task.message)[1]
     return f"{task.err} ({note})" if task.err and note else task.err
 

@@ -31,8 +31,8 @@ class SendTo(Effect):
 class PersistLog(Effect):
     """Write the batch of ``ready``, in the order of these effects; then answer ``Persisted``.
 
-    ``seat`` is the id of the member that the log belongs to: a node may lose its seat and get
-    another one before the disk has answered for the first.
+    ``seat`` is the Raft member id that the log belongs to: a node may leave the group and rejoin
+    under a new id before the disk has answered for the old one.
     """
 
     ready: Ready

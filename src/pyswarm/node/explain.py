@@ -90,7 +90,7 @@ def _lacks(view: Reader, task: Task) -> str:
     node = view.node(task.node_id) if task.spec.networks and task.node_id else None
     labels = node.description.engine_labels if node is not None and node.description else {}
     reason = labels.get(NO_OVERLAY_LABEL)
-    return f"its node does not carry networks between tasks: {reason}" if reason else ""
+    return f"its node has no overlay networking: {reason}" if reason else ""
 
 
 def unattached_network(view: Reader, task: Task) -> Network | None:

@@ -1,7 +1,7 @@
 """Warnings about settings that are valid, as in Docker, but have no effect here.
 
 Refusing them would break stack files and programs that work. Each warning names the setting, says
-why nothing follows from it, and says what to do.
+why it has no effect, and says what to do.
 """
 
 from __future__ import annotations

@@ -15,7 +15,8 @@ from pyswarm.model import Identity, Request
 from pyswarm.node.calls import Barrier
 
 CALLS_TOGETHER = 64
-"""Calls that the machine gets as one input. More would keep other tasks of the loop waiting."""
+"""The most calls that the machine gets as one input. More would keep other tasks of the loop
+waiting."""
 
 
 @frozen
@@ -57,8 +58,8 @@ class CallBatch:
 
 @frozen
 class Persisted:
-    """The disk's answer to ``PersistLog`` of ``seat``; ``error`` is its message if the write
-    failed.
+    """The disk's answer to ``PersistLog`` for the member id ``seat``; ``error`` is its message if
+    the write failed.
 
     After an error the disk writes nothing until it gets the failed writes again, in order. With
     ``is_final`` it writes nothing before the node restarts.

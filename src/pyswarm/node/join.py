@@ -10,15 +10,15 @@ from pyswarm.node.messages import JoinRequest
 REMOVED_CODE = "permission_denied"  # a manager's error code for a session of a removed node
 
 REMOVED_AFTER_S = 10.0
-"""A node that leaders do not know for this long was removed. A deposed leader steps down far
-sooner."""
+"""A node is considered removed once leaders have not known it for this long. A deposed leader steps
+down far sooner."""
 
 JOINED_AND_REMOVED = "Permission denied: this node has joined before, and was removed from swarm"
 """The error for a removed node that repeats its join under the same request id."""
 
 
 def join_request(message: JoinRequest) -> Request:
-    """Return the request for the leader. It has no identity: the token stands for one."""
+    """Return the request for the leader. It has no identity: the token authenticates it."""
     body = JoinNode(
         token=message.token,
         addr=message.addr,

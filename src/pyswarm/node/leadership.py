@@ -5,7 +5,7 @@ committed before. Every reconciler is rebuilt from the store, and every node is 
 When the leader steps down, all of this is dropped, and waiting requests fail. No state here has to
 survive, because all of it can be rebuilt from the store.
 
-A leader appends one thing at a time, and only here: a turn, or a change of the membership. So the
+A leader appends one entry at a time, and only here: a turn, or a change of the membership. So the
 version of a turn is known when it opens: the index after the last one.
 """
 
@@ -107,11 +107,13 @@ class Leadership:
         if store.has_swarm:
             self._furnish(now)
         else:
-            assert config.bootstrap is not None, "a log without a swarm belongs to its founder"
+            assert config.bootstrap is not None, (
+                "only the first node can have a log without a swarm"
+            )
             self._queue.append(Work(self._found, _nobody))
 
     def _furnish(self, now: float) -> None:
-        """Begin to rebuild the reconcilers from the settled store; sessions may open at once."""
+        """Start rebuilding the reconcilers from the committed store; sessions may open at once."""
         self._supervisor.start(self.clock.at(now))
         self._build(now)
         period = heartbeat_period(self._store.swarm.spec.heartbeat_period)
@@ -360,7 +362,7 @@ class Leadership:
         if self.dispatcher is None and self._store.has_swarm:
             self._furnish(now)
         self._times.transactions.add(max(self.clock.at(now) - commit.stamp, 0.0))
-        if concerns_reconcilers(commit.changes):  # else no node is concerned either
+        if concerns_reconcilers(commit.changes):  # otherwise no node is affected either
             self._note(commit.changes)
             if self.dispatcher is not None:
                 self.dispatcher.committed(commit.changes, self._store, self.managers(), now)

@@ -87,7 +87,7 @@ NOT_A_MANAGER = (
     "Please run this command on a manager node or promote the current node to a manager."
 )
 
-NEVER_FOUNDED = "This node stopped before its swarm was founded."
+NEVER_FOUNDED = "This node stopped before its swarm was created."
 FOUND_AGAIN = "remove its state directory and initialise the swarm again"
 
 HAND_OVER_S = 1.0  # how long a leader that stops waits for a successor, once its tasks have ended
@@ -123,7 +123,8 @@ class NodeMachine:
         if config.log is not None and config.log.member_id:
             self._take_seat(config.log)
         self._leader_addr = ""
-        self._has_heard = False  # the agent or the replica may have news of this node's seat
+        # the agent or the replica may know of a change in this node's Raft membership
+        self._has_heard = False
         self._agent_at = self.agent.wake_at()
         self._has_told_managers = False
 
@@ -279,8 +280,8 @@ class NodeMachine:
         if manager is not None:
             manager.received(peer, message)
         if (manager is None or message.to != manager.replica.id) and not self.agent.session_id:
-            # The sender believes that this node has a seat, which it does not know of: ask that
-            # manager.
+            # The sender considers this node a Raft member, which this node does not know yet: ask
+            # that manager.
             self._tell_agent(ManagersKnown((peer,)))
 
     def _from_agent(self, identity: Identity, addr: str, message: ToLeader) -> None:
@@ -290,7 +291,7 @@ class NodeMachine:
             leader = self.manager.leader if self.manager is not None else None
             leader_addr = leader.addr if leader and leader.node_id != self.node_id else ""
             refusal = SessionRefused(
-                message.session_id, "unavailable", "this manager does not lead", leader_addr
+                message.session_id, "unavailable", "this manager is not the leader", leader_addr
             )
             self._out.send(identity.node_id, addr, refusal)
             return
@@ -396,7 +397,7 @@ class NodeMachine:
         elif not leadership.knows_manager(identity.node_id):
             # Its certificate is older than its demotion, or than the list of removed nodes.
             self._out.observe("peer.refused", "warning", addr=addr, node=identity.node_id)
-            answer(None, Unavailable(f"node {identity.node_id} is no manager of this swarm"))
+            answer(None, Unavailable(f"node {identity.node_id} is not a manager of this swarm"))
         else:
             leadership.submit(request, answer)
 
@@ -429,7 +430,8 @@ class NodeMachine:
             self._tell_agent(ManagersKnown(self._managers))
 
     def _follow_leader(self, manager: Manager) -> None:
-        """Tell a manager's agent of a new leader: the replica knows it before any refusal comes."""
+        """Notify a manager's agent of a new leader: the replica knows it before any refusal
+        comes."""
         replica, leader = manager.replica, manager.leader
         self._has_heard = True
         if replica.role.name == "LEADER" and manager.leadership is None:
@@ -463,8 +465,8 @@ class NodeMachine:
             self._tell_agent(ManagersKnown(managers))
 
     def _check_founded(self, manager: Manager) -> None:
-        """Halt with an error if this founder stopped before its swarm was on disk: no other node
-        has the swarm, so this one would wait for ever."""
+        """Halt with an error if the first node of a swarm stopped before its swarm was on disk: no
+        other node has the swarm, so this one would wait for ever."""
         if self.config.bootstrap is not None:
             return
         others = any(one.node_id != self.node_id for one in self._managers)
@@ -561,9 +563,9 @@ class NodeMachine:
 def _has_lost_seat(manager: Manager, seat: ManagerStatus | None) -> bool:
     """Return whether the leader of the session has removed this member from the Raft group.
 
-    A replica usually learns that from the log, or from other members. It cannot if the log
-    never reached it, or if all members that it knows have left. A replica that follows a leader
-    keeps its seat, even if another swarm, recreated by force from one member, says otherwise.
+    A replica usually learns that from the log, or from other members. It cannot if the log never
+    reached it, or if all members that it knows have left. A replica that follows a leader stays a
+    member, even if another swarm, recreated by force from one member, says otherwise.
     """
     replica = manager.replica
     if seat is not None and (seat.member_id == replica.id or seat.epoch != replica.epoch):

@@ -1,8 +1,9 @@
-"""A node's part as a manager: its replica of the log, and the store that the log fills.
+"""The manager role of a node: its replica of the log, and the store that the log is applied to.
 
 It carries out Raft's instructions (``Ready``): it sends messages, writes batches to the disk, holds
-back promises until they are on disk, and applies committed entries to the store. While it leads and
-has applied its term's no-op, it also has the :class:`~pyswarm.node.leadership.Leadership`.
+back votes and acknowledgements until they are on disk, and applies committed entries to the store.
+While it leads and has applied its term's no-op, it also has the
+:class:`~pyswarm.node.leadership.Leadership`.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ NO_LEADER = (
     "Make sure more than half of the managers are online."
 )
 
-JOIN_ANEW = "start it from the directory that it had, or remove the node and let it join anew"
+JOIN_ANEW = "start it from its original directory, or remove the node and join it again"
 MANAGERS = "managers"
 """The key in an error's details for the number of managers, if too few can be reached. A caller
 that finds it need not retry soon, because that rarely changes quickly."""
@@ -127,8 +128,8 @@ class Manager:
         )
 
     def _first_configuration(self, log: RecoveredLog) -> Configuration | None:
-        """Return a founder's first configuration. A joining manager gets None, and learns the
-        configuration from the leader."""
+        """Return the initial configuration of a swarm's first manager. A joining manager gets None,
+        and learns the configuration from the leader."""
         config = self.config
         is_new = log.hard_state == HardState() and log.snapshot is None and not log.entries
         if config.bootstrap is None or not is_new:
@@ -139,7 +140,7 @@ class Manager:
     # -- what happens -----------------------------------------------------------------------
 
     def received(self, peer: ManagerAddress, message: Message) -> None:
-        """Take a peer's Raft message, if the peer holds the seat that it speaks for."""
+        """Process a peer's Raft message, if the sender's member id belongs to that peer."""
         seated = self._seats().get(message.from_)
         if seated is not None and seated.node_id != peer.node_id:
             self.out.observe("peer.refused", "warning", addr=peer.addr, node=peer.node_id)
@@ -213,7 +214,7 @@ class Manager:
     def disk_answered(self, answer: Persisted | SnapshotSaved | KeysWrapped) -> None:
         """Take the disk's answer to a write, a snapshot or new keys."""
         if not isinstance(answer, KeysWrapped) and answer.seat != self.replica.id:
-            return  # an answer about the log of a former seat
+            return  # an answer about the log of a former member id
         match answer:
             case Persisted() if answer.error is None:
                 self._persisted(answer.number)
@@ -276,7 +277,7 @@ class Manager:
             self._standing, self.has_changed = standing, True
             self._follow_role()
         elif did and leadership is None:
-            self._follow_role()  # a new leader takes office once its first entry is applied
+            self._follow_role()  # a new leader becomes active once its first entry is applied
         return did or self.leadership is not leadership
 
     def _post(self, messages: Iterable[Message]) -> None:
@@ -287,8 +288,8 @@ class Manager:
                 self.out.send(peer.node_id, peer.addr, RaftPacket(message))
 
     def _seats(self) -> dict[int, ManagerAddress]:
-        """Return the holders of the seats by member id, as the log has them. Other members are
-        reached at the address from which their last message came."""
+        """Return the nodes by Raft member id, as the log records them. Other members are reached at
+        the address from which their last message came."""
         if (configuration := self.replica.configuration) is not self._seated:
             self._seated = configuration
             self._holders = {member.id: holder(member) for member in configuration.members}
@@ -296,7 +297,7 @@ class Manager:
 
     @property
     def disk_lost(self) -> DiskLost | None:
-        """Why this member must end: its log is an older copy of the one that it had."""
+        """Why this member must stop: its log is an older copy of the one that it had."""
         if not self.replica.forgot:
             return None
         return DiskLost(self.replica.id, is_copy=True, hint=JOIN_ANEW)
@@ -507,9 +508,9 @@ class Manager:
 
     def close(self) -> None:
         """Resign, and fail all requests and reads that still wait for this member."""
-        self.resign("the node stops")
+        self.resign("the node is stopping")
         for number in list(self._reads):
-            self._end_read(number, Unavailable("the node stops"))
+            self._end_read(number, Unavailable("the node is stopping"))
         assert not self._reads
 
 

@@ -1,11 +1,11 @@
 """The membership of the Raft group, which follows the nodes' desired roles.
 
-Users set a node's ``spec.desired_role``, Raft's configuration lists the members (each holds a
-*seat*), and ``node.role`` and ``node.manager`` show what has been reached. The leader brings the
-three together, one membership change at a time:
+Users set a node's ``spec.desired_role``, Raft's configuration lists the members, and ``node.role``
+and ``node.manager`` show the observed state. The leader reconciles the three, one membership change
+at a time:
 
-- a node that should be a manager and has no seat gets one as a learner, and a vote once it has
-  caught up;
+- a node that should be a manager and is not a member is added as a learner, and promoted to voter
+  once it has caught up;
 - a member is removed if its node should be a worker, has left or was deleted (a leader transfers
   leadership first);
 - ``node.role`` and ``node.manager`` follow the configuration, and the swarm's ``format`` is the
@@ -41,7 +41,7 @@ def context(node_id: str, addr: str) -> bytes:
 
 
 def holder(member: Member) -> ManagerAddress:
-    """Return the node that holds a seat."""
+    """Return the node that a Raft member belongs to."""
     return _holder(member.context)
 
 
@@ -52,7 +52,7 @@ def _holder(context: bytes) -> ManagerAddress:
 
 
 class RaftMembership:
-    """The leader's view of seats and desired roles: a cache over store and configuration."""
+    """The leader's view of Raft members and desired roles: a cache over store and configuration."""
 
     def __init__(self, view: Reader) -> None:
         self._wanted: dict[str, None] = {}
@@ -153,9 +153,9 @@ class RaftMembership:
     def _dismiss(
         self, tx: Transaction, configuration: Configuration, seats: Mapping[str, Member]
     ) -> None:
-        """If the cluster was recreated by force from one member, make the managers without a seat
-        workers, since they are considered lost. Such a cluster has nodes whose seat is of another
-        epoch."""
+        """If the cluster was recreated by force from one member, make the managers that are not
+        Raft members workers, since they are considered lost. Such a cluster has nodes whose member
+        id is from another epoch."""
         seated = [tx.node(node_id) for node_id in self._seated]
         statuses = [node.manager for node in seated if node is not None and node.manager]
         if all(status.epoch == configuration.epoch for status in statuses):
@@ -177,7 +177,8 @@ def check_demotion(view: Reader, body: object, replica: Replica) -> None:
         return
     node = view.node(body.node_id)
     if node is None or node.manager is None or not node.wants_seat:
-        return  # a node that has left loses its seat anyway, once that costs no quorum
+        # a node that has left is removed from the group anyway, once that is safe for the quorum
+        return
     member_id, configuration = node.manager.member_id, replica.configuration
     others = any(voter != member_id for voter in configuration.voters)
     if others and not configuration.keeps_quorum_without(member_id, replica.active_members()):
@@ -199,5 +200,5 @@ def _concerns_seats(old: Node | None, new: Node | None) -> bool:
 
 
 def manager_addresses(configuration: Configuration) -> tuple[ManagerAddress, ...]:
-    """Return the addresses of the managers, in order of their seats."""
+    """Return the addresses of the managers, in order of their member ids."""
     return tuple(holder(member) for member in configuration.members)

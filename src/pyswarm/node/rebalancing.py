@@ -74,7 +74,9 @@ def _can_move(view: Reader, task: Task) -> bool:
 def move_tasks(tx: Transaction, request: MoveTasks, context: Context) -> None:
     """Mark the tasks that can still move, each with its new node."""
     if len(request.moves) > MOVES_MAX:
-        raise InvalidArgument(f"{len(request.moves)} moves at once are more than {MOVES_MAX}")
+        raise InvalidArgument(
+            f"{len(request.moves)} moves in one request exceed the limit of {MOVES_MAX}"
+        )
     for task_id, node_id in request.moves:
         task, node = tx.task(task_id), tx.node(node_id)
         if task is None or node is None or node_id == task.node_id or not _can_move(tx, task):

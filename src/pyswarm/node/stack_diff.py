@@ -58,7 +58,7 @@ class StackChange(Serializable):
     """The reason for each task that would find no node."""
 
     def lines(self, stack: str) -> Iterator[str]:
-        """Describe the change for people, one difference in a line."""
+        """Describe the change for display, one difference per line."""
         name = self.name.removeprefix(f"{stack}_")
         title = name if self.kind == "service" else f"{self.kind} {name}"
         if self.action == "create" and self.kind in ("secret", "config") and _is_later(self.name):

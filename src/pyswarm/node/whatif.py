@@ -1,4 +1,4 @@
-"""The prediction of a change's effects: a turn that is decided on a fork, and dropped.
+"""Predicts the effects of a change, by deciding a turn on a fork of the store and discarding it.
 
 The change is made on a fork of the settled store. Then the reconcilers, rebuilt from the store, run
 until none writes any more. Their writes are the answer: the consequences within one turn. Later

@@ -19,7 +19,7 @@ from pyswarm.store import Reader
 
 
 def awaits_approval(service: Service) -> bool:
-    """Return whether an update of the service waits for a person, now or after its first slots."""
+    """Return whether an update of the service waits for approval, now or after its first slots."""
     status = service.update_status
     return (
         status is not None

@@ -21,7 +21,7 @@ from pyswarm.model.objects import Service
 from pyswarm.orchestrator.reasons import because
 
 REASON_MAX = 200  # characters of a reason, which is written into the log
-TOLERANCE = 0.1  # a use that differs from the target by at most this fraction changes nothing
+TOLERANCE = 0.1  # a usage that differs from the target by at most this fraction changes nothing
 _CPU = 1e9
 
 
@@ -51,7 +51,9 @@ Rule = Callable[[Load], Answer | Awaitable[Answer]]
 def by_cpu(target: float = 0.7) -> Rule:
     """Return a rule that keeps tasks' CPU use near ``target``, a fraction of what they may use."""
     if not isinstance(target, (int, float)) or not 0 < target <= 1:
-        raise InvalidArgument(f"the target is a part of the CPU, such as 0.7, not {target!r}")
+        raise InvalidArgument(
+            f"the target must be a fraction of the CPU, such as 0.7, not {target!r}"
+        )
 
     def rule(load: Load) -> Answer:
         share = load.cpu_share
@@ -117,7 +119,7 @@ class Limits:
         if isinstance(count, bool) or not is_number:
             raise InvalidArgument(
                 f"the scaling rule returned {count!r}",
-                hint="it returns a number of replicas, None, or a pair of either and a reason",
+                hint="it must return a number of replicas, None, or a pair of either and a reason",
             )
         wanted = ceil(count)
         chosen = max(self.min, min(self.max, wanted))

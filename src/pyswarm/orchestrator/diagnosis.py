@@ -1,4 +1,4 @@
-"""What is wrong with a service, derived from its tasks, for the web page and the commands.
+"""Diagnoses what is wrong with a service from its tasks, for the dashboard and the CLI.
 
 A service whose tasks start, fail and start again has all of them running for a part of the time.
 Its failures therefore count for a while after the last one.
@@ -23,10 +23,10 @@ service in a crash loop never looks healthy in between."""
 
 @attrs.frozen
 class Diagnosis:
-    """The latest trouble of a service. ``str`` says it in plain words."""
+    """The latest problem of a service. ``str`` gives a plain description."""
 
     error: str
-    """In the words of Docker's clients."""
+    """The error in Docker's wording."""
     is_repeated: bool
     until: float
     """Cluster time until which failures count though no task is missing; 0.0 if none does."""
@@ -38,7 +38,7 @@ class Diagnosis:
 
 
 def is_trouble(task: Task) -> bool:
-    """Return whether a task failed, or waits for a reason that a person should know."""
+    """Return whether a task failed, or waits for a reason that users should know."""
     waits = task.state <= TaskState.PENDING and task.desired_state <= TaskState.RUNNING
     return task.state in FAILED or (waits and bool(task.err))
 
@@ -60,12 +60,12 @@ def last_failures(tasks: Iterable[Task]) -> dict[tuple[str, int | str], str]:
 
 
 def failed_before(retry: str, why: str) -> str:
-    """Say that the attempts before a task failed, with its ``retry_note``; "" if none has."""
+    """Report that the attempts before a task failed, with its ``retry_note``; "" if none has."""
     return f"{retry or 'failed before'}: {why}" if why else retry
 
 
 def trouble_of(tasks: Iterable[Task], spec_version: int) -> Diagnosis | None:
-    """Return the latest trouble of a service with these tasks; None if none is in trouble.
+    """Return the latest problem of a service with these tasks; None if none has one.
 
     Failures under another spec than ``spec_version`` count only while tasks are missing.
     """

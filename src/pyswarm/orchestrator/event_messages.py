@@ -1,8 +1,8 @@
-"""Sentences for people about changes of services, tasks and nodes.
+"""Human-readable messages about changes of services, tasks and nodes.
 
-The web page, the commands and the demonstration take their sentences from here. A task's error is
-kept in Docker's words, which Docker's clients show and which people search for; :func:`plainly`
-says the same to someone who does not know them, and :func:`hindrance` prefers the node's note.
+The dashboard, the CLI and the demo take their messages from here. A task's error is stored in
+Docker's wording, which Docker's clients show and users search for. :func:`plainly` translates it to
+a plain description, and :func:`hindrance` prefers the node's note.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ ENDED_EARLY = re.compile(r" due to failure or early termination of task \S+")
 KNOWN_EXITS = {
     134: " (it aborted itself)",
     137: " (killed, perhaps for lack of memory)",
-    139: " (it crashed by a wrong access to memory)",
+    139: " (segmentation fault)",
     143: " (it was asked to end)",
 }
 """What the codes of programs that a signal ended usually mean."""
@@ -50,18 +50,18 @@ STATES = {
     TaskState.FAILED: "failed on {0}",
     TaskState.REJECTED: "could not start on {0}",
     TaskState.REMOVE: "is being removed from {0}",
-    TaskState.ORPHANED: "was given up, as {0} has been down for long",
+    TaskState.ORPHANED: "was abandoned, as {0} has been down for too long",
 }
 """What a task in each state does; ``{0}`` is its node."""
 
 STEPS = (TaskState.ACCEPTED, TaskState.PREPARING, TaskState.READY, TaskState.STARTING)
-"""Transient states on the way to RUNNING, of which people are not told."""
+"""Transient states on the way to RUNNING, which are not reported."""
 
 
 def plainly(error: str) -> str:
     """Return the error of a task, or the message of an update, in plain words.
 
-    A text without known words stays as it is.
+    A message that is not recognized is returned unchanged.
     """
     if match := EXIT.fullmatch(error):
         code, reason = match.groups()
@@ -108,7 +108,7 @@ def doing(task: Task, nodes: Mapping[str, str]) -> str:
 
 
 def told(old: Any, new: Any, because: Reason, nodes: Mapping[str, str]) -> str:
-    """Say what a change of an object means; "" if it is no news to a person.
+    """Describe a change of an object; "" if it is not worth reporting.
 
     ``old`` is None for a new object, ``new`` for a removed one.
     """

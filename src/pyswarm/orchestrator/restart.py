@@ -11,7 +11,7 @@ All state is in the tasks. ``origin`` marks a restart, ``start_after`` is the en
 only when its delay is over, so a crash loop keeps to the delay. Attempts are counted from the tasks
 in the store that ended by themselves, so a drain or the loss of a node uses up none.
 
-The first tasks of a service that starts after others wait in the same way (``firststart``).
+The first tasks of a service that starts after others wait in the same way (``depends_on``).
 
 If a drain starts successors first, :mod:`~pyswarm.orchestrator.moves` replaces the tasks.
 

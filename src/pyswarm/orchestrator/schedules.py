@@ -41,7 +41,7 @@ SET_BACK_S = 60.0
 
 WRONG_S = 86400.0
 """If a schedule was carried out up to more than a day ahead, a leader's clock was wrong. The
-schedule then begins anew from the present, or else the job might not run for years."""
+schedule then starts over from the present, or else the job might not run for years."""
 
 
 class Schedules:

@@ -39,7 +39,8 @@ _BARE_ENDPOINT = Endpoint()
 
 
 def missing_file(view: Reader, spec: TaskSpec) -> str:
-    """Return an error text for the spec's first missing secret or config; "" if none is missing."""
+    """Return an error message for the spec's first missing secret or config; "" if none is
+    missing."""
     for kind, id, name, _ in map(named, references(spec)):
         if view.get(kind, id) is None:
             return f"{kind} not found: {name}"
@@ -266,7 +267,7 @@ def _is_heard(reader: Reader, task: Task) -> bool:
 
 
 class Outdated:
-    """Tells which tasks differ from a service's current spec.
+    """Determines which tasks differ from a service's current spec.
 
     These are not differences: the service's labels, replicas and update settings; a new placement
     that the task's node still meets; new registry credentials once the task has its image. Each

@@ -11,7 +11,7 @@ the new spec runs in the slot. A slot that already has a task of the new spec ke
 others.
 
 A paused update stays paused until it is resumed or the service is updated again; slots already
-taken are finished. ``approval`` has the rules for updates that pause for a person. A new update of
+taken are finished. ``approval`` has the rules for updates that pause for approval. A new update of
 a service replaces the one under way and begins with the slots that are then dirty.
 """
 

@@ -2,7 +2,7 @@
 
 **Times.** The replica counts ticks; the driver decides how long one is, by default ``TICK_SECONDS``
 = 50 ms. A leader sends heartbeats every 3 ticks (150 ms). A follower that hears nothing for its
-*election timeout*, which is drawn anew each time from 12 to 24 ticks (0.6-1.2 s), starts an
+*election timeout*, which is chosen at random each time from 12 to 24 ticks (0.6-1.2 s), starts an
 election. So after a crash of one leader of three
 
 - the first of the two survivors notices after 0.6-1.2 s (0.8 s on average),
@@ -86,8 +86,8 @@ class RaftConfig:
 
     @property
     def lease_ticks(self) -> int:
-        """How long a leader may trust a majority's answer: an eighth, and one tick of rounding,
-        less than the shortest time after which that majority could elect another."""
+        """The duration of a leader's lease: the shortest time after which a majority could elect
+        another leader, minus an eighth for clock drift and one tick for rounding."""
         return max(0, self.election_timeout_ticks - self.election_timeout_ticks // 8 - 2)
 
 

@@ -6,8 +6,8 @@ demoted or removed at a time: then any majority of the old configuration and any
 one share a member. *Learners* receive the log and have no vote (4.2.1); every quorum counts voters
 only.
 
-**Ids are never used again.** ``next_member_id``, which is part of the configuration, only grows. So
-an id below it that is not a member's belongs to a removed member, and no list of removed members is
+**Ids are never reused.** ``next_member_id``, which is part of the configuration, only grows. So an
+id below it that is not a member's belongs to a removed member, and no list of removed members is
 needed.
 """
 

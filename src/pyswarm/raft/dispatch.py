@@ -48,7 +48,7 @@ ABOUT_STARTS: dict[type[Message], Handler] = {
     Started: starts.on_started,
     StartReply: starts.on_start_reply,
 }
-"""Messages that are handled alike in all roles and terms."""
+"""The messages of :mod:`~pyswarm.raft.starts`, which are handled alike in all roles and terms."""
 FOLLOWING: dict[type[Message], Handler] = {
     **ABOUT_STARTS,
     AppendEntries: follower.on_append,

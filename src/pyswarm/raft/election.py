@@ -2,8 +2,8 @@
 
 A member that no longer hears its leader first asks whether a majority would vote for it in the next
 term (PreVote). It raises its term only if so. A member that was partitioned therefore returns with
-its old term and disturbs nobody. A vote is a promise: it is sent once it is on disk, and the
-candidate's own vote, too, counts only from then on.
+its old term and disturbs nobody. A vote is sent only once it is on disk, and the candidate's own
+vote, too, counts only from then on.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ def can_campaign(s: State) -> bool:
     """Return True if this member may be elected.
 
     A member may be elected until it knows that its removal (or demotion) is committed: it may be
-    the only one with that entry, and then no other member could be elected (4.2.2, end). It does
+    the only one with that entry, and then no other member could be elected (end of 4.2.2). It does
     not count its own vote in such an election.
     """
     fit = s.may_campaign and not s.removed and s.restore is None and s.now >= s.silent_until

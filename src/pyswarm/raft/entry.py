@@ -15,7 +15,8 @@ from typing import NamedTuple, TypeAlias
 import attrs
 
 MemberID: TypeAlias = int
-"""A member's number: positive, taken from ``Configuration.next_member_id``, never used again."""
+"""A member's id. It is positive, comes from ``Configuration.next_member_id``, and is never
+reused."""
 
 
 class EntryKind(IntEnum):
@@ -56,13 +57,13 @@ class Start(NamedTuple):
     number: int
     """The number of this start, counted on the member's disk from 1."""
     mark: int
-    """A random number for this start: two starts with equal numbers and different marks come from
-    two disks."""
+    """A random nonce for this start. Two starts with equal numbers and different marks come from
+    different disks."""
 
 
 @attrs.frozen
 class Starts:
-    """The starts that a disk remembers."""
+    """The restart counters that are stored on a disk."""
 
     own: int = 0
     """How often the member was started from this disk."""

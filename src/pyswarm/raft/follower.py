@@ -24,7 +24,7 @@ from pyswarm.raft.state import SnapshotReceiver, State, receiver_key
 
 
 def hear_leader(s: State, m: Message) -> None:
-    """Note a sign of life from this term's leader, and follow it."""
+    """Record a message from this term's leader, and follow it."""
     s.renew_promise()
     if s.role is FOLLOWER and s.leader == m.from_:
         s.election_elapsed = 0
@@ -92,7 +92,7 @@ def on_install_snapshot(s: State, m: InstallSnapshot) -> None:
     if m.chunk == len(receiver.chunks) and is_sound(m):
         running = zlib.crc32(m.data, receiver.running)
         if running != m.running:
-            s.receiver = None  # earlier chunks differ from those sent: begin anew
+            s.receiver = None  # earlier chunks differ from those sent: start over
             s.send(SnapshotReply(m.from_, s.id, s.term, s.epoch, m.index, 0))
             return
         receiver.chunks.append(m.data)

@@ -119,7 +119,7 @@ def resign_after_removal(s: State) -> None:
 
 
 def say_goodbye(s: State, id: MemberID) -> None:
-    """Tell a member that its removal is committed."""
+    """Notify a member that its removal is committed."""
     next_member_id = s.log.committed_configuration.next_member_id
     s.send(Removed(id, s.id, s.term, s.epoch, next_member_id))
 

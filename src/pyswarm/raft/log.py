@@ -140,8 +140,8 @@ class RaftLog:
     # -- reading
 
     def term_at(self, index: int) -> int | None:
-        """Return the term of the entry at ``index``; None if it is compacted away or not there
-        yet."""
+        """Return the term of the entry at ``index``; None if it is compacted away or beyond the
+        log."""
         position = index - self.base_index - 1
         if position >= 0:
             return self.entries[position].term if index <= self.last_index else None
@@ -306,7 +306,7 @@ class RaftLog:
         """Raise ``commit_index`` to ``index``; True if it moved."""
         if index <= self.commit_index:
             return False
-        assert index <= self.last_index, "cannot commit what is not there"
+        assert index <= self.last_index, "cannot commit beyond the last entry"
         self.commit_index = index
         self.note_uncommitted()
         configurations = self.configurations

@@ -75,8 +75,8 @@ def check_quorum_without(s: State, change: RemoveMember | DemoteMember) -> None:
 
 
 def check_quorum_beside(s: State) -> None:
-    """Raise an error if nothing could be committed before a new voter has started and caught up. A
-    cluster of one voter cannot avoid that, so it may add one."""
+    """Raise an error if adding a voter would block all commits until it has started and caught up.
+    A cluster of one voter cannot avoid that, so it may add one."""
     voters = s.configuration.voters
     active = [id for id in active_members(s) if id in voters]
     if len(voters) > 1 and len(active) < (len(voters) + 1) // 2 + 1:

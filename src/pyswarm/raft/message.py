@@ -81,13 +81,14 @@ class AppendReply(Message):
 
 @frozen
 class Heartbeat(Message):
-    """A sign of life from the leader, with its commit index."""
+    """The leader's heartbeat, with its commit index."""
 
     commit: int
     """The commit index, but never above what the follower is known to have."""
     round: int = 0
     """The number of the round of heartbeats: replies from a majority prove that the sender still
-    led when the round began (6.4). 0: the message only tells ``commit``, and is not answered."""
+    led when the round began (6.4). 0: the message only announces ``commit``, and is not answered.
+    """
 
 
 @frozen

@@ -2,10 +2,11 @@
 
 A driver sends the ``messages`` of each :class:`~pyswarm.raft.ready.Ready` at once, gives it to a
 :class:`Pipeline`, and reports the disk's answers to it. The pipeline returns Readys to write now,
-and Readys whose promises (``messages_after_sync``) may be sent now, before ``Replica.advance``.
+and Readys whose ``messages_after_sync`` (votes and acknowledgements) may be sent now, before
+``Replica.advance``.
 
 After a failed write, the disk accepts nothing else until it gets the same write again. Meanwhile no
-promise is sent, and the member neither leads nor stands for election.
+vote or acknowledgement is sent, and the member neither leads nor campaigns.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ class Pipeline:
 
     def is_clear(self, ready: Ready) -> bool:
         """Return True if the next Ready need not be taken: it has nothing to write, and follows no
-        write. Its promises may be sent at once."""
+        write. Its ``messages_after_sync`` may be sent at once."""
         return not (self.waiting or ready.entries or ready.hard_state or ready.snapshot)
 
     def take(self, ready: Ready) -> bool:
@@ -47,8 +48,8 @@ class Pipeline:
         return True
 
     def safe(self, number: int = 0) -> list[Ready]:
-        """Return the Readys whose promises may be sent, now that the disk has all up to ``number``.
-        Readys with nothing to write are among them."""
+        """Return the Readys whose ``messages_after_sync`` may be sent, now that the disk has synced
+        all Readys up to ``number``. Readys with nothing to write are among them."""
         waiting, safe = self.waiting, []
         while waiting and (waiting[0].number <= number or not waiting[0].must_sync):
             safe.append(waiting.popleft())

@@ -72,7 +72,7 @@ class SnapshotSender:
         return (chunks[number] if chunks else b""), self.running[number]
 
     def acknowledge(self, next_chunk: int, now: int) -> None:
-        """Note that the follower expects ``next_chunk`` next. 0 means that it has begun anew."""
+        """Note that the follower expects ``next_chunk`` next. 0 means that it has started over."""
         if next_chunk == 0 and self.acked:
             self.acked = self.next = 0
             self.moved_tick = now

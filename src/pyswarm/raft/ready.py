@@ -58,7 +58,7 @@ class Ready:
     """True in one Ready: this member has learned that it was removed from the group."""
     lost_disks: tuple[MemberID, ...] = ()
     """Members that have found their disk to be an older copy. If this member is among them, it has
-    lost promises: its driver must send ``messages``, then stop it."""
+    lost votes or acknowledgements: its driver must send ``messages``, then stop it."""
 
     @property
     def must_sync(self) -> bool:

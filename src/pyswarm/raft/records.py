@@ -11,20 +11,21 @@ After the last record there are zeros (the file is preallocated) or nothing. A l
 such files, its *segments*. A segment begins with a STATE record that repeats the state from older
 segments (hard state, snapshot, end of the log), so that those can be deleted.
 
-**Seals.** With a data key, bodies are AES-GCM ciphertexts. Each file has a key of its own, derived
-with a random salt, and the nonce of a record is its offset in the file. A file is only appended to,
-and after a restart the log continues in a new file. So no nonce is used twice, and decryption fails
-for a record that was moved, repeated or taken from another file. The record's header is
-authenticated too. Without a data key, the CRC-32 of header and body takes the place of the tag.
+**Encryption.** With a data key, bodies are AES-GCM ciphertexts. Each file has a key of its own,
+derived with a random salt, and the nonce of a record is its offset in the file. A file is only
+appended to, and after a restart the log continues in a new file. So no nonce is used twice, and
+decryption fails for a record that was moved, repeated or taken from another file. The record's
+header is authenticated too. Without a data key, the CRC-32 of header and body takes the place of
+the tag.
 
 **Torn or damaged.** All waiting records are written as one *group* and synced once. The groups of a
 file are numbered, and the last record of each is flagged. A crash can tear only the group that was
-being written, on which no promise depends yet: the next group begins after the sync of the one
+being written, which has not been acknowledged yet: the next group begins after the sync of the one
 before. The group of an invalid record is known from the record before it. If a valid record of a
 later group follows, the invalid one had been synced: it is damaged, not torn. A torn tail is cut
 off only in the last segment; in any other, it is damage.
 
-**Cut short.** A file that is appended to gets its full size before its first record counts, and
+**Truncation.** A file that is appended to gets its full size before its first record is valid, and
 its header states that size. A crash leaves the size as it is. Closing the file shortens it to its
 records and a trailer of zeros. So a shorter file that ends in any other way has lost synced data.
 """
@@ -84,8 +85,8 @@ class RecordType(IntEnum):
 
 
 ENTRIES = RecordType.ENTRIES
-"""A global for each write to use: in Python 3.11 the lookup in the enum class takes ten times as
-long."""
+"""A module-level alias for the write path: in Python 3.11 the lookup in the enum class takes ten
+times as long."""
 
 
 class FileKind(bytes):
@@ -129,7 +130,7 @@ class FileHeader:
     sequence: int
     """Segment and journal: a number that grows by one from file to file. Snapshot: its term."""
     first_index: int
-    """Segment: the log's next index when the file was begun. Snapshot: its index."""
+    """Segment: the log's next index when the file was created. Snapshot: its index."""
     cluster: bytes
     member: bytes
     key_id: int = 0
@@ -181,7 +182,7 @@ def decode_header(data: bytes, kind: FileKind, name: str) -> FileHeader:
             )
     whole = len(data) >= HEADER_BYTES
     if not whole or data[:8] != kind or _CRC.unpack_from(data, len(head))[0] != crc32(head):
-        raise damaged(name, 0, "its header does not check")
+        raise damaged(name, 0, "its header has a wrong checksum")
     fields = _HEADER.unpack_from(data)
     _, number, _, sequence, first_index, key_id, salt, key_check, cluster, member, reserved = fields
     if number != FORMAT:
@@ -195,7 +196,7 @@ def damaged(name: str, offset: int, what: str) -> DamagedRecords:
     return DamagedRecords(
         f"{name} is damaged at byte {offset}: {what}",
         hint="nothing was changed; restore the directory from a backup, or remove this manager "
-        "from the swarm and join it anew",
+        "from the swarm and join it again",
         details={"file": name, "offset": offset},
     )
 
@@ -325,7 +326,7 @@ class RecordCodec:
         lost_group = group + 1 if complete else group
         blank = is_blank(data, offset)
         if not blank and self.has_later_group(data, offset, lost_group):
-            raise damaged(name, offset, "a record does not check and later ones do")
+            raise damaged(name, offset, "a record has a wrong checksum, but later ones are valid")
         del records[whole:]
         return Scan(records, end, "" if blank and complete else "an incomplete group of records")
 
@@ -469,7 +470,7 @@ def decode_snapshot(records: Iterable[Record], name: str) -> Snapshot:
         index, term, count, configuration = msgpack.unpackb(first.body, use_list=False)
         end = msgpack.unpackb(last.body, use_list=False)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
-        raise damaged(name, HEADER_BYTES, "it is not whole") from error
+        raise damaged(name, HEADER_BYTES, "it is incomplete") from error
     chunks = tuple(record.body for record in middle)
     running = 0
     for chunk in chunks:
@@ -477,5 +478,5 @@ def decode_snapshot(records: Iterable[Record], name: str) -> Snapshot:
     types = [record.type for record in rows]
     expected = [RecordType.SNAPSHOT_META, *[RecordType.SNAPSHOT_CHUNK] * count]
     if types != [*expected, RecordType.SNAPSHOT_END] or end != (count, running):
-        raise damaged(name, HEADER_BYTES, "it is not whole")
+        raise damaged(name, HEADER_BYTES, "it is incomplete")
     return Snapshot(index, term, decode_configuration(configuration), chunks)

@@ -180,9 +180,9 @@ class Replica:
 
     @property
     def keeps_news(self) -> bool:
-        """Whether a leader holds back messages that only tell a follower of a commit
-        (``has_news``). The driver sets it if another append, which tells the commit too, follows at
-        once."""
+        """Whether a leader holds back messages that only announce a commit (see ``has_news``). The
+        driver sets it when another append, which also carries the commit index, follows
+        immediately."""
         return self._s.keeps_news
 
     @keeps_news.setter
@@ -212,11 +212,11 @@ class Replica:
         return tuple(sorted(leadership.active_members(self._s)))
 
     def status(self) -> Status:
-        """Return an immutable record of this member's state, for people and metrics."""
+        """Return an immutable record of this member's state, for display and metrics."""
         return status_of(self._s)
 
     def entry(self, index: int) -> Entry | None:
-        """Return the entry at ``index``; None if it is compacted away or not there yet."""
+        """Return the entry at ``index``; None if it is compacted away or beyond the log."""
         log = self._s.log
         return log.range(index, index)[0] if log.base_index < index <= log.last_index else None
 

@@ -43,16 +43,19 @@ positive as a signed 64-bit number."""
 ASK_TICKS_MAX = 1200
 """The longest pause between two announcements to a peer that does not answer (a minute): it may be
 down, or run a version without this check."""
-NEW_MEMBER = "start it from the disk that it had, or remove it and add a new member"
+NEW_MEMBER = "start it from its original disk, or remove it and add a new member"
 
 
 class DiskLost(FailedPrecondition):
     """A member was started under its id without the disk that it had, or with an older copy."""
 
     def __init__(self, id: MemberID, *, is_copy: bool = False, hint: str = NEW_MEMBER) -> None:
-        what = "is known by another disk: with this one it has forgotten its votes"
+        what = "has a different disk than its peers know, so it has lost its votes"
         if is_copy:
-            what = "has an older copy of its disk: it has forgotten what it promised since"
+            what = (
+                "was started from an older copy of its disk, so it has lost votes or "
+                "acknowledgements"
+            )
         super().__init__(f"raft: member {id} {what}", hint=hint, details={"member": str(id)})
 
 
@@ -69,7 +72,7 @@ def begin(s: State, rng: Rng, *, is_new: bool) -> None:
 
 
 def tell(s: State) -> None:
-    """Announce this start to peers that have not answered; less and less often once the member may
+    """Announce this start to peers that have not answered, with back-off once the member may
     vote."""
     if s.role is Role.FOLLOWER or s.role is Role.LEADER:  # older versions read it as a pre-vote
         for id in unmet(s):

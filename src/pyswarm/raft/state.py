@@ -186,7 +186,7 @@ class State:
     # -- messages
 
     def send(self, message: Message) -> None:
-        """Send ``message``, which promises nothing, at once."""
+        """Send ``message`` at once. It must not depend on unsynced state."""
         self.messages.append(message)
 
     def promise(self, message: Message) -> None:

@@ -1,4 +1,4 @@
-"""The status of a replica, as immutable records for people, metrics and tests."""
+"""The status of a replica, as immutable records for display, metrics and tests."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ class Status:
     pending_reads: int
     transferee: MemberID | None
     elections: int
-    """How often this member has stood for election."""
+    """The number of elections that this member has started."""
     dropped: int
     """How many messages were dropped because of their epoch or address."""
     removed: bool

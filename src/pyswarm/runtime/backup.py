@@ -3,8 +3,8 @@
 A *hot* backup is written from a running manager's memory: one snapshot of the store, the few
 entries behind it, the node's small state, and new data keys, wrapped by the swarm's unlock key
 while autolock is on. A *cold* backup is a copy of the directory of a stopped manager. In both,
-``backup.json`` is written last. It lists every file with its size and SHA-256, and ends with a
-checksum of its own; a directory without it is not a (complete) backup.
+``backup.json`` is written last. It lists every file with its size and SHA-256, and ends with its
+own checksum; a directory without it is not a (complete) backup.
 
 All functions here block, so a running node calls them in a thread.
 """
@@ -173,7 +173,8 @@ def read_note(path: Path) -> Backup:
         )
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as problem:
         raise NotABackup(
-            f"{path} is not a whole backup", hint="`pyswarm backup` and cluster.backup() make one"
+            f"{path} is not a complete backup",
+            hint="`pyswarm backup` and cluster.backup() make one",
         ) from problem
 
 

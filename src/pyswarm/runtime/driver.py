@@ -26,11 +26,11 @@ from pyswarm.machine import Effect, Machine
 
 INPUTS_PER_BREATH = 64  # inputs handled before other tasks of the loop get their turn
 BREATH_S = 0.01
-"""The time after which other tasks get their turn earlier. While the machine works in slices, as on
-a snapshot, every input costs a slice."""
+"""The time after which the driver yields to other tasks, even within a batch of inputs. While the
+machine works in slices, as on a snapshot, every input costs a slice."""
 
 INBOX_MAX = 65_536
-"""With so many waiting inputs, peers' messages are dropped and calls refused: the loop is seconds
+"""With this many waiting inputs, peers' messages are dropped and calls refused: the loop is seconds
 behind, and could not answer in time. The disk's answers are always taken."""
 
 

@@ -1,4 +1,4 @@
-"""Swarms in FIPS mode: founded by a node in FIPS mode, they accept no other nodes.
+"""Swarms in FIPS mode: created by a node in FIPS mode, they accept no other nodes.
 
 The executor says whether a node is in FIPS mode (``NodeDescription.fips``). The token tells a
 joining node whether the swarm demands it (``SWMTKN-2-1-…``), before it contacts a manager.
@@ -24,7 +24,7 @@ def check_fips(token: str, description: NodeDescription) -> None:
 
 
 def founded_by(swarm: Swarm, description: NodeDescription) -> Swarm:
-    """Return the swarm object as a node of this description founds it."""
+    """Return the initial swarm object for a first node with this description."""
     if not description.fips:
         return swarm
     root = swarm.root_ca

@@ -1,4 +1,4 @@
-"""A node's place in its network: its address and, over TLS, its certificate.
+"""A node's identity in its network: its address and, over TLS, its certificate.
 
 A :class:`Location` reserves an address before the node runs. Over TLS it also has the node's
 certificate, which the node keeps in its own state.
@@ -117,7 +117,7 @@ class CertificateExpired(FailedPrecondition):
 
 
 def check_not_expired(credentials: Credentials) -> None:
-    """Raise ``CertificateExpired``, with Docker's sentence."""
+    """Raise ``CertificateExpired``, with Docker's message."""
     if SystemClock().realtime() > credentials.certificate.not_after:
         raise CertificateExpired(
             "Swarm certificates have expired. To replace them, leave the swarm and join again.",
@@ -144,8 +144,8 @@ def data_path_address(text: str) -> str:
 
 
 MOVED_HINT = (
-    "let it advertise {} again; or demote it, let it leave and join anew; the only manager begins "
-    "anew by force_new_cluster, and keeps what it has"
+    "let it advertise {} again; or demote it, let it leave and join it again; if it is the "
+    "only manager, restart it with force_new_cluster, which keeps its state"
 )
 
 
@@ -154,8 +154,8 @@ class ManagerMoved(FailedPrecondition):
 
 
 def check_not_moved(place: Location, known_addr: str) -> None:
-    """Raise ``ManagerMoved`` unless a manager is where the others look for it. Workers may return
-    at any address: their next session announces it.
+    """Raise ``ManagerMoved`` unless a manager has the address at which the others know it. Workers
+    may return at any address: their next session announces it.
     """
     if isinstance(place.network, NodeNetwork) and place.addr != known_addr:
         raise ManagerMoved(
@@ -173,7 +173,7 @@ def preferred_address(network: Network, record: NodeRecord, listen: str | None) 
     if not isinstance(network, TlsNetwork) or addresses.is_here(record.addr):
         return record.addr
     if listen is not None and not addresses.listen_address(listen).is_any:
-        return record.addr  # the listening address says where
+        return record.addr  # the listening address determines it
     if not record.member_id:
         return addresses.moved_address(record.addr)
     log_event(
@@ -204,7 +204,8 @@ def find_place(
 async def first_credentials(
     place: Location, swarm: Swarm, identity: Identity
 ) -> Credentials | None:
-    """Return the founder's credentials. It signs them itself, unless the authority is external."""
+    """Return the credentials of a swarm's first node. It signs them itself, unless the authority is
+    external."""
     if not isinstance(place.network, NodeNetwork):
         return None
     key, csr = joining.new_request()

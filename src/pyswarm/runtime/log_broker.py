@@ -1,4 +1,4 @@
-"""Brings the log lines of tasks from their nodes to a manager.
+"""Streams the log lines of tasks from their nodes to a manager.
 
 The manager requests the log from the task's node batch by batch, with numbered requests
 (``LogsRequest``). The node waits a little for lines and answers (``LogsResponse``); a repeated
@@ -78,7 +78,7 @@ class LogsResponse:
 
 
 class LogSource(Protocol):
-    """Brings the lines of any task of the swarm."""
+    """Fetches the log lines of any task of the swarm."""
 
     async def fetch(self, node_id: str, addr: str, query: LogQuery, put: Put) -> None:
         """Call ``await put(lines)`` for every batch. Raises the reason if there are none."""
@@ -95,7 +95,8 @@ class Broker:
         self._node = node
         self._nursery = nursery
         self._token = trio.lowlevel.current_trio_token()
-        # Not from 1: a node that starts again must not take old answers for its own.
+        # Numbers do not start at 1, so that a restarted node cannot mistake old answers for its
+        # own.
         self._numbers = itertools.count(int.from_bytes(system_entropy(6), "big"))
         for kind in (*self.questions, self.answers):
             node.taps[kind] = self._hear

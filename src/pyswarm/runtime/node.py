@@ -92,7 +92,8 @@ RETRY_MAX_S = 0.5
 """The longest pause between tries of a request while there is no leader."""
 
 BREATHER_S = 0.005
-"""Calls may be answered at once for this long before other tasks of the loop run."""
+"""The longest time for which calls are answered inline before other tasks of the loop get to
+run."""
 
 GONE, CRASHED = ("left", "removed"), "crashed"
 """Reasons of :class:`Halted`: the node left the swarm for good, or stopped as if it was killed."""
@@ -269,7 +270,9 @@ class RunningNode:
                 if self.halted is not None:
                     return
                 if self.machine.store is not store:
-                    raise Compacted("a snapshot replaced the store: list and watch anew")
+                    raise Compacted(
+                        "a snapshot replaced the store: list the objects and start a new watch"
+                    )
                 await news.wait()
         finally:
             del self._news[news.set]
@@ -322,7 +325,7 @@ class RunningNode:
         tap = self.taps.get(type(message))
         if tap is not None:
             tap(identity, addr, message)
-        elif self.driver.waiting < INBOX_MAX:  # else it is lost: any message may be
+        elif self.driver.waiting < INBOX_MAX:  # otherwise it is dropped, as any message may be
             # A commit waits for Raft's messages, so they skip the switch to the driver's task. In
             # memory, the caller is another node in the middle of its own step.
             is_urgent = type(message) is RaftPacket and self._is_over_sockets
@@ -496,7 +499,7 @@ class RunningNode:
                 self._end(Halted("cancelled"))
 
     async def _take_up(self, executor: Any, *, is_lasting: bool) -> None:
-        """Tell an executor whose tasks outlive their node which of them are this node's."""
+        """Inform an executor whose tasks survive their node which of them belong to this node."""
         if isinstance(executor, OutlivesNodes):
             tasks = [task_id for task_id, _ in self.machine.agent.tasks()] if is_lasting else ()
             await executor.take_up(self.machine.node_id, tasks, is_lasting=is_lasting)

@@ -38,7 +38,7 @@ from pyswarm.storage.protocol import SyncTimes
 TASK_PREFIX = "task/"  # names of the agent's records
 LOG = "log"
 """The name of the record that says that the log was written to. A member whose log is missing has
-forgotten its votes, and must not be taken for one that never voted."""
+forgotten its votes, and must not be mistaken for one that never voted."""
 
 Done = Callable[[BaseException | None], None]
 """Called on the node's loop with None once the data is on disk, or with the error."""
@@ -54,7 +54,8 @@ class RecoveredState:
 
     @property
     def is_unfounded(self) -> bool:
-        """Whether a founder stopped before its swarm was in its log. Nobody else has that swarm."""
+        """Whether a swarm's first node stopped before the swarm was in its log. No other node has
+        that swarm."""
         record, log = self.record, self.log
         if record is None or log is None or log.snapshot is not None:
             return False

@@ -40,7 +40,7 @@ def resuming(unlock_key: str | UnlockKey | None, force_new_cluster: bool = False
     if isinstance(unlock_key, str):
         unlock_key = UnlockKey.parse(unlock_key)
     elif not isinstance(unlock_key, UnlockKey | None):
-        raise InvalidArgument("the unlock key is a text: SWMKEY-1-…")
+        raise InvalidArgument("the unlock key must be a string: SWMKEY-1-…")
     return Resuming(unlock_key, force_new_cluster)
 
 

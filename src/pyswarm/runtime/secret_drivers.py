@@ -1,9 +1,9 @@
 """Secrets and configs from the program's own functions: from a vault, a key service, a file.
 
-A driver is called with a :class:`DriverRequest` and returns bytes or text; it may be a coroutine
-function (awaited in the application's loop) or a plain one (called in a thread). The leader's
-runtime calls it when a node gets its first task that needs the payload (on the leader's own node,
-for every task). So every manager needs the driver.
+A driver is called with a :class:`DriverRequest` and returns bytes or a string; it may be a
+coroutine function (awaited in the application's loop) or a plain one (called in a thread). The
+leader's runtime calls it when a node gets its first task that needs the payload (on the leader's
+own node, for every task). So every manager needs the driver.
 
 A turn never waits for a driver: the message to the agent leaves the machine with the driver's name
 in place of the payload, and waits *here*, as do all later messages to that agent, so that they stay

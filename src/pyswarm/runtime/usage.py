@@ -1,4 +1,4 @@
-"""Brings the resource use of tasks (CPU, memory) from their nodes to a manager.
+"""Collects the resource usage of tasks (CPU, memory) from their nodes on a manager.
 
 A manager asks each node once for all tasks that it is interested in. A node that does not answer in
 time is left out, until the next request. Only runtimes exchange these messages.

@@ -1,10 +1,10 @@
 """Internal: the simulator: a whole swarm in virtual time, with faults from a seed.
 
 ``world`` runs real node machines on simulated networks, disks and executors; ``simulation`` runs
-one history (faults, recovery, convergence), ``campaign`` many of them; ``checkers`` has the
-invariants; ``recording`` replays one node; ``certificates`` simulates certificates that expire and
-are replaced, by which hosts trust each other. The same seed gives the same history, event for
-event.
+one history (faults, recovery, convergence), ``campaign`` many of them; :mod:`pyswarm.invariants`
+has the invariants; ``recording`` replays one node; ``certificates`` simulates certificates that
+expire and are replaced, by which hosts trust each other. The same seed gives the same history,
+event for event.
 """
 
 from __future__ import annotations

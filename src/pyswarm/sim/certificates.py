@@ -103,7 +103,7 @@ def signing(store: Store) -> Signing:
 
 
 class Certificates:
-    """Every host's certificate, in a swarm that is founded with ``root``."""
+    """Every host's certificate, in a swarm that is created with ``root``."""
 
     def __init__(self, world: World, root: RootCAState) -> None:
         self.refused: int = 0  # messages dropped because one host did not trust the other

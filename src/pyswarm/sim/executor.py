@@ -54,7 +54,8 @@ class Later:
 
 
 class SimulatedExecutor:
-    """A node's executor, for one life. Its answers arrive through the simulation's queue."""
+    """A node's executor, for one run of the node. Its answers arrive through the simulation's
+    queue."""
 
     def __init__(self, faults: ExecutorFaults, rng: Rng) -> None:
         self.faults = faults

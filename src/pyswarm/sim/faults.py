@@ -39,7 +39,8 @@ class Faults:
     all_full: float = 0.2
     """Share of these events that fill the disks of all managers at once."""
     log_entries: int = 0
-    """The log is compacted after so many: slow followers need a snapshot; 0: the default."""
+    """The log is compacted after this many entries: slow followers need a snapshot; 0: the
+    default."""
     kill_every_s: float = 0.0
     """Mean time between two running tasks that are killed from outside."""
     clock_skew_max_s: float = 2.0
@@ -82,7 +83,8 @@ class Faults:
         )
 
     def hurried(self, times: float) -> Faults:
-        """Return these faults, so many times as frequent, with outages as many times shorter."""
+        """Return these faults, more frequent by a factor, with outages shorter by the same
+        factor."""
         spans = [
             one.name for one in attrs.fields(Faults) if one.name.endswith(("every_s", "max_s"))
         ]

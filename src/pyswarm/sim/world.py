@@ -101,7 +101,7 @@ class SimulatedHost:
     """Grows with every crash and start, so that no event reaches a later run of the node."""
     wake_at: float | None = None
     recordings: list[Recording] = attrs.field(factory=list)
-    """One for each life, if the world records."""
+    """One for each run of the node, if the world records."""
 
     @property
     def is_up(self) -> bool:
@@ -142,7 +142,7 @@ class World:
         self.entered: Callable[[SimulatedHost, Role], None] = lambda host, role: None
         """Called with each host that becomes a member, just before its node starts."""
         self.log_entries = 0
-        """A new swarm compacts its log after so many entries; 0: as its spec says."""
+        """A new swarm compacts its log after this many entries; 0: as its spec says."""
         self.records = records
         """Whether to keep every input and effect of every node, for :func:`~pyswarm.sim.replay`."""
         self.now: float = 0.0

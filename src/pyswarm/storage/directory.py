@@ -1,4 +1,4 @@
-"""A node's state directory: its lock, keys, small state and log, with one thread for all writes.
+"""A node's state directory: its lock, keys, node state and log, with one thread for all writes.
 
 ::
 
@@ -55,7 +55,7 @@ class StateDirectory(Protocol):
 
     @property
     def notes(self) -> tuple[str, ...]:
-        """The repairs of the small state at opening."""
+        """The repairs that were made to the state file when it was opened."""
         ...
 
     def drop_log(self, done: Done | None = None) -> None:

@@ -25,7 +25,7 @@ class WrongUnlockKey(Locked):
     def __init__(self) -> None:
         super().__init__(
             "swarm could not be unlocked: invalid key provided",
-            hint="a manager that was down while the key was rotated still has the one before",
+            hint="a manager that was down while the key was rotated still needs the previous key",
         )
 
 
@@ -67,7 +67,7 @@ class DirectoryInUse(FailedPrecondition):
     def __init__(self, path: str) -> None:
         super().__init__(
             f"{path} is in use by another process",
-            hint="stop the other node, or give this one a state_dir of its own",
+            hint="stop the other node, or give this one its own state_dir",
             details={"path": path},
         )
 
@@ -78,7 +78,8 @@ class DiskFull(ResourceExhausted):
 
 
 class WriteFailed(Unavailable):
-    """The disk failed; its contents are uncertain, so the storage takes no more until reopened."""
+    """The disk failed; its contents are uncertain, so the storage accepts no writes until it is
+    reopened."""
 
 
 class ReadFailed(Unavailable):

@@ -86,14 +86,15 @@ class SystemFiles:
         fork.close(fd)
 
     def allocate(self, fd: int, size: int) -> None:
-        if sys.platform == "darwin":  # nothing is reserved: a full disk shows at a write
+        # nothing is reserved, so a full disk is only noticed by a write
+        if sys.platform == "darwin":
             os.ftruncate(fd, max(size, os.fstat(fd).st_size))
         else:
             os.posix_fallocate(fd, 0, size)
 
     def write(self, fd: int, data: bytes, offset: int, *, sync: bool) -> None:
         if sync and _DSYNC and os.pwritev(fd, (data,), offset, _DSYNC) == len(data):
-            return  # nearly always; after a partial write all is written again
+            return  # the usual case; after a partial write, everything is written again
         view = memoryview(data)
         while view:
             if sync and _DSYNC:

@@ -1,8 +1,8 @@
 """One member's log and snapshots in a directory: :class:`~.protocol.LogStorage` on real files.
 
-The loop's side hands batches to the disk's thread; the thread's side (``write`` and what it calls)
-owns the files. They share nothing but the queue. After a failed write only the same batch is
-accepted: any other, submitted before the driver heard of the failure or out of order, is refused.
+The event loop hands batches to the disk thread, which (in ``write`` and what it calls) owns the
+files. They share nothing but the queue. After a failed write only the same batch is accepted: any
+other, submitted before the driver heard of the failure or out of order, is refused.
 """
 
 from __future__ import annotations
@@ -23,7 +23,8 @@ from pyswarm.storage.snapshots import SnapshotFiles
 from pyswarm.storage.wal import SEGMENT_BYTES, WriteAheadLog, segment_name
 from pyswarm.storage.writer import DiskThread
 
-INSTANCE = "instance"  # the file that tells this log from another one of the same member
+# the file with the id that distinguishes this log from others of the same member
+INSTANCE = "instance"
 PROMPT_ENTRIES_MAX = 64
 PROMPT_BYTES_MAX = 32 * 1024
 """The largest batch that the loop itself may write. A larger one comes from many callers: then the
@@ -34,8 +35,9 @@ RECORDS_BYTES = 1024  # more than what a small batch takes in a file besides its
 class FileStorage:
     """The log of ``identity`` in ``directory``.
 
-    ``ring`` None writes without seals. ``load`` must be called before the first ``submit``.
-    ``cleared`` is called on the disk's thread when files were removed (old data keys may go then).
+    Without a ``ring``, files are not encrypted. ``load`` must be called before the first
+    ``submit``. ``cleared`` is called on the disk's thread when files were removed (old data keys
+    may be dropped then).
     """
 
     def __init__(
@@ -63,7 +65,8 @@ class FileStorage:
         self.notifies = True  # see :class:`~.protocol.PolledStorage`
         self._loaded = False
         self._keep_old = 0
-        self._newest: Snapshot | None = None  # marked on disk; what it replaces is still there
+        # a snapshot that is recorded in the log, while the files that it replaces still exist
+        self._newest: Snapshot | None = None
         # On the thread: the first batch that was not written, and why.
         self._refused: tuple[Batch, BaseException] | None = None
 
@@ -74,7 +77,7 @@ class FileStorage:
 
     @property
     def instance(self) -> bytes:
-        """See :class:`~.protocol.Lasting`. Blocking: the first call draws the id and stores it
+        """See :class:`~.protocol.HasStorageId`. Blocking: the first call draws the id and stores it
         beside the log. Raises ``ReadFailed``, ``DiskFull`` and ``WriteFailed``."""
         with read_errors():
             if INSTANCE in self._files.list(self.directory):
@@ -98,7 +101,8 @@ class FileStorage:
     def _load(self) -> Recovered:
         wal = self._wal
         wal.read()
-        if wal.segments:  # the leader may be told of its last entries before anything is written
+        # its last entries may be acknowledged to the leader before anything is written
+        if wal.segments:
             last = segment_name(wal.segments[-1].sequence)
             settle_file(self._files, self.directory / last)
         snapshot = None

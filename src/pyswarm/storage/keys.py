@@ -261,7 +261,7 @@ def read_ring(path: Path, files: Files) -> tuple[bool, int, bytes, bytes]:
     if data[:8] == MAGIC and number > FORMAT:
         raise NewerFormat(f"{path.name} is in format {number}; this version reads up to {FORMAT}")
     if data[:8] != MAGIC or crc32(body).to_bytes(4, "little") != check:
-        raise damaged(path.name, 0, "it does not check")
+        raise damaged(path.name, 0, "it has a wrong checksum")
     form: Any = msgpack.unpackb(body[10:], use_list=False)
     wrapped, version, nonce, blob = form
     return bool(wrapped), int(version), nonce, blob

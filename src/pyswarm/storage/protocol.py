@@ -136,7 +136,7 @@ INSTANCE_BYTES = 16
 
 @runtime_checkable
 class HasStorageId(Protocol):
-    """A storage with an id of its own, which tells it from another one of the same member."""
+    """A storage with an id that distinguishes it from other storages of the same member."""
 
     @property
     def instance(self) -> bytes:
@@ -145,7 +145,7 @@ class HasStorageId(Protocol):
 
 
 class BlobStorage(Protocol):
-    """A node's small state by name: its identity, its agent's tasks.
+    """A node's small key-value state: its identity and its agent's tasks.
 
     A name without a slash is a fact about the node itself. It is on disk before anything that is
     submitted to the directory afterwards, the log included: a node that votes and then forgets its

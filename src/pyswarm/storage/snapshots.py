@@ -1,7 +1,7 @@
 """Stores snapshots as files, named by index and term, each complete or absent.
 
 A snapshot is written under a temporary name, synced, and renamed. The log's last mark says which
-one counts; the others are removed when the log no longer needs them.
+one is current; the others are removed when the log no longer needs them.
 """
 
 from __future__ import annotations

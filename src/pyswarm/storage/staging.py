@@ -1,9 +1,10 @@
 """Creates directories atomically: under a temporary name, which is changed at the end.
 
-A killed process leaves its part (``TARGET.xxxxxxxx.part``), which the next process with the same
-target removes. It removes only parts that are certainly abandoned: each contains a file that its
-maker has locked (``flock``), and the kernel releases the lock when the process ends, for whatever
-reason. A directory of such a name without that file belongs to somebody else.
+A killed process leaves its partial directory, or *part* (``TARGET.xxxxxxxx.part``), which the next
+process with the same target removes. It removes only parts that are certainly abandoned: each
+contains a file that its creator has locked (``flock``), and the kernel releases the lock when the
+process ends, for whatever reason. A directory of such a name without that file belongs to somebody
+else.
 """
 
 from __future__ import annotations
@@ -27,7 +28,8 @@ from pyswarm.storage.files import SystemFiles
 
 SUFFIX = ".part"
 MARK = ".making"
-"""The file that the maker of a part has locked. It is removed once the part has its final name."""
+"""The file that the creator of a part has locked. It is removed once the part has its final
+name."""
 
 
 @contextlib.contextmanager
@@ -110,7 +112,7 @@ def _is_held(lock: int) -> bool:
     except BlockingIOError:
         return False
     except OSError:
-        return True  # a filesystem without locks: nobody there can take a part for stale
+        return True  # a file system without locks, on which no process can consider a part stale
     return os.fstat(lock).st_nlink > 0
 
 

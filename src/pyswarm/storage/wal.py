@@ -56,7 +56,7 @@ SEGMENT_BYTES = 16 * 1024 * 1024
 entries; after a snapshot, space is freed in whole segments."""
 BLOCK_BYTES, FILL_BYTES = 4096, 64 * 1024
 """The first write into a preallocated block takes half as long again, since the file system must
-note that the block holds data. So a small write takes zeros along, for the next blocks."""
+note that the block holds data. So a small write also writes zeros to the next blocks."""
 MANIFEST = "manifest"
 MANIFEST_MAGIC = b"PYSWMMAN"
 _NAME = re.compile(r"([0-9a-f]{16})\.wal\Z")
@@ -180,11 +180,11 @@ class WriteAheadLog:
                 raise MissingFile(name)
             self.read_segment(name, sequence, is_last=sequence == last)
         self.leftovers = [name for number, name in found.items() if not first <= number <= last]
-        self.notes += [f"{name} does not count and is removed" for name in self.leftovers]
+        self.notes += [f"{name} is not in the manifest and is removed" for name in self.leftovers]
         self.next_sequence = last + 1
 
     def read_manifest(self, has_segments: bool) -> tuple[int, int]:
-        """Return the first and the last segment that count."""
+        """Return the first and the last valid segment."""
         try:
             data = self.files.read(self.directory / MANIFEST)
         except FileNotFoundError:
@@ -197,7 +197,7 @@ class WriteAheadLog:
                 f"{MANIFEST} is in format {number}; this version reads up to {FORMAT}"
             )
         if data[:8] != MANIFEST_MAGIC or crc32(data[:-4]).to_bytes(4, "little") != data[-4:]:
-            raise damaged(MANIFEST, 0, "it does not check")
+            raise damaged(MANIFEST, 0, "it has a wrong checksum")
         cluster, member, first, last = msgpack.unpackb(data[10:-4])
         self.check_identity(MANIFEST, cluster, member)
         self.has_manifest = True
@@ -282,7 +282,7 @@ class WriteAheadLog:
     def write(self, batches: Sequence[Batch]) -> None:
         """Write and sync ``batches`` as one group; their snapshots are saved already.
 
-        Raises ``DiskFull`` and ``WriteFailed``; then nothing of them counts.
+        Raises ``DiskFull`` and ``WriteFailed``; then none of them counts as written.
         """
         if len(batches) == 1 and self.append(batches[0]):
             return
@@ -364,7 +364,7 @@ class WriteAheadLog:
         self.terms.extend(entries)
 
     def mark_snapshot(self, index: int, term: int) -> tuple[int, bytes]:
-        """Return the record that makes the snapshot count."""
+        """Return the record that makes the snapshot the current one."""
         keeps = self.terms.at(index) == term
         self.mark = SnapshotMark(index, term, keeps)
         if not keeps:
@@ -416,7 +416,7 @@ class WriteAheadLog:
             self.files.sync(fd)
             self.files.sync_directory(self.directory)
             # If the manifest fails half-way it may name this segment already: so from here on it is
-            # part of the row (as one that says nothing), and its number is taken.
+            # part of the sequence (as an empty segment), and its number is taken.
             self.segments.append(Segment(sequence, terms.last + 1, codec.header.key_id))
             self.next_sequence = sequence + 1
             self.write_manifest(self.segments[0].sequence, sequence)

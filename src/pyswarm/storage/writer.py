@@ -1,14 +1,14 @@
 """A thread that writes to the disk with group commit, so that the loop never waits for a disk.
 
 The thread takes everything that was submitted while the disk was busy as one group: one write, one
-sync, one wake-up of the loop. So a sync carries more under more load, and no item is ever delayed
-to wait for others.
+sync, one wake-up of the loop. So groups grow with the load, and no item is ever delayed to wait for
+others.
 
 The thread is an ordinary one and lives as long as the storage. To hand work over to trio's worker
 threads costs one and a half times as much as the sync itself.
 
 Even so, handing over to the thread and back costs about as much as a sync of a quick disk. So a
-small item that a caller waits for may be written *here*, on the loop itself, if nothing is queued
+small item that a caller waits for may be written inline, on the event loop, if nothing is queued
 and the disk is known to be quick (:class:`SyncEstimate`). A slow disk is always left to the thread,
 so heartbeats never wait for it.
 """
@@ -37,7 +37,7 @@ SCHEDSTAT = "/proc/thread-self/schedstat"
 slices."""
 _BYTES = 64
 FRESH_SECONDS = 0.004
-"""A reading this young counts as the state before a sync, since a new one costs a fiftieth of a
+"""A reading this recent counts as the state before a sync, since a new one costs a fiftieth of a
 commit. A sync that seems long is followed by a new reading."""
 
 
@@ -84,8 +84,8 @@ HERE_SECONDS = 0.001
 UNKNOWN_SECONDS = 0.002  # the estimate before the first sync: too slow for the loop
 ESTIMATE_SHARE = 1 / 8  # the weight of one sync in the moving average
 LEAST_OF = 8
-"""The shortest of so many syncs counts as the disk's time: on its thread, a sync also waits for the
-interpreter's lock, which the loop may hold."""
+"""The shortest of this many syncs counts as the disk's time: on its thread, a sync also waits for
+the interpreter's lock, which the loop may hold."""
 STALL_SECONDS = 0.025
 REST_SECONDS = 5.0
 """After a write has stopped the loop for ``STALL_SECONDS``, the thread does all writes for this
@@ -123,7 +123,7 @@ class SyncEstimate:
         self.add(min(self._latest))
 
     def felt(self, seconds: float, now: float) -> None:
-        """Note that a write stopped the loop for ``seconds``, until ``now``."""
+        """Record that a write blocked the event loop for ``seconds``, until ``now``."""
         if seconds >= STALL_SECONDS:
             self.rests_until = now + REST_SECONDS
 

@@ -23,7 +23,7 @@ Bucket = str | dict[str, None]
 
 FRESH_INSERTS_MAX = 64
 """Up to this many new ids are inserted into the sorted list one by one; after more, it is sorted
-anew."""
+again."""
 
 
 class Index:

@@ -1,7 +1,7 @@
-"""Internal: a swarm in the browser, and its metrics (extras ``web`` and ``metrics``).
+"""Internal: the web dashboard and the metrics endpoint (extras ``web`` and ``metrics``).
 
 ``overview`` turns objects into rows, ``feed`` sends their changes to the browsers, ``details``
-answers questions, ``server`` serves these with the files of ``page/``, and ``metrics`` is for
+answers queries, ``server`` serves these with the files of ``page/``, and ``metrics`` is for
 Prometheus.
 """
 

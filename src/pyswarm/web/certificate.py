@@ -1,4 +1,4 @@
-"""The TLS certificate of a page that other hosts can reach."""
+"""The TLS certificate of a dashboard that other hosts can reach."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ LIFETIME = timedelta(days=90)
 
 
 def server_context(files: tuple[str, str] | None, host: str) -> ssl.SSLContext:
-    """Return the context for a page at ``host``. Raises ``InvalidArgument`` for unusable files.
+    """Return the context for a dashboard at ``host``. Raises ``InvalidArgument`` for unusable
+    files.
 
     Without ``files`` the certificate is self-signed: browsers warn of it, and scrapes need
     ``insecure_skip_verify``.

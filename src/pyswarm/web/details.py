@@ -1,4 +1,4 @@
-"""Answers a page's questions about one task or service, and about hypothetical changes."""
+"""Answers the dashboard's queries about one task or service, and about hypothetical changes."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def _failed_last(tasks: Iterable[Task]) -> Task | None:
 
 
 def _error(task: Task | None) -> dict[str, str]:
-    """Return what is wrong with a task, plainly and in the words of Docker's clients."""
+    """Return a task's error, both as a plain description and in Docker's wording."""
     if task is None:
         return {"error": "", "original": ""}
     plain = hindrance(task)

@@ -27,7 +27,7 @@ from pyswarm.web.overview import KINDS, Overview
 
 
 class ClusterView(Protocol):
-    """The part of :class:`pyswarm.Cluster` that a page needs."""
+    """The part of :class:`pyswarm.Cluster` that the dashboard needs."""
 
     nodes: Any
     services: Any
@@ -45,11 +45,11 @@ class ClusterView(Protocol):
 FindCluster = Callable[[], ClusterView]  # returns the cluster to show, or raises why there is none
 
 PAUSE_S = 0.1  # between two messages: changes of this time are sent together
-STATUS_S = 2.0  # between two queries of what has no events: the leader, and reachability
+STATUS_S = 2.0  # the polling interval for data without events: the leader, and reachability
 RETRY_S = 1.0
 LINGER_S = 5.0  # after the last viewer: a page that is loaded again finds the feed running
 KEEPALIVE_S = 15.0
-"""The longest pause between two messages. A viewer takes a longer one for a broken connection."""
+"""The longest pause between two messages. A viewer treats a longer one as a broken connection."""
 
 HEARTBEAT = b"retry: 1000\n\n"  # it also tells browsers to reconnect after a second
 VIEWERS_MAX = 64
@@ -67,7 +67,8 @@ def message(kind: str, content: Any) -> bytes:
 
 
 class Feed:
-    """The feed of one page. :meth:`run` follows the swarm; :meth:`watch` is one viewer's stream."""
+    """The feed of one dashboard. :meth:`run` follows the swarm; :meth:`watch` is one viewer's
+    stream."""
 
     def __init__(self, find: FindCluster) -> None:
         self._find = find
@@ -88,7 +89,7 @@ class Feed:
         """Yield all rows, then their changes, as server-sent events. Raises ``Unavailable`` if too
         many viewers are connected."""
         if len(self._viewers) >= VIEWERS_MAX:
-            raise Unavailable(f"{VIEWERS_MAX} pages are open", hint="close one of them")
+            raise Unavailable(f"{VIEWERS_MAX} dashboards are open", hint="close one of them")
         sending, receiving = trio.open_memory_channel[bytes](WAITING_MAX)
         if self._is_known:
             self._flush()  # to the others: the new viewer gets all rows
@@ -222,7 +223,7 @@ async def _oldest(cluster: ClusterView) -> int:
 
 
 async def _status(cluster: ClusterView) -> dict[str, Any]:
-    """Return the part of the page's content that has no events."""
+    """Return the part of the dashboard's content that has no events."""
     status = await cluster.status()
     return {
         "swarm": status.swarm_id,

@@ -116,7 +116,7 @@ _TIMES = (
     (
         "swarm_store_batch_latency_seconds",
         "transactions",
-        "Time from a decision of the leader, about all that waited, until it is settled.",
+        "Time from the leader's decision on a batch of changes until it is committed.",
     ),
     (
         "swarm_store_memory_store_lock_duration_seconds",

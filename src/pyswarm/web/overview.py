@@ -1,4 +1,4 @@
-"""The page's view of a swarm as plain rows, and their changes.
+"""The dashboard's view of a swarm as plain rows, and their changes.
 
 The rows hold names, states and reasons, and nothing secret. An :class:`Overview` is built from a
 list of the objects and follows their events. A browser gets all rows once, and then those that
@@ -30,7 +30,7 @@ class Overview:
         self._troubles: dict[str, dict[str, Task]] = {}
         """By service: the tasks that failed or find no node, and why."""
         self._stale: dict[str, None] = {}
-        """Services whose tasks got into trouble, or out of it, since their rows were made."""
+        """Services whose diagnosis changed since their rows were built."""
         self._changed: dict[str, dict[str, Row | None]] = {kind: {} for kind in KINDS}
         for one in objects:
             self.put(one)
@@ -79,7 +79,7 @@ class Overview:
 
     def _put_task(self, task: Task) -> None:
         self._note_trouble(task)
-        # Only the current attempts of the slots have a place on the page.
+        # Only the current task of each slot is shown.
         self._set("task", task.id, task_row(task) if is_current(task) else None)
 
     def _note_trouble(self, task: Task, *, gone: bool = False) -> None:
@@ -91,7 +91,7 @@ class Overview:
         self._stale[task.service_id] = None
 
     def _renew(self) -> None:
-        """Update the rows of services whose troubles changed, once for many tasks."""
+        """Update the rows of services whose diagnosis changed, once for many tasks."""
         for id in self._stale:
             row = self._rows["service"].get(id)
             if row is not None:
@@ -112,7 +112,7 @@ class Overview:
 
 
 def node_row(node: Node) -> Row:
-    """Return what the page shows of a node."""
+    """Return what the dashboard shows of a node."""
     description = node.description
     engine: Mapping[str, str] = description.engine_labels if description is not None else {}
     resources = description.resources if description is not None else None
@@ -130,7 +130,7 @@ def node_row(node: Node) -> Row:
 
 
 def service_row(service: Service, troubles: Mapping[str, Task]) -> Row:
-    """Return what the page shows of a service. ``wanted`` is None for a global one."""
+    """Return what the dashboard shows of a service. ``wanted`` is None for a global one."""
     spec, mode, update = service.spec, service.spec.mode, service.update_status
     wanted = None
     if isinstance(mode, Replicated):
@@ -153,18 +153,19 @@ def service_row(service: Service, troubles: Mapping[str, Task]) -> Row:
 
 
 def is_current(task: Task) -> bool:
-    """Whether a task is the present attempt of its slot, and so has a place on the page."""
+    """Whether a task is the current one of its slot, and so is shown."""
     return task.desired_state <= TaskState.RUNNING or task.state <= TaskState.RUNNING
 
 
 def told_of(troubles: Iterable[Task], spec_version: int) -> Row:
-    """Return the latest trouble of a service, and until when it is shown though all tasks run."""
+    """Return the latest diagnosis of a service, and until when it is shown even if all tasks
+    run."""
     found = trouble_of(troubles, spec_version)
     return {"error": str(found or ""), "until": found.until if found is not None else 0.0}
 
 
 def task_row(task: Task) -> Row:
-    """Return what the page shows of a task."""
+    """Return what the dashboard shows of a task."""
     return {
         "id": task.id,
         "service": task.service_id,

@@ -1,10 +1,10 @@
-"""Serves the page, its feed and the metrics over HTTP, read-only.
+"""Serves the dashboard, its feed and the metrics over HTTP, read-only.
 
-On a loopback address, all programs of this host can read the page. On other addresses, it is served
-only over TLS and below a secret path: the token is a part of the address, so that links, events and
-scrapes work without cookies and headers. Pages of other sites in the same browser cannot read it:
-the ``Host`` header must be an address or the name that the page is served under, and no header
-allows other origins to read an answer.
+On a loopback address, all programs of this host can read the dashboard. On other addresses, it is
+served only over TLS and below a secret path: the token is a part of the address, so that links,
+events and scrapes work without cookies and headers. Pages of other sites in the same browser cannot
+read it: the ``Host`` header must be an address or the name that the dashboard is served under, and
+no header allows other origins to read an answer.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ TYPES = {
 
 
 class WebServer:
-    """Answers the requests of one page."""
+    """Answers the HTTP requests of one dashboard."""
 
     def __init__(self, find: FindCluster, token: str = "", host: str = "") -> None:
         self._find = find
@@ -80,13 +80,13 @@ class WebServer:
     ) -> Response | Streaming:
         """Return the answer to one request."""
         if method not in ("GET", "HEAD"):
-            return failure(405, "this page is read-only")
+            return failure(405, "the dashboard is read-only")
         if not self._is_own_name(headers.get("host", "")):
-            return failure(403, f"this page is not served as {headers.get('host', '')!r}")
+            return failure(403, f"the dashboard is not served as {headers.get('host', '')!r}")
         url = urlsplit(target)
         path = self._below_token(url.path)
         if path is None:
-            return failure(404, "there is nothing here: the page's address contains a token")
+            return failure(404, "not found: the dashboard's address contains a token")
         try:
             return await self._answer(path, parse_qs(url.query))
         except SwarmError as error:
@@ -102,7 +102,7 @@ class WebServer:
 
     def _is_own_name(self, host: str) -> bool:
         """Whether a ``Host`` header names this server. A foreign name that resolves to its address
-        (DNS rebinding) would let another site read the page."""
+        (DNS rebinding) would let another site read the dashboard."""
         try:
             name = urlsplit(f"//{host}").hostname or ""
             ip_address(name)
@@ -166,7 +166,7 @@ def _events(items: AsyncIterator[bytes]) -> Streaming:
 
 @cache
 def _file(path: str) -> Response:
-    """Return a file of the page. All of them lie in one directory."""
+    """Return a static file of the dashboard. All of them are in one directory."""
     suffix = path[path.rfind(".") :]
     place = files("pyswarm.web") / "page" / path
     if "/" in path or suffix not in TYPES or not place.is_file():
@@ -179,7 +179,7 @@ def _file(path: str) -> Response:
 
 @attrs.frozen(kw_only=True)
 class WebOptions:
-    """The address and certificate of a page."""
+    """The address and certificate of a dashboard."""
 
     address: Place
     token: str = attrs.field(default="", repr=False)
@@ -188,7 +188,7 @@ class WebOptions:
 
     @property
     def is_local(self) -> bool:
-        """Whether only this host can reach the page."""
+        """Whether only this host can reach the dashboard."""
         return ip_address(self.address.host).is_loopback
 
 
@@ -206,7 +206,8 @@ def options(
         local = ip_address(place.host).is_loopback
     except (InvalidArgument, ValueError):
         raise InvalidArgument(
-            f"cannot serve a page at {address!r}", hint="an IP address and a port: 127.0.0.1:8090"
+            f"cannot serve the dashboard at {address!r}",
+            hint="expected an IP address and a port, such as 127.0.0.1:8090",
         ) from None
     if token is None:
         token = "" if local else urlsafe_b64encode(system_entropy(TOKEN_BYTES)).decode()
@@ -226,7 +227,7 @@ def options(
 
 @asynccontextmanager
 async def served(find: FindCluster, where: WebOptions) -> AsyncIterator[Page]:
-    """Serve a page for the duration of the block.
+    """Serve the dashboard for the duration of the block.
 
     Raises ``AlreadyExists`` if the address is taken, ``Unavailable`` if it cannot be used, and
     ``InvalidArgument`` for an unusable certificate.
@@ -253,7 +254,7 @@ async def served(find: FindCluster, where: WebOptions) -> AsyncIterator[Page]:
 
 
 def _name_of(place: Place) -> str:
-    """Return the address or name by which others find a page that is served at ``place``."""
+    """Return the address or name by which others find a dashboard that is served at ``place``."""
     try:
         return advertise_address(None, place).host
     except InvalidArgument:

@@ -55,7 +55,7 @@ async def test_the_socket_is_for_owner_and_group_and_goes_with_the_daemon(tmp_pa
     async with served(tmp_path) as path:
         assert stat.S_IMODE(os.stat(path).st_mode) == 0o660
         async with hosted(tmp_path / "second") as host:
-            with pytest.raises(AlreadyExists, match="somebody else listens there"):
+            with pytest.raises(AlreadyExists, match="another process is listening there"):
                 await serve(host, [f"unix://{path}"])
         (tmp_path / "file").write_text("precious")
         async with hosted(tmp_path / "third") as host:

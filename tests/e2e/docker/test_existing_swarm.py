@@ -464,7 +464,7 @@ async def test_a_client_proves_who_it_is(
         with pytest.raises(Unavailable, match=f"(?i){reason}"):
             async with Cluster.connect(url, certificates=certificates):
                 pass
-    with pytest.raises(SwarmError, match="wants TLS"):
+    with pytest.raises(SwarmError, match="requires TLS"):
         async with Cluster.connect(url):
             pass
 

@@ -361,4 +361,4 @@ async def test_a_payload_that_cannot_be_opened_rejects_the_task() -> None:
         await harness.until("t1", TaskState.REJECTED)
         status = harness.agent.status("t1")
         assert status is not None
-        assert status.err == "secret password came sealed to this node"
+        assert status.err == "secret password reached this node still encrypted"

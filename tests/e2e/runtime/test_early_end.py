@@ -53,7 +53,7 @@ async def test_a_swarm_that_was_never_founded_is_in_nobodys_way(way, tmp_path) -
     with trio.CancelScope() as scope:
         async with Cluster.init(state_dir=tmp_path, executor=Interrupted(scope.cancel)):
             await trio.sleep_forever()
-    with pytest.raises(FailedPrecondition, match="stopped before its swarm was founded"):
+    with pytest.raises(FailedPrecondition, match="stopped before its swarm was created"):
         async with Cluster.open(tmp_path):
             pass
     async with way(state_dir=tmp_path, executor=CallableExecutor({})) as cluster:

@@ -324,7 +324,7 @@ def test_depth_is_limited() -> None:
     nested: Any = 1
     for _ in range(100):
         nested = ["l", [nested]]
-    with pytest.raises(InvalidArgument, match="within each other"):
+    with pytest.raises(InvalidArgument, match="are nested more than"):
         Wire(lambda kind, value: None, trusted=False).decode(nested)
 
 

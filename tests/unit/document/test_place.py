@@ -50,13 +50,13 @@ def test_values(text: str, value: dict[str, Any]) -> None:
     ("text", "message", "hint"),
     [
         ("\nreplcas: 2", "f.yaml:2: unknown field 'replcas', did you mean 'replicas'?", "known"),
-        ("name: [a]", "f.yaml:1: name: ['a'] is not a text", ""),
-        ("labels:\n  a: 1\n  b: {c: 1}", "f.yaml:3: labels.b: {'c': '1'} is not a text", ""),
+        ("name: [a]", "f.yaml:1: name: ['a'] is not a string", ""),
+        ("labels:\n  a: 1\n  b: {c: 1}", "f.yaml:3: labels.b: {'c': '1'} is not a string", ""),
         ("words: a", "f.yaml:1: words: 'a' is not a list", ""),
         ("- name", "f.yaml:1: ['name'] is not a mapping", ""),
         ("replicas: 101", "f.yaml:1: replicas: '101' is not a whole number from 0 to 100", ""),
         ("replicas: 1.5", "f.yaml:1: replicas: '1.5' is not a whole number", ""),
-        ("replicas: 010", "f.yaml:1: replicas: 010 is 10 to some and 8 to others", "leave out"),
+        ("replicas: 010", "f.yaml:1: replicas: 010 is ambiguous: 10 in decimal, or 8", "remove"),
         ("read_only: 2", "f.yaml:1: read_only: '2' is not true or false", ""),
         ("mode: all", "f.yaml:1: mode: 'all' is not one of global, replicated", ""),
     ],
@@ -72,7 +72,7 @@ def test_plain_data_is_read_alike_without_lines() -> None:
     data = {"name": "a", "labels": {"rack": 1, "ssd": True}, "replicas": 2, "read_only": False}
     found = Place(data, "here").fields(READERS)
     assert found == {**data, "labels": {"rack": "1", "ssd": "true"}}
-    with pytest.raises(InvalidArgument, match=r"^here: labels\.x: 1\.5 is not a text$"):
+    with pytest.raises(InvalidArgument, match=r"^here: labels\.x: 1\.5 is not a string$"):
         Place({"labels": {"x": 1.5}}, "here").fields(READERS)
 
 

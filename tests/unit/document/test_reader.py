@@ -90,7 +90,7 @@ def test_a_scalar_is_its_text_and_knows_where_it_stands() -> None:
         ("a: !!python/name:os.system x", "f:1: a: tag '!!python/name:os.system' is not known"),
         ("a: " + "[" * 101, "f:1: a" + "[0]" * 99 + ": nested more than 100 levels deep"),
         (r'a: "\ud800"', "f:1: found invalid Unicode character escape code"),
-        ("a: 1\nb: x\0", "f:2: character U+0000 may not stand in a text file"),
+        ("a: 1\nb: x\0", "f:2: character U+0000 is not allowed in a text file"),
         (b"a: 1\nb: caf\xe9", "f:2: not UTF-8: byte 0xe9"),
         (b"\xff\xfe\x00", "f:1: not UTF-16: byte 0x00"),
     ],
@@ -105,11 +105,11 @@ def test_what_is_refused_with_its_line(text: str | bytes, message: str) -> None:
 @pytest.mark.parametrize(
     ("text", "hint"),
     [
-        ("```yaml\na: 1\n```", "leave out the lines with ```"),
+        ("```yaml\na: 1\n```", "remove the lines with ```"),
         ('{\n  // nodes\n  "a": 1}', "comments begin with #"),
-        ("a:\xa01\nb: 2", "a space there is not a plain one"),
-        ("a: b: c", "a text with ': ' in it needs quotes"),
-        ("a: @b", "a text that begins with this character needs quotes"),
+        ("a:\xa01\nb: 2", "non-ASCII space"),
+        ("a: b: c", "a string that contains ': ' needs quotes"),
+        ("a: @b", "a string that begins with this character needs quotes"),
     ],
 )
 def test_the_hint_says_what_to_do(text: str, hint: str) -> None:

@@ -196,7 +196,7 @@ def test_a_founder_that_crashes_while_founding(syncs: int) -> None:
     if station.halted:
         assert station.halted == "failed"
         assert isinstance(station.halt_error, FailedPrecondition)
-        assert str(station.halt_error) == "This node stopped before its swarm was founded."
+        assert str(station.halt_error) == "This node stopped before its swarm was created."
         assert syncs < 3
     else:
         assert station.leads
@@ -222,7 +222,7 @@ def test_a_manager_with_an_older_copy_of_its_log_ends(changes_leader: bool) -> N
     bench.wait_until(lambda: bench["m3"].halted == "failed")
     error = bench["m3"].halt_error
     assert isinstance(error, DiskLost)
-    assert "let it join anew" in error.hint
+    assert "join it again" in error.hint
     bench.settle()
     for name in ("m1", "m2"):
         told = [one for one in bench[name].events if one.event == "peer.disk-lost"]

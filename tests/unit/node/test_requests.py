@@ -50,7 +50,7 @@ def test_a_follower_forwards_no_more_than_its_limit(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr("pyswarm.node.calls.FORWARDED_MAX", 1)
     bench = Bench.formed(3)
     bench.send("m2", service("first"))
-    with pytest.raises(Unavailable, match="1 requests are under way") as caught:
+    with pytest.raises(Unavailable, match="1 requests are already in flight") as caught:
         bench.ask("m2", service("second"))
     assert caught.value.outcome == "not_applied"
     assert bench.ask("m2", service("third")).spec.name == "third"

@@ -17,7 +17,7 @@ def test_what_the_node_of_a_task_lacks_for_its_networks() -> None:
         id = world.create(a_spec(name, networks=networks, replicas=1))
         world.run(5)
         [task] = world.live(id)
-        told = "its node does not carry networks between tasks: it needs root"
+        told = "its node has no overlay networking: it needs root"
         found = explain_task(world.store, task)
         assert found.lacks == (told if networks else "")
         assert (told in str(found)) is bool(networks)

@@ -161,7 +161,7 @@ async def test_a_member_that_lost_its_disk_is_refused_and_ends() -> None:
         async with run_raft(same):
             assert await same.propose(b"x", timeout=60.0) == b"x", "a restart is none"
         lost = member(3, MemoryTransport(hub, "c"))
-        with pytest.raises(DiskLost, match="member 3 is known by another disk"):
+        with pytest.raises(DiskLost, match="member 3 has a different disk"):
             async with run_raft(lost):
                 await trio.sleep_forever()
         assert lost.status().vote in (None, 3), "for nobody else"
@@ -200,7 +200,7 @@ async def test_a_member_with_an_older_copy_of_its_disk_is_named_and_ends() -> No
         for _ in range(9):
             await one.propose(b"x", timeout=60.0)
         latest, disks[3] = disks[3], copy
-        with pytest.raises(DiskLost, match="member 3 has an older copy of its disk"):
+        with pytest.raises(DiskLost, match="member 3 was started from an older copy of its disk"):
             async with run_raft(start(3)):
                 await trio.sleep_forever()
         await until(lambda: all(isinstance(node.refused.get("c"), DiskLost) for node in (one, two)))

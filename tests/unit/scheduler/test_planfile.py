@@ -91,7 +91,7 @@ NODES = [{"name": "a", "cpus": 4, "generic": {"gpu": 1}}]
         ({"node": []}, "f: unknown field 'node'"),
         ({"nodes": {}}, "f: nodes: {} is not a list"),
         ({"nodes": [{}]}, "f: nodes[0]: 'name' is missing"),
-        ({"nodes": [{"name": ""}]}, "f: nodes[0].name: a text is missing"),
+        ({"nodes": [{"name": ""}]}, "f: nodes[0].name: the value must not be empty"),
         ({"nodes": [{"name": "a", "cpu": 1}]}, "f: nodes[0]: unknown field 'cpu'"),
         ({"nodes": NODES * 2}, "f: nodes[1]: node 'a' is defined twice"),
         (
@@ -182,7 +182,7 @@ NODES = [{"name": "a", "cpus": 4, "generic": {"gpu": 1}}]
         ),
         ({"nodes": [{"name": "a", "memory": 10**400}]}, "f: nodes[0].memory: 1000"),
         ({"nodes": [{"name": "a", "memory": "NaN"}]}, "f: nodes[0].memory: invalid size: 'NaN'"),
-        ({"nodes": [{"name": [[]]}]}, "f: nodes[0].name: a list of 1 is not a text"),
+        ({"nodes": [{"name": [[]]}]}, "f: nodes[0].name: a list of 1 is not a string"),
         (
             {"services": [{"name": "s", "reserve_memory": "1.5"}]},
             "f: services[0].reserve_memory: invalid size: '1.5'",

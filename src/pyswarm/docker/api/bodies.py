@@ -30,7 +30,7 @@ EMPTY_BODY = "got EOF while reading request body"
 
 
 class WrongType(Exception):
-    """A value does not fit its shape; the text is Go's."""
+    """A value does not fit its shape. The message is Go's."""
 
 
 class JsonType:
@@ -149,7 +149,7 @@ class List(JsonType):
 
 @attrs.frozen
 class Map(JsonType):
-    """An object with any keys, whose values are texts; null is an empty one."""
+    """An object with any keys, whose values are strings; null is an empty one."""
 
     item: JsonType
 

@@ -126,7 +126,7 @@ def list_containers(request: HttpRequest) -> Conversation:
 
 
 def _check_filters(request: HttpRequest, filters: Filters) -> None:
-    """Refuse unknown words and malformed numbers in filters, with Go's messages."""
+    """Refuse unknown values and malformed numbers in filters, with Go's messages."""
     recorded = as_recorded(request.version)
     invalid = "Invalid" if recorded else "invalid"
     for word in filters.get("status", ()):
@@ -355,7 +355,9 @@ def refuse(request: HttpRequest, reference: str) -> Conversation:
     raise Refused(501, f"{request.method} {request.path}: {why}")
 
 
-HOST_FILES = "tasks of this node are processes and have the files of its host: copy them there"
+HOST_FILES = (
+    "tasks of this node are processes that share the host's file system: copy the files on the host"
+)
 NOT_FOR_TASKS = (
     *("POST start", "POST restart", "POST pause", "POST unpause", "POST rename", "POST update"),
     *("POST resize", "GET changes", "GET export", "GET archive", "PUT archive"),

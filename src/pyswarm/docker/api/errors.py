@@ -1,4 +1,4 @@
-"""Conversion of errors to Docker's answers, by a table from error codes to status and text.
+"""Conversion of errors to Docker's answers, by a table from error codes to status and message.
 
 Clients get three kinds of errors. :class:`Refused` is raised by the API itself, with its status. A
 ``HostRefusal`` of :mod:`pyswarm.docker.api.host_operations` is the answer of a node that is in no

@@ -57,7 +57,7 @@ def _values(value: Any) -> dict[str, tuple[str, ...]]:
 
 
 def _listed(value: Any) -> tuple[str, ...]:
-    """Convert ``["a", "b"]`` to a tuple. Raises ``TypeError`` unless it is a list of texts."""
+    """Convert ``["a", "b"]`` to a tuple. Raises ``TypeError`` unless it is a list of strings."""
     if value is None:
         return ()
     if not isinstance(value, list) or not all(isinstance(one, str | None) for one in value):

@@ -1,4 +1,4 @@
-"""A JSON parser that accepts what Go's accepts, and reports errors in Go's words.
+"""A JSON parser that accepts what Go's accepts, and reports errors with Go's messages.
 
 Python's parser does the work. If it fails, a second reader goes through the text to find what Go
 would report: the character that does not fit, and what was expected there.
@@ -68,7 +68,8 @@ _SURROGATE = re.compile("[\ud800-\udfff]")
 
 
 def parse(data: bytes) -> tuple[Any, int]:
-    """Parse the first value of a text; returns it with the position after it and any blanks.
+    """Parse the first value of a JSON document; returns it with the position after it and any
+    blanks.
 
     As in Go, invalid bytes and escapes become U+FFFD. Raises :class:`BadJson`.
     """
@@ -86,7 +87,8 @@ def parse(data: bytes) -> tuple[Any, int]:
 
 
 def parse_whole(data: bytes) -> Any:
-    """Parse a text with a single value, like Go's ``Unmarshal``. Raises :class:`BadJson`."""
+    """Parse a JSON document with a single value, like Go's ``Unmarshal``. Raises
+    :class:`BadJson`."""
     try:
         value, end = parse(data)
     except BadJson as problem:
@@ -147,7 +149,7 @@ def _wrong(char: str, where: str) -> str:
 
 
 def _words(text: str) -> str:
-    """Return Go's message for a text that is not JSON."""
+    """Return Go's message for input that is not JSON."""
     try:
         _Reader(text).value()
     except _GoError as found:
@@ -156,7 +158,7 @@ def _words(text: str) -> str:
 
 
 class _Reader:
-    """Reads a text up to the first error."""
+    """Reads the input up to the first error."""
 
     def __init__(self, text: str) -> None:
         self._text = text

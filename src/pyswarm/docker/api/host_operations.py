@@ -1,9 +1,9 @@
 """The operations on a host, such as joining a swarm, with their errors.
 
 A *host* is a process that can become a node of a swarm, as dockerd is for swarm mode. These values
-are the arguments of ``Host(verb, arguments)`` in :mod:`pyswarm.docker.api.operations`;
-:class:`pyswarm.daemon.Host` carries them out. The messages are the Docker Engine's, where
-each :class:`HostRefusal` is *service unavailable* (503), whatever its code.
+are the arguments of ``HostOperation(verb, arguments)`` in :mod:`pyswarm.docker.api.operations`;
+:class:`pyswarm.daemon.Host` performs them. The messages are the Docker Engine's, where each
+:class:`HostRefusal` is *service unavailable* (503), whatever its code.
 """
 
 from __future__ import annotations
@@ -134,7 +134,7 @@ class WrongKey(Unauthenticated):
     def __init__(self) -> None:
         super().__init__(
             "swarm could not be unlocked: invalid key provided",
-            hint="a manager that was down while the key was rotated still has the one before",
+            hint="a manager that was down while the key was rotated still needs the previous key",
         )
 
 

@@ -50,7 +50,7 @@ def check_streams(request: HttpRequest) -> None:
 
 def log_options(request: HttpRequest, *, may_end: bool = True) -> LogOptions:
     """Parse which lines to read. Raises ``Refused`` for a malformed value. ``may_end``: whether
-    ``until`` is supported, which holds for containers only."""
+    ``until`` is supported, which is true for containers only."""
     until = request.param("until") if may_end else ""
     return LogOptions(
         stdout=is_true(request.param("stdout")),

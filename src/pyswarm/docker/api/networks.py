@@ -418,7 +418,7 @@ def disconnect(request: HttpRequest, reference: str) -> Conversation:
     return (yield from _refuse_container(request, reference, 403, NO_DISCONNECT))
 
 
-NO_CONNECT = "this node's containers are tasks: their service says on which networks they are"
+NO_CONNECT = "this node's containers are tasks: their networks are set in their service"
 NO_DISCONNECT = "operation is not permitted on swarm scoped networks"
 
 

@@ -84,7 +84,7 @@ def update(request: HttpRequest, reference: str) -> Conversation:
     version = version_of(request, "node")
 
     def question(reader: Reader, live: Live) -> UpdateNode:
-        spec = node_spec_of(body, Membership.ACCEPTED)  # Docker reports invalid words first
+        spec = node_spec_of(body, Membership.ACCEPTED)  # Docker reports invalid values first
         node: Node = find(reader, live, "node", reference)
         spec = attrs.evolve(spec, membership=node.spec.membership)
         return UpdateNode(node.id, version, spec)

@@ -113,7 +113,7 @@ class ChangeSwarm:
 
 @frozen
 class ShowUnlockKey:
-    """Returns the unlock key as text; "" without autolock."""
+    """Returns the unlock key as a string; "" without autolock."""
 
 
 @frozen

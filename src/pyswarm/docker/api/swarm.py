@@ -32,7 +32,7 @@ ANYWHERE = "0.0.0.0"
 AVAILABILITIES = ("", "active", "pause", "drain")
 
 NO_ROOT_AT_INIT = (
-    "a root of your own cannot be given to a new swarm: hand it in afterwards, with docker swarm "
+    "a custom root CA cannot be given to a new swarm: set it afterwards, with docker swarm "
     "ca --rotate --ca-cert"
 )
 

@@ -9,7 +9,7 @@ MIN_VERSION: ApiVersion = (1, 41)
 MAX_VERSION: ApiVersion = (1, 50)
 
 RECORDED: ApiVersion = (1, 41)
-"""Clients of this version and older ones get the texts and formats of Docker 20.10."""
+"""Clients of this version and older ones get the messages and formats of Docker 20.10."""
 
 
 def version_text(version: ApiVersion) -> str:
@@ -36,5 +36,5 @@ def supported(major: str, minor: str) -> ApiVersion:
 
 
 def as_recorded(version: ApiVersion) -> bool:
-    """Whether a client of this version gets the texts and formats of Docker 20.10."""
+    """Whether a client of this version gets the messages and formats of Docker 20.10."""
     return version <= RECORDED

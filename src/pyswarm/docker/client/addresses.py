@@ -107,7 +107,7 @@ class EngineAddress:
             return await self._dial_tcp()
         except (OSError, trio.BrokenResourceError) as error:
             cause = error.__cause__ or error
-            hint = "does it run, and may this user open its socket?"
+            hint = "check that it is running, and that this user may open its socket"
             if isinstance(cause, ssl.SSLError):
                 hint = f"is {self.certificates or 'the system'}/ca.pem the one of its certificate?"
             raise Unavailable(

@@ -1,6 +1,6 @@
 """A client of the Docker Engine API, for engines and for the managers of Docker's swarms.
 
-Each request has its own connection (``runtime.httpclient``), which costs less than a tenth of a
+Each request has its own connection (``ioutil.httpclient``), which costs less than a tenth of a
 millisecond on a Unix socket. Over ssh it takes up to a second, so there a client may keep some.
 
 Engines differ in how they report an empty value: ``null``, an empty list, or no field at all.
@@ -106,7 +106,7 @@ class EngineClient:
                 said = reply.headers.get("api-version", "")
             theirs = _numbers(said)
             if reply.status == 400 and self.address.certificates is None:
-                raise Unavailable(f"the engine at {self.address} wants TLS", hint=TLS_HINT)
+                raise Unavailable(f"the engine at {self.address} requires TLS", hint=TLS_HINT)
             if reply.status != 200 or theirs < self._oldest:
                 what = f"speaks version {said} of it" if theirs else "does not"
                 wanted = ".".join(map(str, self._oldest))
@@ -126,7 +126,7 @@ class EngineClient:
                 return
         raise Unavailable(
             f"the engine at {self.address} does not answer",
-            hint="its containers go on; restart it if that lasts",
+            hint="its containers keep running; restart the engine if this persists",
         )
 
     async def watch(self) -> None:

@@ -3,7 +3,7 @@ even if the engine ends in the middle.
 
 A stream that broke is opened again from the time of the last frame. Podman's log times have whole
 seconds, so as many frames are skipped as have already come with that time. An engine that is
-stopped in order ends its streams as if the containers had ended, so it is asked whether they have.
+stopped cleanly ends its streams as if the containers had ended, so it is asked whether they have.
 
 Podman's followed stream is reliable only while its container runs (4.3, ``container_log.go``). It
 drops the lines that were not read 250 ms after the end, and it stays open for ever if the container

@@ -98,13 +98,13 @@ class Lines:
 
 def seconds(text: str) -> float:
     """Convert a time as Go writes it, such as ``2024-01-31T10:00:00.123456789Z``, to seconds since
-    the epoch; 0 for Go's zero time and for text that is no time."""
+    the epoch; 0 for Go's zero time and for an invalid string."""
     return float(unix_time(text))
 
 
 def unix_time(text: str) -> str:
-    """Do the same, but return all digits as text (``1706695200.123456789``), which a float would
-    round."""
+    """Do the same, but return all digits as a string (``1706695200.123456789``), which a float
+    would round."""
     head, dot, rest = text.partition(".")
     digits = rest[: len(rest) - len(rest.lstrip("0123456789"))] if dot else ""
     zone = rest[len(digits) :] if dot else ""

@@ -78,9 +78,9 @@ class Credentials:
 
     @classmethod
     def parse(cls, header: str) -> Credentials:
-        """Parse the text of Docker's ``X-Registry-Auth`` (base64 of JSON; empty: anonymous).
+        """Parse the value of Docker's ``X-Registry-Auth`` (base64 of JSON; empty: anonymous).
 
-        Raises ``InvalidArgument``, which does not show the text.
+        Raises ``InvalidArgument``, which does not show the value.
         """
         if not header:
             return cls()
@@ -234,7 +234,7 @@ async def _over_tls_first(ask: Callable[[str], Awaitable[T]], place: str, plain:
 
 @contextmanager
 def _about(method: str, url: str) -> Iterator[None]:
-    """Add the address to errors that lack it, in the words that clients of dockerd know."""
+    """Add the address to errors that lack it, in dockerd's wording."""
     try:
         yield
     except SwarmError as error:
@@ -330,7 +330,7 @@ def _reason(status: int) -> str:
 
 
 def _refusal(answer: Answer) -> SwarmError:
-    """Return the error for a registry's refusal, with the registry's text if there is one."""
+    """Return the error for a registry's refusal, with the registry's message if there is one."""
     text = _said(answer) or f"status {answer.status} from the registry"
     match answer.status:
         case 401:
@@ -343,7 +343,7 @@ def _refusal(answer: Answer) -> SwarmError:
 
 
 def _said(answer: Answer) -> str:
-    """Return the text of a refusal; some token servers use another form."""
+    """Return the message of a refusal; some token servers use another form."""
     try:
         body = json.loads(answer.body)
         if isinstance(body.get("details"), str):

@@ -29,10 +29,10 @@ TOKEN_USER = "<token>"  # the name that helpers return with an identity token
 async def docker_credentials(
     images: Iterable[str], env: Mapping[str, str]
 ) -> tuple[dict[str, str], tuple[str, ...]]:
-    """Return the ``X-Registry-Auth`` texts by the registry's domain, and warnings.
+    """Return the ``X-Registry-Auth`` values by the registry's domain, and warnings.
 
     Registries without credentials are left out. ``env`` has the process's variables. Raises
-    ``InvalidArgument`` for a malformed configuration, without its text.
+    ``InvalidArgument`` for a malformed configuration, without showing its content.
     """
     domains = dict.fromkeys(ImageReference.parse(image).domain for image in images)
     folder = env.get("DOCKER_CONFIG") or Path(env.get("HOME", "/"), ".docker")

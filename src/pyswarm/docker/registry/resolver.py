@@ -24,7 +24,7 @@ from pyswarm.model.resources import Platform
 logger: logging.Logger = logging.getLogger("pyswarm.images")
 
 WARNING = "warning"
-"""The key, in the details of a resolver's error, of a text for the user that replaces the usual
+"""The key, in the details of a resolver's error, of a message for the user that replaces the usual
 warning and its line in the log. It is for resolvers in the user's own process."""
 
 
@@ -52,7 +52,7 @@ class ImageResolver(Protocol):
 
 @runtime_checkable
 class Registries(Protocol):
-    """A resolver that can also try credentials. ``auth`` is the text of ``X-Registry-Auth``."""
+    """A resolver that can also try credentials. ``auth`` is the value of ``X-Registry-Auth``."""
 
     async def login(self, server: str, auth: str, /) -> str:
         """Return the identity token to use instead of the credentials, or "". Raises a

@@ -1,5 +1,4 @@
-"""Internal: serves the Engine API on this node (extra ``daemon``). Read ``http`` first, then
-``server``.
+"""Internal: serves the Engine API on this node (extra ``daemon``). Start with ``server``.
 
 ``local`` answers for the node alone, with ``hostinfo`` and ``execs``; ``feed`` follows commits for
 a client that waits for events; ``relay`` adds a container engine to the same socket.

@@ -23,7 +23,9 @@ from pyswarm.executors.process.execution import CANNOT_RUN
 from pyswarm.model.engine import Command
 
 ID_BYTES = 32
-EXECS_MAX = 256  # known at a time; a command that runs is never forgotten, so as many can run
+# the most commands that are remembered; a running one is never forgotten, so this also limits how
+# many can run
+EXECS_MAX = 256
 FORGET_S = 600.0  # clients ask for the exit code at once; Docker forgets within some minutes, too
 
 
@@ -35,7 +37,7 @@ class _Known:
     command: Command
     idle_since: float  # when it was created, or was seen to be over
     has_begun: bool = False
-    failed: int | None = None  # the exit code of what could not begin
+    failed: int | None = None  # the exit code of a command that could not start
     execution: Execution | None = None
 
     @property

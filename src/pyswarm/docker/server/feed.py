@@ -86,7 +86,9 @@ class CommitFeed:
             after = store.version if self._since is None else store.compacted
             self._store, self._watch = store, store.watch(after, self._ask.kinds)
         elif store is not self._store:
-            raise Compacted("a snapshot replaced the store", hint="list the objects and watch anew")
+            raise Compacted(
+                "a snapshot replaced the store", hint="list the objects and start a new watch"
+            )
         begin = self._since or 0.0
         self._ready.extend(one for one in self._watch.take() if one.stamp >= begin)
 

@@ -36,7 +36,7 @@ from pyswarm.templating import expand_task
 NAME_BYTES = 32  # of the random name of an unnamed volume, as in Docker
 SAMPLE_S = 1.0  # between two samples of a task's usage, as in Docker
 HIDDEN = (TaskState.REJECTED, TaskState.ORPHANED)
-"""States of tasks that never became anything on their node."""
+"""States of tasks that never started on their node."""
 
 
 class LocalNode:

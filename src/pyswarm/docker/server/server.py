@@ -1,9 +1,9 @@
 """Serves the Engine API: runs the handlers, and performs the operations that they ask for.
 
-A handler of :mod:`pyswarm.api` is a generator. :class:`Engine` drives it: each ask becomes an
-operation of the host or of its node, whose result is sent into the generator, or whose error is
-raised there; the handler's return value is the answer. This module decides nothing about the API.
-The host's node runs in the same loop.
+A handler of :mod:`pyswarm.docker.api` is a generator. :class:`Engine` drives it: each value that it
+yields becomes an operation of the host or of its node, whose result is sent into the generator, or
+whose error is raised there; the handler's return value is the answer. This module decides nothing
+about the API. The host's node runs in the same loop.
 """
 
 from __future__ import annotations
@@ -347,8 +347,8 @@ def may_be_a_page(headers: Mapping[str, str]) -> bool:
 def without_browsers(respond: Respond) -> Respond:
     """Refuse requests of web pages.
 
-    A page in a browser on this host can reach a loopback address, under a name of its own
-    (``NodeHost`` shows it) or across origins (``Origin`` shows it).
+    A page in a browser on this host can reach a loopback address, under a name of its own (the
+    ``Host`` header shows it) or across origins (the ``Origin`` header shows it).
     """
 
     async def guarded(

@@ -1,5 +1,5 @@
-"""Replaces a node's own parts for a swarm that Docker runs: a manager's engine has the logs of all
-tasks and queries registries, and its plugins are the drivers of secrets."""
+"""Adapters that stand in for a node's own parts on a Docker swarm: a manager's engine has the logs
+of all tasks and queries registries, and its plugins are the secret drivers."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ from pyswarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
 from pyswarm.ioutil.collector import not_collecting
 from pyswarm.model.strings import trimmed
 
-OLDEST = (1, 24)  # the first version of the API whose services are those of today (Docker 1.12)
+OLDEST = (1, 24)  # the first API version with swarm services (Docker 1.12)
 API_VERSION = "DOCKER_API_VERSION"
 
 ANSWER_BYTES_MAX = 1024 * 1024 * 1024  # a list of a few hundred thousand tasks
@@ -34,7 +34,8 @@ waits for a leader that has died gets no answer; a new request does."""
 WRITE_S = 10.0  # … and to make a change, which cannot simply be sent again
 BODY_S = 60.0  # how long an answer may take that has begun
 SLOW_MAX = 3
-"""How many slow connections (by ssh) may be open at once: an OpenSSH server refuses some of ten."""
+"""How many slow connections (by ssh) may be open at once: an OpenSSH server starts refusing them at
+ten."""
 
 PING_S = 3.0  # how long an engine may take to answer a ping
 LEADERLESS = "the engine at {} answers, but its swarm does not: it may have no leader"

@@ -88,10 +88,10 @@ class DockerMember(Member):
         self, engine: SwarmEngine, info: Mapping[str, Any], nursery: trio.Nursery, *, write: bool
     ) -> None:
         self.engine = engine
-        self.info = info  # what the engine said of its node when the connection was made
+        self.info = info  # the engine's description of its node at the time of connecting
         self.loop: TrioLoop = trio_loop()
         self.nursery = nursery
-        # The first answer told the engine's version.
+        # The first answer reported the engine's version.
         self.images: ImageResolver | None = (
             EngineImages(engine.client) if engine.client.api >= SINCE else None
         )
@@ -106,7 +106,7 @@ class DockerMember(Member):
             raise AttributeError(name)
         raise Unimplemented(
             f"a Docker swarm has no {name} that could be used from here",
-            hint="this takes a node of pyswarm's: Cluster.init, Cluster.join",
+            hint="this needs a pyswarm node: use Cluster.init or Cluster.join",
         )
 
     # -- who
@@ -175,7 +175,7 @@ class DockerMember(Member):
         await self.news.wait_changed()
 
     async def fetch(self, looks: Iterable[Look]) -> None:
-        """Read parts of the swarm anew. Raises ``Unavailable`` if no answer comes in time."""
+        """Fetch parts of the swarm again. Raises ``Unavailable`` if no answer comes in time."""
         asked = self.mirror.ask()
         try:
             answers = await self.engine.look(tuple(looks))
@@ -269,9 +269,9 @@ class DockerMember(Member):
             raise PermissionDenied(READ_ONLY, hint=MAY_WRITE)
 
     async def _together(self, body: Together) -> list[Any]:
-        """Make several steps one by one, since Docker has no request for them. A trial first finds
-        what its managers would refuse, so that no stack is half made. The record for a rollback is
-        kept in the mirror."""
+        """Apply several steps one by one, since Docker has no batch request. A dry run first finds
+        what its managers would refuse, so that no stack is half deployed. The record for a rollback
+        is kept in the mirror."""
         for step in body.steps:
             self._call(self._alone(step))
         await plan(self, body)

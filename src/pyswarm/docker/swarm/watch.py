@@ -2,8 +2,8 @@
 
 Engines send events of services, nodes, networks, secrets and configs, not of tasks. So after an
 event its object and the object's tasks are read again. While a caller watches everything,
-everything is read repeatedly, as often as the swarm's size allows. A stream that breaks is opened
-anew.
+everything is read repeatedly, as often as the swarm's size allows. A stream that breaks is
+reopened.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from pyswarm.ioutil.observe import log_event
 LOOK_S = 30.0  # between full reads while nobody watches: an event may be lost
 WATCH_S = 0.5  # between full reads while somebody watches
 WATCH_SHARE = 5  # … or this many times as long as a read takes
-LOST_S = 30.0  # how long a caller that watches is not told that the engine is silent
+LOST_S = 30.0  # how long the engine may be unreachable before a watching caller gets an error
 AGAIN_S = 1.0  # until the next try after a failure
 TOGETHER_S = 0.05  # events within this time cause one read
 KINDS = ("service", "node", "network", "secret", "config")

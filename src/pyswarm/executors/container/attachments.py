@@ -23,7 +23,7 @@ from pyswarm.model.engine import Command
 
 SETTLE_S = 2.0
 """How long a container may take to end after its streams have. Only then does the node attach
-again, since Podman creates an ended container anew for a client that attaches."""
+again, since Podman recreates an exited container for a client that attaches."""
 
 
 async def attach(

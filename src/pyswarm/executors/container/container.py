@@ -1,4 +1,4 @@
-"""The life of one task's container: its start, its health and its end."""
+"""The life cycle of one task's container: start, health and exit."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from pyswarm.executors.container.states import (
 from pyswarm.executors.container.watch import EngineWatch
 from pyswarm.ioutil.errorgroups import beside
 
-LOOK_S = 1.0  # before an engine that did not answer is asked again
+LOOK_S = 1.0  # the delay before retrying an engine that did not answer
 
 
 @attrs.define(eq=False)
@@ -50,7 +50,8 @@ class Container:
     grace_s: float = 10.0
     is_terminal: bool = False
     volumes: tuple[str, ...] = ()
-    address: str = ""  # where this host reaches it, if it has the networks of its task
+    # the address at which this host reaches it, if it is attached to its task's networks
+    address: str = ""
     started: Started | None = None
     is_over: bool = False
     began: trio.Event = attrs.field(factory=trio.Event)
@@ -161,9 +162,8 @@ class Container:
     async def until(
         self, is_decided: Callable[[Mapping[str, Any]], bool] = lambda found: False
     ) -> Mapping[str, Any]:
-        """Return the engine's description of a container once the container has ended, or
-        ``is_decided`` is true of it. An engine that does not answer may come back: its containers
-        may still run."""
+        """Return the engine's description once the container has exited or ``is_decided`` returns
+        True for it. An unreachable engine is retried, because its containers may still run."""
         with self.watch.of(self.container_id) as bell:
             while True:
                 pause = math.inf

@@ -54,7 +54,7 @@ def creation(
 ) -> dict[str, Any]:
     """Return the body that creates the task's container from ``image``; ``files`` maps the paths of
     its secrets and configs to those on the engine's host. ``seccomp`` is the service's own profile:
-    its text for Docker, a file's path for Podman. ``network`` is the network mode of a container
+    its content for Docker, a file's path for Podman. ``network`` is the network mode of a container
     outside the engine's own network: ``host``, or a namespace with its task's networks, to which
     the engine adds nothing.
 
@@ -156,7 +156,7 @@ def _mount(mount: Mount) -> dict[str, Any]:
     """Return a mount for the engine. Raises :class:`TaskRejected` for a type that engines do not
     have."""
     if mount.type in UNKNOWN_MOUNTS:
-        raise TaskRejected(f"mounts.type {mount.type} is asked for, and engines here have none")
+        raise TaskRejected(f"mounts.type {mount.type} is not supported by this engine")
     volume = mount.volume
     if volume is not None and volume.driver_options and not volume.driver:
         mount = attrs.evolve(mount, volume=attrs.evolve(volume, driver="local"))

@@ -15,8 +15,8 @@ from pyswarm.model.objects import NodeDescription, Plugin
 from pyswarm.model.resources import NANO, GenericResource, Platform, Resources
 
 PATIENCE_S = 60.0
-"""How long a busy engine may take: Podman looks at all images and containers. An engine that hangs
-is noticed sooner."""
+"""The timeout for a busy engine: Podman scans all images and containers. An engine that hangs is
+noticed sooner."""
 
 
 SWARMS_OWN = ("bridge", "host", "null", "overlay")

@@ -1,9 +1,9 @@
 """Runs tasks as containers of Docker, Podman or any other engine with the Docker Engine API.
 
-A label names the task of each container, so that this executor, its node after a restart and a
-person with ``docker ps`` can find it. The engine has the true state; the executor keeps only what
-it was given. The node or the engine may end between any two requests: a repeated operation
-continues from what the first one left.
+A label names the task of each container, so that this executor, its node after a restart and
+``docker ps`` can find it. The engine is the source of truth; the executor keeps only what it was
+given. The node or the engine may end between any two requests: a repeated operation continues from
+what the first one left.
 
 Once a request that changes something is sent, cancellation waits for its answer for a while
 (:func:`.mutations.insisting`).
@@ -155,7 +155,8 @@ class ContainerExecutor:
                     task = in_container(task)
                     network, address = await self._namespaces.join(task, own)
                 with insisting():
-                    if found is not None:  # its files were lost with the node that made it
+                    # its files were lost with the node process that created it
+                    if found is not None:
                         await delete(self.client, found["Id"])
                     made = await self._create(task, name, image, own, network)
             except BaseException:
@@ -239,7 +240,7 @@ class ContainerExecutor:
         return ended
 
     async def rejoin(self, task: TaskContext, /) -> None:
-        """Give a container that has outlived its node the networks of its task again."""
+        """Reattach a container that survived a restart of its node to its task's networks."""
         own = await self._get(task.id)
         found = await own.inspect()
         if is_live(fields(found, "State")) and self._namespaces.adopt(task.id, found):

@@ -1,7 +1,7 @@
 """Reads containers' health from the engine, and requests health checks that it does not run.
 
-Docker runs them all. Podman leaves the timing to systemd, and without systemd (in a container, say)
-no check runs: then the node requests each one, and Podman counts the results as usual.
+Docker runs them all. Podman leaves the timing to systemd, and without systemd (for example in a
+container) no check runs: then the node requests each one, and Podman counts the results as usual.
 """
 
 from __future__ import annotations
@@ -102,5 +102,5 @@ async def keep_checked(
         except Unavailable:
             continue  # it may come back
         except SwarmError as error:
-            logger.info("no more health checks of a container: %s", error)
+            logger.info("stopped running the health checks of a container: %s", error)
             return

@@ -57,7 +57,7 @@ class EngineImages:
         if found is None:
             raise TaskRejected(f"No such image: {name}" + (f" ({problem})" if problem else ""))
         if problem and name not in self.known:
-            logger.warning("%s was not pulled, so what is here is used: %s", name, problem)
+            logger.warning("%s could not be pulled, so the local image is used: %s", name, problem)
         self.known[name] = found
         return called(reference), found
 

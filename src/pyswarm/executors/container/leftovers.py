@@ -47,7 +47,9 @@ class Leftovers:
             for container_id in abandoned(items(said), self._node_id, self.tasks):
                 await delete(self._client, container_id)
         except SwarmError as error:
-            logger.warning("what earlier lives of this node left cannot be looked at: %s", error)
+            logger.warning(
+                "cannot list the containers left by earlier runs of this node: %s", error
+            )
 
     def look_at(self, container_id: str, labels: Mapping[str, str]) -> None:
         """Remove a new container if it is abandoned."""
@@ -58,4 +60,6 @@ class Leftovers:
         try:
             await delete(self._client, container_id)
         except SwarmError as error:
-            logger.warning("what an earlier life of this node left stays: %s", error)
+            logger.warning(
+                "cannot remove a container left by an earlier run of this node: %s", error
+            )

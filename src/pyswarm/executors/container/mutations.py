@@ -15,7 +15,8 @@ import trio
 from pyswarm.agent import TemporaryFailure
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, items
 
-REFUSED_S = 10.0  # how long an engine may refuse to remove a container before the agent hears of it
+# how long an engine may refuse to remove a container before the agent gets the error
+REFUSED_S = 10.0
 RETRY_S = 0.1
 
 INSIST_S = 60.0  # how long the answer to a change is awaited, even after cancellation

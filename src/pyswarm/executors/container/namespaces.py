@@ -6,7 +6,7 @@ task's own, ends with it, and sleeps. Its image is one program of a few instruct
 uploads to an engine that lacks it.
 
 A namespace outlives a node that is killed, as the container does. Its interfaces do not: the
-restarted node makes them anew (:meth:`TaskNamespaces.complete`).
+restarted node recreates them (:meth:`TaskNamespaces.complete`).
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ BEGIN_S, LOOK_S = 2.0, 0.02
 """How long, and at what interval, to check that a container runs its program: an engine reports it
 as started just before that."""
 
-NAME_LENGTH = 12  # of the host name of a task whose service gives it none, as with Docker
+NAME_LENGTH = 12  # the length of a task's default host name, as in Docker
 
 SLEEPERS: Mapping[str, tuple[int, str]] = {
     # pause: mov eax, 34; syscall; jmp pause
@@ -47,7 +47,7 @@ SLEEPERS: Mapping[str, tuple[int, str]] = {
     # ppoll(0, 0, 0, 0): mov x0..x3, 0; mov x8, 73; svc 0; b ppoll
     "aarch64": (183, "000080d2 010080d2 020080d2 030080d2 280980d2 010000d4 faffff17"),
 }
-"""Machine → its number in programs' headers, and instructions that sleep for ever."""
+"""For each architecture: its ELF machine number, and instructions that sleep forever."""
 
 
 class TaskNamespaces:
@@ -134,7 +134,8 @@ class TaskNamespaces:
             "Image": REPOSITORY,
             "Entrypoint": [f"/{PROGRAM}"],
             "Hostname": task.container.hostname,  # Docker gives it to the task's container
-            "StopSignal": "SIGKILL",  # it ignores others, and a restarting engine would wait
+            # it ignores other signals, and a restarting engine would wait for it
+            "StopSignal": "SIGKILL",
             "Labels": {HOLDER_LABEL: task.id, NODE_LABEL: task.node_id, **labels},
             "HostConfig": {
                 "NetworkMode": "none",
@@ -187,7 +188,7 @@ def program(name: str) -> bytes:
 
 
 def image(name: str) -> bytes:
-    """Return the tree of the holders' image."""
+    """Return the file tree of the holder image."""
     data, out = program(name), io.BytesIO()
     with tarfile.open(fileobj=out, mode="w") as tar:
         file = tarfile.TarInfo(PROGRAM)

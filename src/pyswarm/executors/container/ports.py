@@ -1,4 +1,4 @@
-"""Finds where a container's ports are on its host.
+"""Finds the host addresses of a container's ports.
 
 The engine publishes a port of mode ``host``. The routing mesh opens one of mode ``ingress`` on
 every node, and asks for the task's own address: the container's if this host is its gateway, else a

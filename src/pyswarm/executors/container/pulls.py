@@ -1,7 +1,7 @@
 """Pulls images, one at a time for each image, and reports progress.
 
 Tasks that need an image that is being pulled wait for it and receive its progress. If the task that
-pulls is cancelled, a waiting one continues. A task with other credentials asks the registry anew,
+pulls is cancelled, a waiting one continues. A task with other credentials asks the registry again,
 which is quick, since the layers exist.
 """
 
@@ -39,7 +39,7 @@ class Progress:
         self._here: set[str] = set()
 
     def note(self, news: Mapping[str, Any]) -> None:
-        """Take in one line of an engine's answer. Docker and Podman use the same words."""
+        """Process one line of the engine's response. Docker and Podman use the same messages."""
         status, layer = str(news.get("status")), str(news.get("id"))
         if status not in LAYER:
             return
@@ -119,7 +119,7 @@ class Pulls:
             except EngineRefusal as refusal:
                 return refusal.message
             return ""
-        return f"the registry said nothing for {patience_s:g} s"
+        return f"the registry did not respond for {patience_s:g} s"
 
 
 def _telling(tell: Callable[[str], None], progress: Progress) -> AbstractAsyncContextManager[None]:

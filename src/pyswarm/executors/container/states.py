@@ -22,8 +22,8 @@ def is_live(state: Mapping[str, Any]) -> bool:
 
 
 def has_ended(state: Mapping[str, Any]) -> bool:
-    """Return whether a container that was started has no processes any more. Podman creates an
-    ended container anew for a client that attaches to it: then the state is ``created``."""
+    """Return whether a container that was started has no processes any more. Podman recreates an
+    exited container for a client that attaches to it: then the state is ``created``."""
     return state.get("Status") in ("exited", "dead", "stopped", "removing", "created")
 
 
@@ -31,7 +31,7 @@ def exited(found: Mapping[str, Any], *, is_podman: bool = False) -> Exited:
     """Return how a container has ended."""
     state = fields(found, "State")
     if state.get("Status") == "created":
-        return Exited(KILLED, "the engine has forgotten how it ended")
+        return Exited(KILLED, "the engine no longer knows its exit status")
     code, reason = int(state.get("ExitCode") or 0), str(state.get("Error") or "")
     may_be_untold = is_podman and code == KILLED and fields(found, "HostConfig").get("Memory")
     if state.get("OOMKilled") or (may_be_untold and had_no_memory(str(found["Id"]))):
@@ -69,8 +69,7 @@ libc: ctypes.CDLL = ctypes.CDLL(None)
 
 
 def had_no_memory(container_id: str) -> bool:
-    """Return whether the kernel says that it killed a process of this container for want of
-    memory.
+    """Return whether the kernel log shows an out-of-memory kill in this container.
 
     On cgroups v1, Podman does not notice an out-of-memory kill. The kernel log names the control
     group, which contains the container's id. The log is short, so a late query finds nothing, and

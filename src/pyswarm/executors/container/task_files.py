@@ -88,7 +88,7 @@ class TaskFiles:
                         os.mknod(source, stat.S_IFSOCK)
 
     def _take_over(self, root: Path) -> None:
-        """Make the directory of an earlier run again. Raises ``OSError`` if somebody has it."""
+        """Recreate the directory of an earlier run. Raises ``OSError`` if the name is taken."""
         if root == self._root.path:
             directory = self._root
         elif root in self._earlier or not os.path.lexists(root):
@@ -111,9 +111,7 @@ class TaskFiles:
     def _give(self, fd: int, file: TaskFile, path: Path) -> None:
         """Set owner and mode. Root in a rootless engine's containers is the engine's user."""
         if not (file.uid.isdecimal() and file.gid.isdecimal()):
-            raise TaskRejected(
-                f"{file.kind} {file.name}: its owner must be numbers of the container's"
-            )
+            raise TaskRejected(f"{file.kind} {file.name}: its owner must be a numeric uid and gid")
         is_root, user = os.geteuid() == 0, self._engine.owner or (0, 0)
         if is_root:
             os.fchown(fd, *(user if user[0] else (int(file.uid), int(file.gid))))

@@ -79,7 +79,9 @@ async def make_ready(client: EngineClient, mounts: Iterable[Mount]) -> None:
             }
             made = await client.ask("POST", "/volumes/create", None, body)
             if made.get("Driver") != body["Driver"]:  # Podman ignores another driver
-                raise TaskRejected(f"volume {mount.source} is there, of driver {made['Driver']}")
+                raise TaskRejected(
+                    f"volume {mount.source} already exists with driver {made['Driver']}"
+                )
 
 
 def _check_source(client: EngineClient, mount: Mount) -> None:

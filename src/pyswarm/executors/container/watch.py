@@ -34,11 +34,13 @@ TELLING = ("start", "die", "died", "oom", "destroy", "remove", "cleanup", "healt
 """Events that may change a container's state. Engines send many others, such as each health
 check."""
 
-MORTAL = 'Docker ends containers with itself, unless its daemon.json has {"live-restore": true}'
+MORTAL = (
+    'Docker stops its containers when it exits, unless its daemon.json has {"live-restore": true}'
+)
 
 
 class Notifier:
-    """Wakes one waiting task when its container, or the engine, has news."""
+    """Wakes one waiting task when there is an event for its container or the engine."""
 
     def __init__(self) -> None:
         self._event = trio.Event()
@@ -47,7 +49,7 @@ class Notifier:
         self._event.set()
 
     async def rung(self) -> None:
-        """Wait until the bell was rung since the last wait."""
+        """Wait for a notification, unless there has been one since the last wait."""
         await self._event.wait()
         self._event = trio.Event()
 
@@ -66,7 +68,7 @@ class EngineWatch:
 
     @contextmanager
     def of(self, container_id: str) -> Iterator[Notifier]:
-        """Return a bell for the duration of the block."""
+        """Return a notifier for the duration of the block."""
         bell = Notifier()
         bells = self._bells.setdefault(container_id, [])
         bells.append(bell)
@@ -93,7 +95,7 @@ class EngineWatch:
             self._scope.cancel()
 
     def ring(self, container_id: str) -> None:
-        """Wake tasks for news that no event reports."""
+        """Wake tasks for a change that no event reports."""
         for bell in self._bells.get(container_id, ()):
             bell.ring()
 
@@ -114,7 +116,7 @@ class EngineWatch:
                     self._lost(error)
                 except Exception:
                     logger.exception("the engine's events cannot be read")
-                if self._is_open.is_set():  # else tasks wait for this very event
+                if self._is_open.is_set():  # otherwise tasks wait for this event
                     self._is_open = trio.Event()
                 self._ring_all()
                 self._client.forget_version()  # another engine may replace it
@@ -134,7 +136,7 @@ class EngineWatch:
     def _lost(self, error: SwarmError) -> None:
         """Log the loss once, until the engine is back."""
         if not self._is_lost:
-            logger.warning("its tasks are taken to run until it is back: %s", error)
+            logger.warning("its tasks are assumed to be running until it is back: %s", error)
             if not self._client.is_podman and "LiveRestoreEnabled" in self._client.lacks:
                 logger.warning(MORTAL)
         self._is_lost = True

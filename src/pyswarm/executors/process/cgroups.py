@@ -32,7 +32,7 @@ PREFIX = "pyswarm-"
 LEAF = "pyswarm.host"
 PERIOD_US = 100_000  # the kernel's default period of CPU time
 QUOTA_MIN_US = 1_000  # the least that the kernel accepts
-ATTEMPTS = 100  # of a step that fails only if another process interferes at that moment
+ATTEMPTS = 100  # the attempts at a step that fails only if another process interferes
 CONTROLLERS = ("cpu", "memory", "pids")
 
 
@@ -45,7 +45,8 @@ class Cgroups:
     def __init__(self, version: int, own: dict[str, Path] | None = None) -> None:
         self.version = version
         self._own = own or {}
-        self._parents: dict[Path, tuple[Path, Lock]] = {}  # of the tasks' groups, by own group
+        # the parent directories of the tasks' groups, by the node's own group
+        self._parents: dict[Path, tuple[Path, Lock]] = {}
 
     @classmethod
     def find(cls, root: Path = ROOT, membership: Path = MEMBERSHIP) -> Cgroups:

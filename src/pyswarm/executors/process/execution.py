@@ -1,4 +1,4 @@
-"""Runs a command beside a task (``exec``), and handles the node's end of its three streams.
+"""Runs a command in a task (``exec``), and handles the node's end of its three streams.
 
 The task's supervisor forks it (:mod:`pyswarm.executors.process.supervisor`), so it ends with the
 task at the latest. Its streams are pipes, or one terminal. The node reads them when a client asks
@@ -26,7 +26,8 @@ from pyswarm.ioutil import fork
 from pyswarm.model.engine import Command
 
 CHUNK_BYTES = 65536  # a pipe holds as much
-LAST_BYTES_MAX = 1 << 20  # read after its end: processes that it left may write for ever
+# the most to read after its exit, since processes that it left behind may write forever
+LAST_BYTES_MAX = 1 << 20
 SAID_BYTES_MAX = 4096
 KILLED = 128 + signal.SIGKILL
 CANNOT_RUN, NOT_FOUND = 126, 127

@@ -73,7 +73,7 @@ CLOSE_SECONDS = 5.0
 """How long a supervisor may take to kill everything below it, before it is killed itself."""
 
 INHERITED = ("PATH", "LANG", "LC_ALL", "LC_CTYPE", "TZ")
-"""What a task sees of the host's environment; all else may hold secrets of the host."""
+"""The variables that a task inherits from the host's environment. Others may hold secrets."""
 
 HONOURS = PROCESSES if sys.platform == "linux" else {**PROCESSES, **WITHOUT_LINUX}
 
@@ -96,7 +96,7 @@ class _Task:
     stop_signal: int
     volumes: tuple[str, ...] = ()
     uses: tuple[VolumeUse, ...] = ()
-    paths: tuple[str, ...] = ()  # of the host, which the task must see
+    paths: tuple[str, ...] = ()  # host paths that the task must see
     process: Supervised | None = None
     address: str = ""  # where the host reaches a task with a network namespace of its own
     begun: trio.Event = attrs.field(factory=trio.Event)
@@ -184,7 +184,7 @@ class ProcessExecutor:
             check_directory(task.container.dir)
             try:
                 self._tasks[task.id] = await self._files.run(self._make, task, image, argv)
-            except OSError as error:  # a full disk, say: another node may have room
+            except OSError as error:  # for example a full disk; another node may have space
                 reason = error.strerror or str(error)
                 raise TaskRejected(f"cannot make the task's files: {reason}") from error
         else:
@@ -524,7 +524,7 @@ class ProcessExecutor:
             except TaskRejected as problem:
                 raise CommandFailed(problem.message) from None
             if user.uid not in (0, uid) and self._is_own(task, directory):
-                directory = "/"  # the task's own is for the task's user
+                directory = "/"  # the task's own directory belongs to the task's user
             uid, gid, groups = user.uid, user.gid, user.groups
             if "HOME" not in task.context.env:
                 env["HOME"] = user.home

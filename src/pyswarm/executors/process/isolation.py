@@ -1,4 +1,4 @@
-"""Decides how a task is kept from its node's keys and sockets and from other tasks' secrets.
+"""Decides how a task is isolated from its node's keys and sockets and from other tasks' secrets.
 
 A node that runs as root covers these paths in the task's mount namespace. Any other node does the
 same inside a user namespace, or else denies access with Landlock. This module chooses the method
@@ -32,7 +32,8 @@ NODE_FILES = frozenset(
 """The names, up to the first dot, of what a node keeps in its state directory. Anything else there
 belongs to the user, and tasks still see it."""
 
-USER_FILES_MAX = 256  # that stay visible in one state directory; each takes a mount
+# the most entries that stay visible in one state directory; each needs a mount
+USER_FILES_MAX = 256
 
 NO_MOUNTS: dict[str, object] = {
     "hostname": "",

@@ -1,6 +1,6 @@
 """Restricts a task's process with Landlock, which needs no privileges. See landlock(7).
 
-The zygote receives this file as text, so it uses only the standard library.
+The zygote receives this file as source code, so it uses only the standard library.
 
 Landlock can only allow a directory with everything below it. To deny one path, :func:`deny` allows
 all other entries of each directory above that path. A file that is created directly in one of those

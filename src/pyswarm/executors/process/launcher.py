@@ -37,7 +37,8 @@ ATTEMPTS = 2
 
 @cache
 def source(module: str) -> str:
-    """Return a program as text for Python's ``-c``: the package may be inside an archive."""
+    """Return a program's source code for Python's ``-c``, because the package may be inside an
+    archive."""
     package, _, name = module.rpartition(".")
     return (files(package) / f"{name}.py").read_text(encoding="utf-8")
 

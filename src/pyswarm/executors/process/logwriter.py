@@ -1,6 +1,6 @@
 """Writes a task's output to log files. It runs in the task's supervisor.
 
-The zygote receives this file as text, so it uses only the standard library.
+The zygote receives this file as source code, so it uses only the standard library.
 
 A log file is named by its generation (``log.000001``). It begins with a magic string and holds
 records: the time (seconds, double), the stream (1 stdout, 2 stderr), the length, and the bytes of

@@ -1,9 +1,9 @@
-"""Builds a task's surroundings in namespaces of its own: mounts, files, names, sysctls.
+"""Builds a task's sandbox in its own namespaces: mounts, files, host name and sysctls.
 
-The process that forks supervisors receives this file as text, and its functions are called in the
-task's own process, before its program: so it uses the standard library alone. Everything it makes
-belongs to namespaces that end with the last process in them, so nothing of it can be left on the
-host, however the task or its node ends.
+The process that forks supervisors receives this file as source code, and its functions are called
+in the task's own process, before its program: so it uses only the standard library. Everything it
+makes belongs to namespaces that end with the last process in them, so nothing of it can be left on
+the host, however the task or its node ends.
 
 A mount's target that does not exist on the host is not created there. Instead, a small directory in
 memory covers the target's parent, with every entry of the parent bound to its place
@@ -48,7 +48,7 @@ OPEN_TREE_CLONE, MOVE_FROM_DESCRIPTOR = 1, 4
 AT_FDCWD, AT_EMPTY_PATH, AT_RECURSIVE, ATTR_RDONLY = -100, 0x1000, 0x8000, 1
 RESOLVE_NO_MAGICLINKS, RESOLVE_BENEATH = 2, 8
 PR_CAPBSET_DROP = 24
-ENTRIES_MAX = 4096  # of a directory that is covered: a mount each
+ENTRIES_MAX = 4096  # the most entries of a covered directory; each needs a mount
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -61,7 +61,7 @@ libc: ctypes.CDLL = ctypes.CDLL(None, use_errno=True)
 
 
 class Problem(Exception):
-    """The task cannot be given what its spec promises."""
+    """The sandbox cannot provide what the task's spec requires."""
 
 
 def call(what: str, result: int) -> None:

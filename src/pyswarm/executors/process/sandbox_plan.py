@@ -1,4 +1,4 @@
-"""Plans a task's surroundings: mounts, files and names, with or without a sandbox.
+"""Plans a task's mounts, files and host name, with or without a sandbox.
 
 A node that may create namespaces (root) gives a task that needs any of this a mount namespace, in
 which volumes, binds, tmpfs, secrets, configs, ``/etc/hosts`` and ``/etc/resolv.conf`` are at their
@@ -36,7 +36,7 @@ host."""
 
 IPC_SYSCTLS = ("kernel.msg", "kernel.sem", "kernel.shm", "fs.mqueue.")
 NET_SYSCTLS = ("net.",)
-"""Sysctls that a namespace has for itself; any other would change the host."""
+"""Sysctls that are namespaced. Any other would change the host."""
 
 PRIVATE = ("", "rprivate", "private")
 FOLLOWING = ("slave", "rslave", "shared", "rshared")
@@ -198,12 +198,12 @@ def _mount(task: TaskContext, place: TaskDirectories, number: int, mount: Mount)
         case MountType.TMPFS:
             made |= {"kind": "tmpfs", "options": _tmpfs(mount)}
         case _:
-            raise AssertionError(f"a mount of type {mount.type} is unfit")
+            raise AssertionError(f"mounts of type {mount.type} are not supported")
     return made
 
 
 def _misplaced(mount: Mount) -> str:
-    """Return swarm mode's objection to a mount's source and target, in its words."""
+    """Return swarm mode's error message for an invalid mount source or target."""
     source = mount.source
     match mount.type:
         case MountType.NPIPE if not source:
@@ -222,7 +222,7 @@ def _misplaced(mount: Mount) -> str:
 
 
 def _unfit(mount: Mount) -> str:
-    """Return an engine's objection to a mount, in Docker's words."""
+    """Return Docker's error message for a mount that an engine would reject."""
     options = (
         (MountType.BIND, "BindOptions", mount.bind),
         (MountType.VOLUME, "VolumeOptions", mount.volume),

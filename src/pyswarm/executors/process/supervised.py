@@ -242,7 +242,7 @@ class Supervised:
         await launcher.thread.run(self._zygote.kill, self.supervisor_pid)
 
     def tell_beyond(self, position: tuple[int, int]) -> trio.Event:
-        """Return an event for the log's growth beyond ``position``, or its end."""
+        """Return an event that is set when the log grows beyond ``position``, or ends."""
         if self._news.is_set():
             self._news = trio.Event()
         if self.is_live:

@@ -1,13 +1,13 @@
 """Supervises one task as its parent process: reaps its processes, writes its log, and ends it.
 
-The process that is forked for each task (:mod:`.zygote`) receives this file as text, so it uses the
-standard library alone, and little of it. The supervisor
+The process that is forked for each task (:mod:`.zygote`) receives this file as source code, so it
+uses only a few standard modules. The supervisor
 
 - leads a session of its own and is *subreaper*: orphaned processes of the task become its children,
   so that all of them can be found and ended with the task;
 - ends with its node: when the node closes the socket, or the thread that started this process ends
   (a parent-death signal), everything below is killed, then its secret files are removed;
-- has its task end with itself: the task's process asks for a parent-death signal too;
+- takes its task down when it dies: the task's process asks for a parent-death signal too;
 - writes what the task prints to log files that are rotated by size (:mod:`.logwriter`).
 
 Only Linux has subreapers and parent-death signals. Elsewhere the supervisor kills the process

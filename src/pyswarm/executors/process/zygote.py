@@ -4,15 +4,15 @@ A separate Python for each supervisor (:mod:`pyswarm.executors.process.superviso
 start time and memory for each task. The zygote has imported all that supervisors and sandboxes need
 and only forks: a start takes a few milliseconds, and supervisors share their common memory.
 
-This file is given to Python as text (``python -I -S -c``), never imported. The zygote ends with its
-node: when the node closes the socket, or on Linux when the thread that started it ends. Its
-supervisors then receive a parent-death signal, and end too.
+This file is given to Python as source code (``python -I -S -c``), never imported. The zygote ends
+with its node: when the node closes the socket, or on Linux when the thread that started it ends.
+Its supervisors then receive a parent-death signal, and end too.
 
 Descriptor 0 is the socket to the node. The node first sends a frame: four bytes of length, and the
-text of the four programs, with a NUL between. Then it sends requests, each after the answer to the
-last: ``start``, with the descriptors of the new supervisor's own socket and of mounts for its task
-(``pid N`` or ``error ERRNO``); ``kill N``; ``bury N``, which waits for its end, so that the number
-stays reserved until then (both: ``done``).
+source code of the four programs, with a NUL between. Then it sends requests, each after the answer
+to the last: ``start``, with the descriptors of the new supervisor's own socket and of mounts for
+its task (``pid N`` or ``error ERRNO``); ``kill N``; ``bury N``, which waits for its end, so that
+the number stays reserved until then (both: ``done``).
 """
 
 import gc
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 PR_SET_PDEATHSIG = 1
-DESCRIPTORS_MAX = 253  # the most that one request brings
+DESCRIPTORS_MAX = 253  # the most descriptors in one request
 
 
 class Zygote:
@@ -40,7 +40,8 @@ class Zygote:
         self.sandbox: dict[str, Any]
         self.supervisor: dict[str, Any]
         log, self.supervisor, self.sandbox, landlock = map(loaded, programs)
-        self.supervisor["Log"] = log["Log"]  # programs that are text cannot import each other
+        # programs that are passed as source code cannot import each other
+        self.supervisor["Log"] = log["Log"]
         self.sandbox.update({name: landlock[name] for name in ("deny", "hide_other_processes")})
 
     def serve(self) -> None:

@@ -2,9 +2,8 @@
 
 Read in this order: ``wire`` (messages as bytes, and their permitted senders), ``frames`` (bytes on
 a connection), ``credentials``, ``exchange`` (messages about certificates), ``connection``,
-``endpoint`` (links to peers), ``addresses``, ``network``; then ``joining`` and ``registrar``
-(requests for certificates, and their answers), and ``external`` (certificates signed outside of the
-swarm).
+``endpoint`` (links to peers), ``network``; then ``joining`` and ``registrar`` (requests for
+certificates, and their answers), and ``external`` (certificates signed outside of the swarm).
 """
 
 from __future__ import annotations

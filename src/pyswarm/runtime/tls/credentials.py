@@ -89,7 +89,7 @@ class Credentials:
         return attrs.evolve(self, root_pem=trust.root, coming_pem=trust.coming, as_of=trust.as_of)
 
     def has_signed(self, leaf_der: bytes) -> bool:
-        """Return whether a trusted root (or its cross-signed twin) issued this certificate."""
+        """Return whether a trusted root (or its cross-signed version) issued this certificate."""
         leaf = x509.load_der_x509_certificate(leaf_der)
         return any(signed_by(leaf, one) for one in load_bundle(self.root_pem + self.coming_pem))
 
@@ -109,7 +109,7 @@ class Credentials:
         return cls(key, chain, root.cert_pem)
 
     def check(self, now: float) -> None:
-        """Raise ``CertificateRejected`` or ``InvalidCertificate`` unless a trusted root vouches for
+        """Raise ``CertificateRejected`` or ``InvalidCertificate`` unless a trusted root validates
         the certificate at ``now``."""
         RootCA.load(self.root_pem + self.coming_pem).verify(self.chain_pem, now)
 

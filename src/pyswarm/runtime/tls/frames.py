@@ -23,7 +23,7 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.runtime.tls.wire import MESSAGE_BYTES_MAX, Lane
 
 FRAME_VERSION = 1
-FRAGMENT_BYTES_MAX = 64 * 1024  # content of one fragment: some 5 ms on a slow line of 100 Mbit/s
+FRAGMENT_BYTES_MAX = 64 * 1024  # content of one fragment: some 5 ms on a slow link of 100 Mbit/s
 
 QUEUE_BYTES_MAX = MESSAGE_BYTES_MAX + 16 * 1024 * 1024
 """The most bytes that wait for one peer; further messages are dropped."""
@@ -87,11 +87,11 @@ class FrameReader:
             raise InvalidArgument("a frame continues a message that never began")
         part += content
         if len(part) > self._totals[lane]:
-            raise InvalidArgument("a message is longer than it said")
+            raise InvalidArgument("a message is longer than its header states")
         if not flags & _LAST:
             return None
         if len(part) != self._totals[lane]:
-            raise InvalidArgument("a message is shorter than it said")
+            raise InvalidArgument("a message is shorter than its header states")
         self._parts[lane] = None
         return bytes(part)
 

@@ -8,11 +8,11 @@
     certificates/swarm-node.crt         the node's certificate, with its chain to the root (0644)
     certificates/swarm-node.key         the node's key, PKCS#8 (0600)
 
-While autolock is on a manager's key is an ``ENCRYPTED PRIVATE KEY`` whose pass phrase is the text
-of the unlock key; a line above it gives that key's version (``kek-version``). The same unlock key
-wraps the directory's data keys, in another file. So that a crash between the two writes leaves both
-readable, a change of the unlock key has three steps: write the node's key under the new unlock key
-to a second file, wrap the data keys anew, then rename the second file over the first.
+While autolock is on a manager's key is an ``ENCRYPTED PRIVATE KEY`` whose pass phrase is the unlock
+key; a line above it gives that key's version (``kek-version``). The same unlock key wraps the
+directory's data keys, in another file. So that a crash between the two writes leaves both readable,
+a change of the unlock key has three steps: write the node's key under the new unlock key to a
+second file, rewrap the data keys, then rename the second file over the first.
 
 Key and certificate must match. A new certificate is written to a second file, then the key is
 replaced, then the second file is renamed over the old certificate. After a crash, the certificate
@@ -183,7 +183,7 @@ class CertificateFiles:
             key = _opened(self._read(name), self._ring.kek)
             if key is not None:
                 return key, name
-        raise damaged(KEY, 0, "what opens the data keys does not open it")
+        raise damaged(KEY, 0, "the unlock key that opens the data keys does not decrypt it")
 
     def _finish(self, key: bytes, name: str) -> None:
         """Complete an update that a crash interrupted. The key is in the file ``name``."""

@@ -139,7 +139,7 @@ class Registrar:
         return self._answering >= ANSWERING_MAX or self._nursery.cancel_scope.cancel_called
 
     def _hear(self, identity: Identity | None, addr: str, wanted: CertificateRequest) -> None:
-        assert identity is not None, "the endpoint lets members ask only"
+        assert identity is not None, "the endpoint accepts this request only from members"
         if self._is_full:
             refusal = CertificateResponse(wanted.number, error=pack_error(Unavailable(TOO_MANY)))
             self._endpoint.send(addr, refusal, identity.node_id)

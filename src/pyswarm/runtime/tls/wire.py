@@ -33,7 +33,7 @@ MESSAGE_BYTES_MAX = 64 * 1024 * 1024
 a hundred secrets and configs of maximum size."""
 assert MESSAGE_BYTES_MAX > raft_wire.MESSAGE_BYTES_MAX
 
-NEWER = "the node that says it may be of a newer version of pyswarm"
+NEWER = "the sender may run a newer version of pyswarm"
 
 STRANGER_BYTES_MAX = 64 * 1024
 """The largest message of a peer without a certificate: it has a token, a request and a description
@@ -94,7 +94,9 @@ def register(
     decode: Decode | None = None,
 ) -> None:
     """Register the message class ``cls``. Its number and class must be new."""
-    assert number not in _by_number and cls not in _by_class, f"{cls.__name__} is there already"
+    assert number not in _by_number and cls not in _by_class, (
+        f"{cls.__name__} is already registered"
+    )
     choose = lane if callable(lane) else _always(lane)
     kind = Kind(number, cls, sender, choose, encode, decode or checked(cls))
     _by_number[number] = kind

@@ -1,4 +1,4 @@
-"""The whole life of services, at random: failing updates, rotations, drains, secrets.
+"""Random service life cycles: failing updates, rotations, drains and secrets.
 
 A workload for :class:`~pyswarm.sim.simulation.Simulation` (``workload="life"``);
 :mod:`pyswarm.invariants.tasks` has the rules that only it tests. Some specs cannot run (their

@@ -56,7 +56,7 @@ FLAPS_S = (0.5, 4.0, 25.0)
 """How long a flapping node is down: unnoticed, for a heartbeat or two, or long enough to lose its
 tasks."""
 
-LOOK_S = 0.25  # the interval at which a leaving host checks whether it has lost its seat
+LOOK_S = 0.25  # the interval at which a leaving host checks whether it has left the Raft group
 ASK_AGAIN_S = 2.0  # between two tries to leave
 FORGED = "forged"  # the config that is requested by nodes without the right to it
 
@@ -181,7 +181,8 @@ class MemberWorkload(Workload):
         return None
 
     def _go(self, host: SimulatedHost) -> None:
-        """Give up the seat first, then leave. A host that is down continues after its return."""
+        """Leave the Raft group first, then leave. A host that is down continues after its
+        return."""
         if host.disk.record is None:
             return
         machine = host.machine

@@ -1,5 +1,4 @@
-"""Updates that pause until a person resumes them, and jobs on a schedule, while clocks are set
-forward and back.
+"""Updates that pause for approval, and jobs on a schedule, while clocks are set forward and back.
 
 A workload for :class:`~pyswarm.sim.simulation.Simulation` (``workload="timers"``), with the rules
 that only it tests. When the faults end, the simulated person resumes paused updates.

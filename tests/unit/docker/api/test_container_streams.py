@@ -98,7 +98,7 @@ def test_what_tasks_do_not_support_is_refused_with_the_reason() -> None:
     assert status == 501 and "makes no containers" in text
     for method in ("GET", "PUT"):
         status, text = told(ask(method, "/containers/t1/archive?path=/")[0])
-        assert status == 501 and text.endswith("have the files of its host: copy them there")
+        assert status == 501 and text.endswith("copy the files on the host")
 
 
 def test_processes() -> None:

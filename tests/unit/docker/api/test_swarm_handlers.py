@@ -273,7 +273,7 @@ def test_init_passes_everything_on() -> None:
             "init",
             {"ListenAddr": "x", "Spec": {"CAConfig": {"SigningCACert": "PEM"}}},
             400,
-            "a root of your own cannot be given to a new swarm: hand it in afterwards, with docker "
+            "a custom root CA cannot be given to a new swarm: set it afterwards, with docker "
             "swarm ca --rotate --ca-cert",
         ),
         ("init", {"ListenAddr": "x", "Availability": "y"}, 500, 'invalid Availability: "y"'),

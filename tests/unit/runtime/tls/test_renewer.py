@@ -99,7 +99,7 @@ async def test_one_that_got_a_seat_meanwhile_does_not() -> None:
     """Promoted again before it was answered, it votes already: as a worker nobody would hear that,
     and with the leader gone nobody could give it another certificate."""
     async with meeting() as (signer, member):
-        await refused(signer, member, Role.WORKER, "got a seat", seat=SEAT)
+        await refused(signer, member, Role.WORKER, "became a Raft member", seat=SEAT)
 
 
 async def test_the_certificate_of_a_manager_is_right_with_a_seat_and_without() -> None:
@@ -119,7 +119,7 @@ async def test_a_certificate_of_a_root_that_it_does_not_know_yet_waits() -> None
     would know nobody's."""
     coming = RootCA.create(NOW)
     async with meeting() as (signer, member):
-        await refused(signer, member, Role.MANAGER, "told to trust", coming=coming)
+        await refused(signer, member, Role.MANAGER, "currently trusts", coming=coming)
         told = Trust(ROOT.cert_pem, coming.cert_pem)
         member.door.use(member.door.credentials.trusting(told))
         await renewed(signer, member, Role.MANAGER, coming=coming)

@@ -1,8 +1,8 @@
-"""Internal: a client of the Engine API, without sockets: it presents a Docker swarm as one of
-pyswarm's.
+"""Internal: a client of the Engine API, without sockets: it presents a Docker swarm as a pyswarm
+swarm.
 
-:mod:`.mirror` makes a store out of an engine's answers, :mod:`.looks` finds which answers a query
-needs, and :mod:`.calls` turns requests into calls of the API.
+:mod:`.mirror` makes a store out of an engine's answers, :mod:`.read_set` finds which answers a
+query needs, and :mod:`.calls` turns requests into calls of the API.
 """
 
 from pyswarm.docker.api.client.calls import (

@@ -109,7 +109,7 @@ def _update_service(request: requests.UpdateService, mirror: Mirror) -> Call:
 
 
 def _check_settings(spec: ServiceSpec, known: Labels = no_labels) -> None:
-    """Refuse pyswarm's own settings, which Docker would take for labels without effect."""
+    """Refuse pyswarm's own settings, which Docker would treat as labels without effect."""
     for name, text in own_settings(spec.labels).items():
         if known.get(name) != text:
             raise Unimplemented(f"a Docker swarm does not have the setting {name}")
@@ -132,8 +132,8 @@ def _create_network(request: requests.CreateNetwork, mirror: Mirror) -> Call:
 def _create_payload(request: requests.CreateSecret | requests.CreateConfig, mirror: Mirror) -> Call:
     if request.payload is None and request.spec.driver is None:
         raise FailedPrecondition(
-            f"nobody can read what {request.spec.name} was: Docker shows no secrets",
-            hint="deploy the files that have it",
+            f"the previous content of {request.spec.name} cannot be read: Docker shows no secrets",
+            hint="deploy the files that contain it",
         )
     data = b"" if request.payload is None else payload_of(request.payload)
     if isinstance(request, requests.CreateSecret):
@@ -149,8 +149,8 @@ def _create_payload(request: requests.CreateSecret | requests.CreateConfig, mirr
 
 
 def _marked(mirror: Mirror, name: str, labels: Json, payload: bytes) -> Json:
-    """Return a secret's labels, with a mark (:mod:`.marks`) if it belongs to a stack: only stacks'
-    secrets are compared."""
+    """Return a secret's labels, with a mark (:mod:`.secret_digests`) if it belongs to a stack: only
+    stacks' secrets are compared."""
     token = mirror.store.swarm.root_ca.manager_token
     if not token or NAMESPACE not in labels:
         return labels
@@ -251,7 +251,7 @@ def _remove_task(request: requests.RemoveTask, mirror: Mirror) -> Call:
 _MISSING = {
     requests.MoveTasks: (
         "move single tasks",
-        "`docker service update --force` places all of a service anew",
+        "`docker service update --force` reschedules all tasks of a service",
     )
 }
 _CALLS: dict[type, Callable[[Any, Mirror], Call]] = {

@@ -1,4 +1,4 @@
-"""Converts an engine's refusals to the errors that a swarm of pyswarm's raises: the inverse of
+"""Converts an engine's refusals to the errors that a pyswarm swarm raises: the inverse of
 :mod:`pyswarm.docker.api.errors`.
 """
 
@@ -41,12 +41,12 @@ LEADERLESS = "leaderless"
 NO_LEADER = "an election takes up to 20 s, and needs more than half of the managers"
 
 _BY_WORDS: tuple[tuple[str, type[errors.SwarmError], str], ...] = (
-    ("update out of sequence", errors.OutOfSequence, "read it again and decide anew"),
+    ("update out of sequence", errors.OutOfSequence, "read it again and retry"),
     ("does not have a leader", errors.Unavailable, NO_LEADER),
     ("is not a swarm manager", errors.FailedPrecondition, "connect to a manager: docker node ls"),
     ("needs to be unlocked", errors.Locked, "docker swarm unlock"),
 )
-"""Errors that only the text identifies, since their code is ``Unknown``."""
+"""Errors that only the message identifies, since their code is ``Unknown``."""
 
 
 def refusal(status: int, text: str) -> errors.SwarmError:

@@ -1,9 +1,9 @@
-"""Marks of secrets on a Docker swarm, so that an unchanged one is recognized.
+"""Keyed digests (*marks*) of secrets on a Docker swarm, by which an unchanged secret is recognized.
 
 Docker never shows a secret's payload. Its labels are visible to all who may query the engine, and
-end up in backups and pages, so a plain digest there would let anybody test passwords. The mark is a
-digest under a key that is known only to those who can read the secret anyway: the managers' join
-token, with which a node becomes a manager. It covers the name, so equal secrets have different
+end up in backups and dashboards, so a plain digest there would let anybody test passwords. The mark
+is a digest under a key that is known only to those who can read the secret anyway: the managers'
+join token, with which a node becomes a manager. It covers the name, so equal secrets have different
 marks.
 
 After a rotation of the token, a mark is worthless. Then, and if the docker CLI has rewritten the

@@ -33,7 +33,7 @@ def in_version(call: Call, api: Version, said: Json | None) -> Call:
         since = ".".join(map(str, KINDS_SINCE[call.kind]))
         raise Unimplemented(
             f"this engine has no {call.kind}s: its API is {'.'.join(map(str, api))}",
-            hint=f"they came with {since}: use a newer engine",
+            hint=f"they were added in {since}: use a newer engine",
         )
     if call.kind != "service" or call.body is None:
         return call

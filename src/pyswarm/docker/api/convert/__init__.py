@@ -2,7 +2,7 @@
 
 ``X_of(data)`` converts a decoded body to a spec, with Docker's errors; the tables of :mod:`.shapes`
 describe what a body may contain. ``show_X(obj)`` converts a spec or object to JSON, and omits,
-nulls or keeps each empty field as Docker does. Each module has one noun.
+nulls or keeps each empty field as Docker does. There is one module for each kind of object.
 """
 
 from pyswarm.docker.api.convert.networks import (

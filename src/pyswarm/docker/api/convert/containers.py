@@ -1,6 +1,6 @@
 """Conversion of ``ContainerSpec``, the program that a task runs.
 
-It raises the errors of Docker's conversion, in its words (moby
+It raises the errors of Docker's conversion, with its messages (moby
 ``daemon/cluster/convert/container.go``), and corrects the same things silently: a mount without a
 type is a bind mount, empty bind options are dropped, and an unknown isolation is the default.
 """

@@ -1,9 +1,9 @@
 """Converts the Engine API's JSON to objects of a swarm: the inverse of ``show_…``.
 
 An engine does not report everything that a manager's store holds. Missing values that the swarm's
-rules need are derived here, so that a Docker swarm can be explained and planned like one of
-pyswarm's: from which spec a task was made, its endpoint, when it may start. The other fields keep
-their defaults.
+rules need are derived here, so that a Docker swarm can be explained and planned like a pyswarm
+swarm: from which spec a task was made, its endpoint, when it may start. The other fields keep their
+defaults.
 
 Engines of other versions have fields that are not known here, which are ignored, and lack some that
 are.
