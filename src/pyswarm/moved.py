@@ -237,6 +237,8 @@ NAMES = {
     "cluster.WhatIf": "sdk.WhatIf",
     "cluster.by_cpu": "sdk.scaling.by_cpu",
     "machine.Because": "machine.Reason",
+    "network.Door": "network.LoopbackListener",
+    "network.doors": "network.listener_rules",
     "runtime.MemoryTransport": "raftnode.MemoryTransport",
     "runtime.RaftNode": "raftnode.RaftNode",
     "runtime.Remembered": "runtime.RecoveredState",
@@ -246,6 +248,9 @@ NAMES = {
     "runtime.containers.EngineAddress": "docker.client.EngineAddress",
     "runtime.containers.EngineClient": "docker.client.EngineClient",
     "runtime.containers.EngineRefusal": "docker.client.EngineRefusal",
+    "runtime.containers.attachments.Attachment": (
+        "executors.container.attachments.ContainerAttachment"
+    ),
     "runtime.containers.find_engine": "docker.client.find_engine",
     "runtime.daemon.memory.Memory": "daemon.saved_addresses.AddressFile",
     "runtime.executors.honours.Honour": "executors.field_support.Support",

@@ -28,7 +28,7 @@ from pyswarm.docker.api.messages import HttpRequest
 from pyswarm.docker.api.versions import MAX_VERSION
 from pyswarm.document import read_document
 from pyswarm.errors import SwarmError
-from pyswarm.executors.container.images import parsed
+from pyswarm.executors.container.images import parse_image
 from pyswarm.model import Task, TaskSpec, parse, session
 from pyswarm.model.schedule import parse_schedule
 from pyswarm.raft import wire
@@ -194,7 +194,7 @@ PARSERS = {
         many=lambda n: b"nameserver 10.0.0.2\n" * n,
     ),
     "image name": Parser(
-        of_text(parsed), [b"registry.example:5000/team/web:1.25@sha256:" + b"0f" * 32]
+        of_text(parse_image), [b"registry.example:5000/team/web:1.25@sha256:" + b"0f" * 32]
     ),
     "published port": Parser(of_text(parse.parse_ports), [b"8080-8082:80-82/udp", b"53/udp"]),
     "mount": Parser(of_text(parse.parse_mount), [b"data:/var/lib:ro"]),

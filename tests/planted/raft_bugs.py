@@ -141,7 +141,7 @@ def applies_an_entry_twice(patch: Patch) -> None:
 def listens_to_a_removed_member(patch: Patch) -> None:
     """Members do not tell a removed one that it was removed, and go on answering it."""
     patch.setattr(dispatch, "is_from_removed", lambda *_: False)
-    patch.setattr(leadership, "say_goodbye", lambda *_: None)
+    patch.setattr(leadership, "notify_removed", lambda *_: None)
 
 
 @planted("raft", seed=329)

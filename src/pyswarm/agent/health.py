@@ -58,7 +58,7 @@ class Prober(Protocol):
 
 
 @runtime_checkable
-class TellsProbes(Protocol):
+class ReportsProbeOutput(Protocol):
     """An executor that can also report why health checks fail."""
 
     def probe_output(self, task_id: str, /) -> str:
@@ -72,9 +72,9 @@ def probe_failure(code: int, output: str) -> str:
     Of the output, only the last line is kept, where programs put the reason, without control codes.
     """
     lines = [one for line in CODES.sub("", output).splitlines() if (one := line.strip())]
-    said = "".join(one if one.isprintable() else " " for one in "".join(lines[-1:]))
-    said = said if len(said) <= LINE_MAX else f"{said[:LINE_MAX]}…"
-    return ": ".join(filter(None, ("" if code == NO_CODE else f"exit code {code}", said)))
+    description = "".join(one if one.isprintable() else " " for one in "".join(lines[-1:]))
+    description = description if len(description) <= LINE_MAX else f"{description[:LINE_MAX]}…"
+    return ": ".join(filter(None, ("" if code == NO_CODE else f"exit code {code}", description)))
 
 
 def health_note(state: HealthState, failures: int, retries: int, why: str) -> str:

@@ -26,7 +26,7 @@ from pyswarm.errors import SwarmError
 from pyswarm.model.objects import UNHEALTHY, TaskStatus
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskState
-from pyswarm.model.step_notes import noted
+from pyswarm.model.step_notes import with_note
 
 
 @attrs.frozen
@@ -65,7 +65,7 @@ def next_step(state: TaskState, desired: TaskState) -> Step | None:
     return step
 
 
-def moved(status: TaskStatus, step: Step) -> TaskStatus:
+def after_step(status: TaskStatus, step: Step) -> TaskStatus:
     """Return the status after ``step`` succeeded."""
     assert step.to > status.state
     return replace(status, state=step.to, message=step.message, err="")
@@ -76,11 +76,11 @@ def exit_error(how: Exited) -> str:
     return f"task: non-zero exit ({how.code})" + (f": {how.reason}" if how.reason else "")
 
 
-def advanced(status: TaskStatus, step: Step, result: Started | Exited | None) -> TaskStatus:
+def after_operation(status: TaskStatus, step: Step, result: Started | Exited | None) -> TaskStatus:
     """Return the status after the executor finished the operation of ``step`` with this result."""
     if isinstance(result, Started):
         return attrs.evolve(
-            moved(status, step),
+            after_step(status, step),
             container_id=result.container_id,
             pid=result.pid,
             ports=result.ports,
@@ -89,11 +89,11 @@ def advanced(status: TaskStatus, step: Step, result: Started | Exited | None) ->
         err, message = exit_error(result), status.message
         if message == UNHEALTHY:
             message = STEPS[TaskState.STARTING].message  # the last good step
-        message = noted(message, result.note)
+        message = with_note(message, result.note)
         return attrs.evolve(
             status, state=TaskState.FAILED, message=message, err=err, exit_code=result.code
         )
-    return moved(status, step)
+    return after_step(status, step)
 
 
 def unhealthy(status: TaskStatus) -> TaskStatus:
@@ -101,28 +101,28 @@ def unhealthy(status: TaskStatus) -> TaskStatus:
     return replace(status, message=UNHEALTHY)
 
 
-def progressing(status: TaskStatus, message: str) -> TaskStatus:
+def with_progress(status: TaskStatus, message: str) -> TaskStatus:
     """Return the status of a task that is being prepared or started: ``preparing: MESSAGE``."""
     before = TaskState.READY if status.state is TaskState.STARTING else TaskState.ACCEPTED
     return replace(status, message=f"{STEPS[before].message}: {message}")
 
 
-def hindered(status: TaskStatus, error: SwarmError) -> TaskStatus:
+def with_temporary_error(status: TaskStatus, error: SwarmError) -> TaskStatus:
     """Return the status of a task whose step did not work yet; the next step clears the reason."""
     return replace(status, err=sentence(error))
 
 
-def stopped(status: TaskStatus, step: Step, result: Started | Exited | None) -> TaskStatus:
+def after_stop(status: TaskStatus, step: Step, result: Started | Exited | None) -> TaskStatus:
     """Return the status of a task that stopped on request; ``result`` may have its exit code."""
-    status = moved(status, step)
+    status = after_step(status, step)
     return attrs.evolve(status, exit_code=result.code) if isinstance(result, Exited) else status
 
 
-def broken(status: TaskStatus, err: str, exit_code: int = 0, note: str = "") -> TaskStatus:
+def after_failure(status: TaskStatus, err: str, exit_code: int = 0, note: str = "") -> TaskStatus:
     """Return the status of a task whose step failed for good; ``exit_code`` is as from a shell."""
     state = TaskState.REJECTED if status.state < TaskState.STARTING else TaskState.FAILED
     is_preparing = status.state is TaskState.PREPARING  # whose message may have its progress
-    message = STEPS[TaskState.ACCEPTED].message if is_preparing else noted(status.message, note)
+    message = STEPS[TaskState.ACCEPTED].message if is_preparing else with_note(status.message, note)
     code = exit_code or status.exit_code
     return replace(status, state=state, message=message, err=err, exit_code=code)
 

@@ -26,7 +26,7 @@ from pyswarm.agent.vocabulary import ManagersKnown, SessionFound, SessionLost, T
 from pyswarm.backoff import backoff
 from pyswarm.env import Rng
 from pyswarm.machine import Effect
-from pyswarm.model.assignment_parts import joined
+from pyswarm.model.assignment_parts import join_parts
 from pyswarm.model.formats import introduced
 from pyswarm.model.objects import Network, Node, NodeDescription
 from pyswarm.model.session import (
@@ -239,7 +239,7 @@ class Session:
         if message.more:
             return None
         parts, self._parts = self._parts, []
-        return joined(parts)
+        return join_parts(parts)
 
     def reopen(self, now: float, reason: str) -> list[Effect]:
         """End this session and request a new one from the same manager at once."""

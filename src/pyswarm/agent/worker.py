@@ -20,15 +20,15 @@ from pyswarm.agent.executor import Exited, TaskFailed, TaskGone, TaskRejected, T
 from pyswarm.agent.files import Dependencies
 from pyswarm.agent.progress import (
     STEPS,
-    advanced,
-    broken,
-    hindered,
-    moved,
+    after_failure,
+    after_operation,
+    after_step,
+    after_stop,
     next_step,
-    progressing,
     sentence,
-    stopped,
     unhealthy,
+    with_progress,
+    with_temporary_error,
 )
 from pyswarm.agent.vocabulary import (
     FileSource,
@@ -59,7 +59,7 @@ Report = Callable[[str, TaskStatus | None], None]
 
 
 @attrs.define(eq=False)
-class Work:
+class LocalTask:
     """One task. ``doing`` is the operation in flight; ``retry_at`` is when the next one is due.
 
     ``prepared``: the executor has prepared it since the node started. ``failing``: a request to
@@ -87,9 +87,11 @@ class Worker:
         self.description = description
         self.dependencies: Dependencies = Dependencies()
         self._report = report
-        self._works = {id: Work(kept.task, kept.status, resumed=True) for id, kept in saved.items()}
+        self._works = {
+            id: LocalTask(kept.task, kept.status, resumed=True) for id, kept in saved.items()
+        }
         self._retries: list[tuple[float, str]] = [(0.0, id) for id in self._works]
-        self._by_service: dict[str, dict[str, Work]] = {}
+        self._by_service: dict[str, dict[str, LocalTask]] = {}
         for id, work in self._works.items():
             self._by_service.setdefault(work.task.service_id, {})[id] = work
             work.retry_at = 0.0
@@ -196,7 +198,7 @@ class Worker:
         wrong."""
         work = self._works.get(task_id)
         if work is not None and not work.removing and work.doing in PROGRESSING:
-            work.status = progressing(work.status, message)
+            work.status = with_progress(work.status, message)
             self._report(task_id, work.status)
 
     def listens(self, task_id: str, ports: tuple[PortConfig, ...]) -> list[Effect]:
@@ -232,7 +234,7 @@ class Worker:
         if work is None:
             # `at` was the time of the assignment; the leader stamps what this node reports.
             status = attrs.evolve(task.status, at=0.0)
-            work = Work(task, status, resumed=task.state > TaskState.ASSIGNED)
+            work = LocalTask(task, status, resumed=task.state > TaskState.ASSIGNED)
             self._works[task.id] = work
             self._by_service.setdefault(task.service_id, {})[task.id] = work
         elif work.removing:
@@ -247,7 +249,7 @@ class Worker:
         if work.status is before:
             out.append(SaveTask(task.id, task, before))
 
-    def _proceed(self, now: float, work: Work, out: list[Effect]) -> None:
+    def _proceed(self, now: float, work: LocalTask, out: list[Effect]) -> None:
         """Take all steps that need no executor, then request the next operation."""
         if self._stopping or work.removing:
             return
@@ -257,23 +259,25 @@ class Worker:
                 if self._must_prepare_again(work):
                     self._request(now, work, Operation.PREPARE, out)
                     break
-                work.status = moved(work.status, step)
+                work.status = after_step(work.status, step)
             elif step.operation is Operation.SHUTDOWN and not self._known_to_executor(work):
-                work.status = moved(work.status, step)
+                work.status = after_step(work.status, step)
             else:
                 self._request(now, work, step.operation, out)
                 break
         self._settle(work, before, out)
 
-    def _must_prepare_again(self, work: Work) -> bool:
+    def _must_prepare_again(self, work: LocalTask) -> bool:
         return work.resumed and not work.prepared and work.status.state is TaskState.READY
 
     @staticmethod
-    def _known_to_executor(work: Work) -> bool:
+    def _known_to_executor(work: LocalTask) -> bool:
         """Return whether the executor may have something of this task to stop."""
         return work.doing is not None or work.status.state >= TaskState.PREPARING
 
-    def _request(self, now: float, work: Work, operation: Operation, out: list[Effect]) -> None:
+    def _request(
+        self, now: float, work: LocalTask, operation: Operation, out: list[Effect]
+    ) -> None:
         """Request ``operation``, unless it or a more forceful one is under way or scheduled."""
         if operation is Operation.SHUTDOWN:
             if work.doing in (Operation.SHUTDOWN, Operation.TERMINATE):
@@ -299,7 +303,7 @@ class Worker:
 
     def _perform(
         self,
-        work: Work,
+        work: LocalTask,
         operation: Operation,
         out: list[Effect],
         files: tuple[FileSource, ...] = (),
@@ -307,7 +311,9 @@ class Worker:
         work.doing = operation
         out.append(Perform(work.task, operation, self.description, files))
 
-    def _advance(self, now: float, work: Work, answer: OperationDone, out: list[Effect]) -> None:
+    def _advance(
+        self, now: float, work: LocalTask, answer: OperationDone, out: list[Effect]
+    ) -> None:
         before = work.status
         step = STEPS.get(before.state)
         if answer.operation is Operation.PREPARE:
@@ -315,14 +321,19 @@ class Worker:
         if answer.operation in (Operation.SHUTDOWN, Operation.TERMINATE):
             work.failing = False
             if (step := next_step(before.state, TaskState.SHUTDOWN)) is not None:
-                work.status = stopped(before, step, answer.result)
+                work.status = after_stop(before, step, answer.result)
         elif step is not None and step.operation is answer.operation:
-            work.status = advanced(before, step, answer.result)
+            work.status = after_operation(before, step, answer.result)
         self._settle(work, before, out)
         self._proceed(now, work, out)
 
     def _failed(
-        self, now: float, work: Work, operation: Operation, error: SwarmError, out: list[Effect]
+        self,
+        now: float,
+        work: LocalTask,
+        operation: Operation,
+        error: SwarmError,
+        out: list[Effect],
     ) -> None:
         before = work.status
         if operation in (Operation.SHUTDOWN, Operation.TERMINATE):
@@ -337,13 +348,13 @@ class Worker:
         if isinstance(error, TemporaryFailure):
             self._retry_after(now, work, RETRY_SECONDS)
             if operation is not Operation.WAIT:  # a task that runs has no error
-                work.status = hindered(before, error)
+                work.status = with_temporary_error(before, error)
                 self._report(work.task.id, work.status)
             return
         self._set_failed(work, error)
         self._settle(work, before, out)
 
-    def _note_exit(self, work: Work, answer: OperationDone, out: list[Effect]) -> None:
+    def _note_exit(self, work: LocalTask, answer: OperationDone, out: list[Effect]) -> None:
         """Add the exit code to the status of a task that was asked to stop and has ended."""
         told = work.status.state in (TaskState.RUNNING, TaskState.SHUTDOWN)
         if isinstance(answer.result, Exited) and told and not work.removing:
@@ -352,12 +363,14 @@ class Worker:
             if before.state is TaskState.SHUTDOWN and work.status != before:
                 self._settle(work, before, out)
 
-    def _set_failed(self, work: Work, error: SwarmError) -> None:
+    def _set_failed(self, work: LocalTask, error: SwarmError) -> None:
         gone = work.resumed and isinstance(error, TaskGone)
         code, note = (error.exit_code, error.note) if isinstance(error, TaskFailed) else (0, "")
-        work.status = broken(work.status, NODE_RESTARTED if gone else sentence(error), code, note)
+        work.status = after_failure(
+            work.status, NODE_RESTARTED if gone else sentence(error), code, note
+        )
 
-    def _retry_after(self, now: float, work: Work, seconds: float) -> None:
+    def _retry_after(self, now: float, work: LocalTask, seconds: float) -> None:
         work.retry_at = now + seconds
         heapq.heappush(self._retries, (work.retry_at, work.task.id))
 
@@ -369,7 +382,7 @@ class Worker:
                 work.retry_at = None
                 self._proceed(now, work, out)
 
-    def _settle(self, work: Work, before: TaskStatus, out: list[Effect]) -> None:
+    def _settle(self, work: LocalTask, before: TaskStatus, out: list[Effect]) -> None:
         if work.status is not before:
             assert work.status.state >= before.state
             out.append(SaveTask(work.task.id, work.task, work.status))
@@ -392,7 +405,9 @@ class Worker:
         out.append(SaveTask(task_id, work.task, work.status))
         self._perform(work, Operation.REMOVE, out)
 
-    def _removed(self, now: float, work: Work, answer: OperationDone, out: list[Effect]) -> None:
+    def _removed(
+        self, now: float, work: LocalTask, answer: OperationDone, out: list[Effect]
+    ) -> None:
         if isinstance(answer.error, TemporaryFailure):
             self._retry_after(now, work, RETRY_SECONDS)
             return

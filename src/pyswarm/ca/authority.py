@@ -51,7 +51,7 @@ def running_rotation(state: RootCAState) -> Rotation | None:
     return Rotation(present_root(state), target, found.cross_signed)
 
 
-def decided(
+def apply_rotation_request(
     state: RootCAState,
     *,
     cert_pem: bytes = b"",

@@ -151,9 +151,9 @@ def _said(trouble: Diagnosis | None, as_json: bool) -> str:
 
 
 def _plainly(error: str) -> str:
-    from pyswarm.orchestrator.event_messages import plainly
+    from pyswarm.orchestrator.event_messages import describe_error
 
-    return plainly(error)
+    return describe_error(error)
 
 
 def _ports(service: Service) -> list[str]:

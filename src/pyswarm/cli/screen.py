@@ -18,7 +18,7 @@ from pyswarm.cli.output import print_line
 from pyswarm.errors import Compacted, SwarmError
 from pyswarm.model import TaskState
 from pyswarm.model.strings import printable
-from pyswarm.orchestrator.event_messages import told
+from pyswarm.orchestrator.event_messages import describe_change
 
 REFRESH_S = 0.25  # how often the live table is drawn
 BAR_CELLS = 20  # how wide a bar of characters is
@@ -72,12 +72,12 @@ class Screen:
 
     async def watch(self, service: Any) -> None:
         """Show the progress of a service's update as a bar, until it has ended."""
-        said = ""
+        description = ""
         async for step in service.update_progress():
             self._step = step
-            if str(step) != said and (self._live is None or step.is_last):
-                said = str(step)
-                self.say(f"{bar(step.fraction)} {said}")
+            if str(step) != description and (self._live is None or step.is_last):
+                description = str(step)
+                self.say(f"{bar(step.fraction)} {description}")
         self._step = None
 
     async def follow(self, cluster: Any) -> None:
@@ -106,7 +106,7 @@ async def _events(cluster: Any) -> AsyncIterator[Any]:
 
 def _sentence(event: Any, names: dict[str, str]) -> str:
     """Return an event as a line for people, or ""."""
-    line = told(event.old, event.new, event.because, names)
+    line = describe_change(event.old, event.new, event.because, names)
     new = event.new
     if line and event.kind == "task" and new.pid and new.state is TaskState.RUNNING:
         line += f", pid {new.pid}"

@@ -191,7 +191,7 @@ def _waited(
 ) -> tuple[str, StackOutcome | None]:
     """Return the problem, or "", and the outcome if there is one in time."""
     try:
-        with telling_errors(deployed):
+        with print_task_errors(deployed):
             outcome: StackOutcome = deployed.wait_converged(timeout=timeout, monitored=monitored)
     except SwarmError as error:
         return printable(str(error)), None
@@ -199,7 +199,7 @@ def _waited(
 
 
 @contextmanager
-def telling_errors(deployed: Any) -> Iterator[None]:
+def print_task_errors(deployed: Any) -> Iterator[None]:
     """Print new errors of the stack's tasks to stderr meanwhile, since a swarm retries for ever."""
     told: set[tuple[str, str]] = set()
     is_over = threading.Event()
@@ -208,10 +208,10 @@ def telling_errors(deployed: Any) -> Iterator[None]:
         while not is_over.wait(TELL_EVERY_S):
             with suppress(SwarmError):
                 for task in deployed.tasks():
-                    said = (task.service_name, task.err)
-                    if task.err and said not in told:
-                        told.add(said)
-                        print_line(": ".join(said), err=True)
+                    description = (task.service_name, task.err)
+                    if task.err and description not in told:
+                        told.add(description)
+                        print_line(": ".join(description), err=True)
 
     thread = threading.Thread(target=tell, daemon=True)
     thread.start()

@@ -22,11 +22,11 @@ def _generic(entry: Entry) -> tuple[GenericResource, ...]:
     spec = {"kind": name, "value": whole}
     found = []
     for item in entry.entries():
-        said = item.fields({"discrete_resource_spec": lambda inner: inner.fields(spec)})
-        said = said.get("discrete_resource_spec", {})
-        if "kind" not in said:
+        raw = item.fields({"discrete_resource_spec": lambda inner: inner.fields(spec)})
+        raw = raw.get("discrete_resource_spec", {})
+        if "kind" not in raw:
             raise item.refuse("'discrete_resource_spec: {kind: …, value: …}' is missing")
-        found.append(GenericResource(said["kind"], said.get("value", 0)))
+        found.append(GenericResource(raw["kind"], raw.get("value", 0)))
     return tuple(found)
 
 
@@ -86,30 +86,26 @@ DEPLOY: Keys = {
 }
 
 
-def change(said: Mapping[str, Any] | None) -> UpdateConfig | None:
+def change(raw: Mapping[str, Any] | None) -> UpdateConfig | None:
     """Return the settings of an update or rollback."""
-    return (
-        None if said is None else UpdateConfig(**{**said, "monitor": said.get("monitor") or None})
-    )
+    return None if raw is None else UpdateConfig(**{**raw, "monitor": raw.get("monitor") or None})
 
 
-def restart(
-    said: Mapping[str, Any] | None, old: RestartPolicy | str | None
-) -> RestartPolicy | None:
+def restart(raw: Mapping[str, Any] | None, old: RestartPolicy | str | None) -> RestartPolicy | None:
     """Return the restart policy; ``old`` is what the service's own ``restart`` says."""
-    if said is not None:
-        return RestartPolicy(**said)
+    if raw is not None:
+        return RestartPolicy(**raw)
     return old if isinstance(old, RestartPolicy) else None
 
 
-def options(said: Mapping[str, Any]) -> dict[str, Any]:
+def options(raw: Mapping[str, Any]) -> dict[str, Any]:
     """Return the keywords of ``service_spec`` for all but labels and restarts."""
-    resources, placement = said.get("resources", {}), said.get("placement", {})
+    resources, placement = raw.get("resources", {}), raw.get("placement", {})
     limits, reserved = resources.get("limits", {}), resources.get("reservations", {})
     found = {
-        "mode": said.get("mode"),
-        "replicas": said.get("replicas"),
-        "endpoint_mode": said.get("endpoint_mode", "vip"),
+        "mode": raw.get("mode"),
+        "replicas": raw.get("replicas"),
+        "endpoint_mode": raw.get("endpoint_mode", "vip"),
         "constraints": placement.get("constraints"),
         "preferences": placement.get("preferences"),
         "max_replicas_per_node": placement.get("max_replicas_per_node"),
@@ -119,7 +115,7 @@ def options(said: Mapping[str, Any]) -> dict[str, Any]:
         "reserve_cpu": reserved.get("cpus"),
         "reserve_memory": reserved.get("memory"),
         "generic": reserved.get("generic_resources"),
-        "update": change(said.get("update_config")),
-        "rollback": change(said.get("rollback_config")),
+        "update": change(raw.get("update_config")),
+        "rollback": change(raw.get("rollback_config")),
     }
     return {key: value for key, value in found.items() if value is not None}

@@ -189,9 +189,9 @@ class Entry(Place):
                 continue
             entry = self._below(f".{key}", value)
             if not entry.is_null:
-                said = entry.attempt(read)
-                if said is not None:
-                    found[str(name)] = said
+                raw = entry.attempt(read)
+                if raw is not None:
+                    found[str(name)] = raw
         return found
 
     def nearest(self, name: str, known: Iterable[str]) -> str:

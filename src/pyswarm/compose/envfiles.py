@@ -41,10 +41,10 @@ def env_files(entry: Entry) -> tuple[EnvFile, ...]:
         if item.value.__class__ is ScalarNode:
             found.append(EnvFile(name(item), item))
             continue
-        said = item.fields({"path": name, "required": flag, "format": word("raw")})
-        if "path" not in said:
+        raw = item.fields({"path": name, "required": flag, "format": word("raw")})
+        if "path" not in raw:
             raise item.refuse("'path' is missing")
-        found.append(EnvFile(said["path"], item, said.get("required", True), "format" in said))
+        found.append(EnvFile(raw["path"], item, raw.get("required", True), "format" in raw))
     return tuple(found)
 
 

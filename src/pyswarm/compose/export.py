@@ -15,7 +15,7 @@ from typing import Any
 import attrs
 
 from pyswarm.compose.entry import Notes
-from pyswarm.compose.files import Files
+from pyswarm.compose.files import ProjectFiles
 from pyswarm.compose.loader import load_stack
 from pyswarm.compose.mounts import Base, VolumeUse
 from pyswarm.compose.security import options_of
@@ -79,7 +79,7 @@ class _Export:
         self._networks = {one.id: one.spec for one in networks}
         self._configs = {one.spec.name: one.spec for one in configs}
         self._contents = contents
-        self._said: dict[str, dict[str, Any]] = {
+        self._raw: dict[str, dict[str, Any]] = {
             kind: {} for kind in ("services", "networks", "volumes", "secrets", "configs")
         }
         self._owners: set[str] = set()  # the services' stacks, whose objects the file defines
@@ -95,9 +95,9 @@ class _Export:
                 self._note(f"service {service.spec.name} runs no container: it is left out")
                 continue
             specs[key] = self._known(service.spec)
-            self._said["services"][key] = self._service(key, specs[key])
-        found = Files(Base(FOLDER, ""), Notes({}), _nothing)
-        found.said = {kind: things for kind, things in self._said.items() if things}
+            self._raw["services"][key] = self._service(key, specs[key])
+        found = ProjectFiles(Base(FOLDER, ""), Notes({}), _nothing)
+        found.raw = {kind: things for kind, things in self._raw.items() if things}
         data = one_file(found)
         labels = {
             node.hostname or node.id: dict(node.spec.labels) for node in nodes if node.spec.labels
@@ -105,8 +105,8 @@ class _Export:
         if labels:
             data["x-nodes"] = labels
             self._note("labels of nodes are under x-nodes: set them on the nodes there")
-        for key in self._said["secrets"]:
-            full = self._said["secrets"][key]["name"]
+        for key in self._raw["secrets"]:
+            full = self._raw["secrets"][key]["name"]
             self._note(f"secret {full} has to be created: its content cannot be read")
         self._compare(data, specs)
         return ExportedStack(self._stack, data, self._files, tuple(self._notes))
@@ -130,7 +130,7 @@ class _Export:
         assert container is not None
         dns = container.dns
         account = container.privileges.credential_spec if container.privileges else None
-        said: dict[str, Any] = {
+        raw: dict[str, Any] = {
             "image": _image(spec),
             "entrypoint": container.command,
             "command": container.args,
@@ -172,7 +172,7 @@ class _Export:
             else None,
             "deploy": _deploy(spec),
         }
-        found = _filled(said)
+        found = _filled(raw)
         if container.stop_grace_period is not None:  # 0 is not the default
             found["stop_grace_period"] = container.stop_grace_period
         return found
@@ -180,16 +180,16 @@ class _Export:
     def _network(self, key: str, attachment: Any) -> tuple[str, Use]:
         target = attachment.target
         name = self._key(target)
-        if name not in self._said["networks"]:
+        if name not in self._raw["networks"]:
             spec = next((one for one in self._networks.values() if one.name == target), None)
-            self._said["networks"][name] = self._network_said(name, target, spec)
+            self._raw["networks"][name] = self._network_keys(name, target, spec)
         aliases = list(attachment.aliases)
         if target not in NODES_OWN and aliases[-1:] == [key]:
             aliases.pop()
-        said = _filled({"aliases": tuple(aliases), "driver_opts": attachment.driver_options})
-        return name, Use(name, said, None)  # type: ignore[arg-type]
+        raw = _filled({"aliases": tuple(aliases), "driver_opts": attachment.driver_options})
+        return name, Use(name, raw, None)  # type: ignore[arg-type]
 
-    def _network_said(self, key: str, name: str, spec: NetworkSpec | None) -> dict[str, Any]:
+    def _network_keys(self, key: str, name: str, spec: NetworkSpec | None) -> dict[str, Any]:
         if name in NODES_OWN:
             return {"name": name, "external": True}
         if spec is None or spec.labels.get(NAMESPACE, self._stack) not in self._owners:
@@ -215,7 +215,7 @@ class _Export:
         )
 
     def _volume(self, mount: Mount) -> VolumeUse:
-        said: dict[str, Any] = {
+        raw: dict[str, Any] = {
             "type": str(mount.type),
             "source": mount.source,
             "target": mount.target,
@@ -223,36 +223,36 @@ class _Export:
             "consistency": mount.consistency,
         }
         if mount.bind and mount.bind.propagation:
-            said["bind"] = {"propagation": mount.bind.propagation}
+            raw["bind"] = {"propagation": mount.bind.propagation}
         if mount.tmpfs:
-            said["tmpfs"] = _filled({"size": mount.tmpfs.size_bytes, "mode": mount.tmpfs.mode})
+            raw["tmpfs"] = _filled({"size": mount.tmpfs.size_bytes, "mode": mount.tmpfs.mode})
         options = mount.volume or VolumeOptions()
         if mount.type is MountType.VOLUME:
-            said["volume"] = _filled({"nocopy": options.no_copy, "subpath": options.subpath})
+            raw["volume"] = _filled({"nocopy": options.no_copy, "subpath": options.subpath})
             if mount.source:
-                said["source"] = self._named_volume(mount.source, options)
+                raw["source"] = self._named_volume(mount.source, options)
                 self._note(f"volume {mount.source} is exported without its data")
-        return VolumeUse(_filled(said), None)  # type: ignore[arg-type]
+        return VolumeUse(_filled(raw), None)  # type: ignore[arg-type]
 
     def _named_volume(self, name: str, options: VolumeOptions) -> str:
         key = self._key(name)
         if options.labels.get(NAMESPACE) not in self._owners:
-            self._said["volumes"][key] = {"name": name, "external": True}
+            self._raw["volumes"][key] = {"name": name, "external": True}
             return key
         named = {} if name == f"{self._stack}_{key}" else {"name": name}
-        said = {
+        raw = {
             **named,
             "driver": options.driver,
             "driver_opts": options.driver_options,
             "labels": _without(options.labels, NAMESPACE),
         }
-        self._said["volumes"][key] = _filled(said)
+        self._raw["volumes"][key] = _filled(raw)
         return key
 
     def _file(self, kind: str, reference: Any) -> Use:
         name = named(reference).name
         key = self._payload(kind, name)
-        said = {
+        raw = {
             "source": key,
             "target": reference.target or name,
             "uid": reference.uid,
@@ -260,14 +260,14 @@ class _Export:
             "mode": reference.mode,
         }
         for field, usual in (("uid", "0"), ("gid", "0"), ("mode", 0o444)):
-            if said[field] == usual:
-                del said[field]
-        return Use(key, said, None)  # type: ignore[arg-type]
+            if raw[field] == usual:
+                del raw[field]
+        return Use(key, raw, None)  # type: ignore[arg-type]
 
     def _payload(self, kind: str, name: str) -> str:
         """Put a secret or config into the file; return its key."""
         key = self._key(name)
-        things = self._said[kind]
+        things = self._raw[kind]
         if key in things:
             return key
         spec, content = self._configs.get(name), self._contents.get(name)
@@ -277,7 +277,7 @@ class _Export:
                 self._note(f"config {name} must already exist: its content is not known")
             return key
         named = {} if name == f"{self._stack}_{key}" else {"name": name}
-        said = {
+        raw = {
             **named,
             "labels": _without(spec.labels, NAMESPACE),
             "template_driver": spec.templating,
@@ -286,7 +286,7 @@ class _Export:
         if text is None:
             path = posixpath.join("configs", key)
             self._files[path] = content
-        things[key] = {**_filled(said), **({"content": text} if text else {"file": path})}
+        things[key] = {**_filled(raw), **({"content": text} if text else {"file": path})}
         return key
 
     def _account(self, container: ContainerSpec) -> dict[str, str]:
@@ -400,11 +400,9 @@ def _image(spec: ServiceSpec) -> str:
         return image
 
 
-def _filled(said: Mapping[str, Any]) -> dict[str, Any]:
+def _filled(raw: Mapping[str, Any]) -> dict[str, Any]:
     """Drop the keys without a value."""
-    return {
-        key: value for key, value in said.items() if value or (value is False and key == "init")
-    }
+    return {key: value for key, value in raw.items() if value or (value is False and key == "init")}
 
 
 def _without(labels: Mapping[str, str], *names: str) -> dict[str, str]:
@@ -439,7 +437,7 @@ def _deploy(spec: ServiceSpec) -> dict[str, Any]:
         "preferences": task.placement.preferences,
         "max_replicas_per_node": task.placement.max_replicas,
     }
-    said = {
+    raw = {
         "labels": _without(spec.labels, NAMESPACE, IMAGE),
         "endpoint_mode": _endpoint_mode(spec),
         "resources": _filled(resources),
@@ -448,7 +446,7 @@ def _deploy(spec: ServiceSpec) -> dict[str, Any]:
         "rollback_config": _change(spec.rollback),
         "placement": _filled(placement),
     }
-    return {**_mode(spec), **_filled(said)}
+    return {**_mode(spec), **_filled(raw)}
 
 
 def _mode(spec: ServiceSpec) -> dict[str, Any]:
@@ -478,12 +476,12 @@ def _restart(task: TaskSpec) -> dict[str, Any] | None:
         return None
     policy = task.restart
     delay = {} if policy.delay is None else {"delay": policy.delay}
-    said = {"max_attempts": policy.max_attempts, "window": policy.window}
-    return {"condition": str(policy.condition), **delay, **_filled(said)}
+    raw = {"max_attempts": policy.max_attempts, "window": policy.window}
+    return {"condition": str(policy.condition), **delay, **_filled(raw)}
 
 
 def _change(config: UpdateConfig | None) -> dict[str, Any] | None:
     if config is None:
         return None
-    said = {key: value for key, value in attrs.asdict(config).items() if value is not None}
-    return {**said, "failure_action": str(config.failure_action), "order": str(config.order)}
+    raw = {key: value for key, value in attrs.asdict(config).items() if value is not None}
+    return {**raw, "failure_action": str(config.failure_action), "order": str(config.order)}

@@ -19,9 +19,9 @@ from pyswarm.compose import resources
 from pyswarm.compose.dotenv import parse_dotenv
 from pyswarm.compose.entry import Entry, Notes
 from pyswarm.compose.envfiles import EnvFile, read_variables
-from pyswarm.compose.keys import IgnoredKey, Key, Keys, Refused, merged
+from pyswarm.compose.keys import IgnoredKey, Key, Keys, Rejected, merge_values
 from pyswarm.compose.mounts import Base, VolumeUse
-from pyswarm.compose.resources import undefined
+from pyswarm.compose.resources import undefined_error
 from pyswarm.compose.services import SERVICE, WRONG, Use
 from pyswarm.compose.values import name, one_or_more, text
 from pyswarm.compose.variables import Variables
@@ -66,13 +66,13 @@ INCLUDE: Keys = {
 def _includes(entry: Entry) -> list[Include]:
     found = []
     for item in entry.entries():
-        said: dict[str, Any] = (
+        raw: dict[str, Any] = (
             {"path": (name(item),)} if item.value.__class__ is ScalarNode else item.fields(INCLUDE)
         )
-        if not said.get("path"):
+        if not raw.get("path"):
             raise item.refuse("'path' is missing")
-        folder = said.get("project_directory", "")
-        found.append(Include(said["path"], folder, said.get("env_file", ()), item))
+        folder = raw.get("project_directory", "")
+        found.append(Include(raw["path"], folder, raw.get("env_file", ()), item))
     return found
 
 
@@ -80,15 +80,17 @@ def _services(entry: Entry) -> dict[str, dict[str, Any]]:
     found = {}
     for key, one in entry.named().items():
         before = entry.notes.refusals
-        said = {} if one.is_null else one.attempt(lambda at: at.fields(SERVICE))
-        found[key] = said or {}
+        raw = {} if one.is_null else one.attempt(lambda at: at.fields(SERVICE))
+        found[key] = raw or {}
         if entry.notes.refusals > before:
             found[key][WRONG] = True
     return found
 
 
 def _merged_services(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
-    both = {key: merged(SERVICE_KEYS, old[key], said) for key, said in new.items() if key in old}
+    both = {
+        key: merge_values(SERVICE_KEYS, old[key], raw) for key, raw in new.items() if key in old
+    }
     return {**old, **new, **both}
 
 
@@ -101,7 +103,7 @@ FILE: Keys = {
     "version": Key(_version, "has no effect; must be 2.x or 3.x if present"),
     "name": IgnoredKey(),
     "include": Key(_includes, "other compose files whose objects are added", keys=INCLUDE),
-    "models": Refused("run the model server as a service"),
+    "models": Rejected("run the model server as a service"),
 }
 
 
@@ -109,23 +111,23 @@ REPLACING = ("!override", "!reset")
 """Compose's tags for a value that is not merged into that of an earlier file."""
 
 
-def clear(said: dict[str, Any], node: MappingNode) -> None:
+def clear(raw: dict[str, Any], node: MappingNode) -> None:
     """Remove the earlier values that a later file replaces as a whole."""
     for key, value in node.items():
         if getattr(value, "tag", ""):
-            said.pop(key, None)
-        elif isinstance(value, MappingNode) and isinstance(said.get(key), dict):
-            clear(said[key], value)
+            raw.pop(key, None)
+        elif isinstance(value, MappingNode) and isinstance(raw.get(key), dict):
+            clear(raw[key], value)
 
 
-class Files:
+class ProjectFiles:
     """The merged values of one project's files, and the ``origins`` of services in them."""
 
     def __init__(self, base: Base, notes: Notes, read: Read, within: tuple[str, ...] = ()) -> None:
         """``within`` lists the files and services through which this project was reached."""
         self.base = base
         self.notes = notes
-        self.said: dict[str, Any] = {}
+        self.raw: dict[str, Any] = {}
         self.origins: dict[str, tuple[Entry, ...]] = {}
         self._read = read
         self._within = within
@@ -133,7 +135,7 @@ class Files:
     @classmethod
     def of_project(
         cls, base: Base, notes: Notes, read: Read, within: tuple[str, ...] = ()
-    ) -> Files:
+    ) -> ProjectFiles:
         """Return an empty project, whose variables include its ``.env`` if the dialect reads it."""
         path, env = base.path(".env"), notes.env
 
@@ -159,21 +161,21 @@ class Files:
 
     def add(self, file: str, named_by: Entry | None = None) -> None:
         """Read a file, and merge it into the others."""
-        entry, said = self._parse(file, named_by)
-        if said is None:
+        entry, raw = self._parse(file, named_by)
+        if raw is None:
             return
-        for include in said.pop("include", ()):
+        for include in raw.pop("include", ()):
             with include.entry.noted():
                 self._include(include, file)
-        services, origins = said.get("services", {}), {}
+        services, origins = raw.get("services", {}), {}
         for key in services:
             with entry.at("services").at(key).noted():
                 services[key], origins[key] = self._service(key, services, entry, self._within)
             if key not in origins:
                 services[key], origins[key] = {WRONG: True}, (entry.at("services").at(key),)
             self.origins[key] = (*self.origins.get(key, ()), *origins[key])
-        clear(self.said, entry.value)
-        self.said = merged(FILE, self.said, said)
+        clear(self.raw, entry.value)
+        self.raw = merge_values(FILE, self.raw, raw)
 
     def _parse(self, file: str, named_by: Entry | None) -> tuple[Entry, dict[str, Any] | None]:
         """Return the root of a file and its values, which are None after a mistake."""
@@ -239,19 +241,21 @@ class Files:
             return service, (origin,)
         within = _deeper(within, f"{key} in {root.file}", parent.entry)
         other = self
-        if "file" in parent.said:
-            path = self.base.path(parent.said["file"])
-            other = Files(Base(posixpath.dirname(path), self.base.home), self.notes, self._read)
-            root, said = other._parse(path, parent.entry)
-            if said is None:
+        if "file" in parent.raw:
+            path = self.base.path(parent.raw["file"])
+            other = ProjectFiles(
+                Base(posixpath.dirname(path), self.base.home), self.notes, self._read
+            )
+            root, raw = other._parse(path, parent.entry)
+            if raw is None:
                 return {WRONG: True}, (origin,)
-            services = said.get("services", {})
+            services = raw.get("services", {})
         if parent.key not in services:
-            raise undefined("service", parent.key, services, parent.entry)
+            raise undefined_error("service", parent.key, services, parent.entry)
         inherited, origins = other._service(parent.key, services, root, within)
         inherited = _copied(_anchored(inherited, other.base))
         clear(inherited, origin.value)
-        return merged(SERVICE_KEYS, inherited, service), (*origins, origin)
+        return merge_values(SERVICE_KEYS, inherited, service), (*origins, origin)
 
     def _include(self, include: Include, file: str) -> None:
         """Add the objects of another project, whose paths and variables are its own."""
@@ -264,15 +268,15 @@ class Files:
                 data = self.content(path, include.entry)
                 env |= parse_dotenv(data, path, {**env, **self.notes.env}, "compose")
             variables = Variables({**env, **self.notes.env}, self.notes.dialect)
-            other = Files(base, self.notes.with_variables(variables), self._read, within)
+            other = ProjectFiles(base, self.notes.with_variables(variables), self._read, within)
         else:
-            other = Files.of_project(base, self.notes, self._read, within)
+            other = ProjectFiles.of_project(base, self.notes, self._read, within)
         for path in paths:
             other.add(path, include.entry)
         for kind in SECTIONS:
-            for key, one in other.said.get(kind, {}).items():
+            for key, one in other.raw.get(kind, {}).items():
                 one = _anchored(one, base, other.notes.env)
-                known = self.said.setdefault(kind, {}).setdefault(key, one)
+                known = self.raw.setdefault(kind, {}).setdefault(key, one)
                 if {**known, "entry": None} != {**one, "entry": None}:
                     problem = f"another file defines {kind}.{key} differently"
                     raise include.entry.refuse(problem, "rename one of the two")
@@ -289,18 +293,18 @@ def _deeper(within: tuple[str, ...], step: str, entry: Entry) -> tuple[str, ...]
 
 
 def _anchored(
-    said: Mapping[str, Any], base: Base, env: Mapping[str, str] = FrozenDict()
+    raw: Mapping[str, Any], base: Base, env: Mapping[str, str] = FrozenDict()
 ) -> dict[str, Any]:
     """Return an object of another file, without what depends on that file's folder and ``env``."""
-    found = dict(said)
+    found = dict(raw)
     if "file" in found:
         found["file"] = base.path(found["file"])
     if isinstance(variable := found.get("environment"), str) and variable in env:
         found["content"] = env[found.pop("environment")]
     if "volumes" in found:
         found["volumes"] = tuple(
-            VolumeUse({**use.said, "source": base.path(use.said["source"])}, use.entry)
-            if use.said["type"] == "bind" and use.said.get("source")
+            VolumeUse({**use.raw, "source": base.path(use.raw["source"])}, use.entry)
+            if use.raw["type"] == "bind" and use.raw.get("source")
             else use
             for use in found["volumes"]
         )
@@ -312,6 +316,6 @@ def _anchored(
     return found
 
 
-def _copied(said: dict[str, Any]) -> dict[str, Any]:
+def _copied(raw: dict[str, Any]) -> dict[str, Any]:
     """Return a copy of nested dicts, so that ``clear`` leaves the original alone."""
-    return {key: _copied(one) if isinstance(one, dict) else one for key, one in said.items()}
+    return {key: _copied(one) if isinstance(one, dict) else one for key, one in raw.items()}

@@ -63,7 +63,7 @@ class Ignored:
 
 
 @attrs.frozen
-class Refused:
+class Rejected:
     """A key that cannot be ignored safely: an error that says what to write ``instead``."""
 
     instead: str
@@ -83,10 +83,10 @@ class IgnoredKey:
         """Read nothing."""
 
 
-Keys = Mapping[str, Key | Ignored | Refused | IgnoredKey]
+Keys = Mapping[str, Key | Ignored | Rejected | IgnoredKey]
 
 
-def merged(keys: Keys, old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
+def merge_values(keys: Keys, old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
     """Return the values of two files, each key merged by its own rule."""
     result = dict(old)
     for key, value in new.items():
@@ -96,4 +96,4 @@ def merged(keys: Keys, old: dict[str, Any], new: dict[str, Any]) -> dict[str, An
 
 def section(means: str, keys: Keys) -> Key:
     """Return a key with ``keys`` of its own, merged one by one."""
-    return Key(lambda entry: entry.fields(keys), means, partial(merged, keys), keys)
+    return Key(lambda entry: entry.fields(keys), means, partial(merge_values, keys), keys)

@@ -11,7 +11,7 @@ import attrs
 
 from pyswarm.compose import resources
 from pyswarm.compose.entry import Entry, Notes, Severity
-from pyswarm.compose.files import FILE, Files, Read
+from pyswarm.compose.files import FILE, ProjectFiles, Read
 from pyswarm.compose.mounts import Base
 from pyswarm.compose.normalize import normalize, without_dropped_keys
 from pyswarm.compose.order import waits
@@ -60,7 +60,7 @@ def load_stack(
     as_docker = _as_docker_reads(found)
     normalize(found, _active(profiles, found))
     places = [one.details["at"] for one in found.notes.mistakes.values()]
-    if any(not at or (at in FILE and at not in found.said) for at in places):
+    if any(not at or (at in FILE and at not in found.raw) for at in places):
         found.notes.check(files)  # a whole section is missing, which would cause more mistakes
     stack = _assembled(name, found, tuple(files), require_contents)
     if rules is not None:
@@ -74,28 +74,28 @@ def load_stack(
     return attrs.evolve(stack, docker_services=other)
 
 
-def _as_docker_reads(found: Files) -> Files | None:
+def _as_docker_reads(found: ProjectFiles) -> ProjectFiles | None:
     """Return the files without the keys that ``docker stack deploy`` drops, if that differs."""
-    said = without_dropped_keys(found.said)
-    if found.notes.dialect == "compose" or said["services"] == found.said.get("services", {}):
+    raw = without_dropped_keys(found.raw)
+    if found.notes.dialect == "compose" or raw["services"] == found.raw.get("services", {}):
         return None
     other = copy.copy(found)
-    other.said = said
+    other.raw = raw
     return other
 
 
-def _active(profiles: Sequence[str] | None, found: Files) -> Sequence[str]:
+def _active(profiles: Sequence[str] | None, found: ProjectFiles) -> Sequence[str]:
     if profiles is None:
         return [one.strip() for one in found.notes.env.get("COMPOSE_PROFILES", "").split(",")]
     return [profiles] if isinstance(profiles, str) else profiles
 
 
-def _apply(rules: Rules, stack: Stack, found: Files) -> None:
+def _apply(rules: Rules, stack: Stack, found: ProjectFiles) -> None:
     """Collect what ``rules`` refuse. A service with mistakes has no spec, only constraints."""
     origins = {key: Origin(entries) for key, entries in found.origins.items()}
-    for key, said in found.said.get("services", {}).items():
+    for key, raw in found.raw.get("services", {}).items():
         if f"{stack.name}_{key}" not in stack.services:
-            texts = said.get("deploy", {}).get("placement", {}).get("constraints", ())
+            texts = raw.get("deploy", {}).get("placement", {}).get("constraints", ())
             for error in wrong_constraints(texts, origins[key], rules):
                 found.notes.mistake(error)
     full = {f"{stack.name}_{key}": origin for key, origin in origins.items()}
@@ -125,21 +125,23 @@ def merge_files(
 
 def _read(
     files: Sequence[str], env: Mapping[str, str], read: Read, folder: str, dialect: Dialect
-) -> Files:
+) -> ProjectFiles:
     if not files:
         raise InvalidArgument("a stack needs a file")
     if dialect not in get_args(Dialect):
         raise InvalidArgument(f"the dialect must be 'stack' or 'compose', not {dialect!r}")
     base = Base(folder or posixpath.dirname(files[0]), env.get("HOME", ""))
-    found = Files.of_project(base, Notes(env, dialect), read)
+    found = ProjectFiles.of_project(base, Notes(env, dialect), read)
     for file in files:
         found.add(file)
     return found
 
 
-def _assembled(name: str, found: Files, files: tuple[str, ...], require_contents: bool) -> Stack:
+def _assembled(
+    name: str, found: ProjectFiles, files: tuple[str, ...], require_contents: bool
+) -> Stack:
     """Return the stack of all files; mistakes are collected."""
-    said, services = found.said, found.said.get("services", {})
+    raw, services = found.raw, found.raw.get("services", {})
     top = Entry(None, files[0], "", found.notes)
     if not services and not found.notes.mistakes:
         top.warn("the file defines no services", "add one under 'services:'")
@@ -147,11 +149,11 @@ def _assembled(name: str, found: Files, files: tuple[str, ...], require_contents
         name,
         networks={
             DEFAULT_NETWORK: resources.default_network(name, top),
-            **resources.resolved(said.get("networks", {}), name),
+            **resources.resolve_resources(raw.get("networks", {}), name),
         },
-        volumes=resources.resolved(said.get("volumes", {}), name),
-        secrets=resources.resolved(said.get("secrets", {}), name),
-        configs=resources.resolved(said.get("configs", {}), name),
+        volumes=resources.resolve_resources(raw.get("volumes", {}), name),
+        secrets=resources.resolve_resources(raw.get("secrets", {}), name),
+        configs=resources.resolve_resources(raw.get("configs", {}), name),
         base=found.base,
         read=lambda path, entry: found.content(found.base.path(path), entry),
     )
@@ -218,7 +220,7 @@ def _external(specs: Iterable[ServiceSpec], shared: Shared) -> Iterator[External
 
 
 def _payloads(
-    found: Mapping[str, SharedResource], files: Files, is_required: bool
+    found: Mapping[str, SharedResource], files: ProjectFiles, is_required: bool
 ) -> dict[str, bytes]:
     """Return the contents of secrets or configs, except those of drivers."""
     contents = {}
@@ -236,7 +238,7 @@ def _payloads(
 
 def _source(thing: SharedResource) -> str:
     """Return the one key that gives the content."""
-    sources = [source for source in SOURCES if source in thing.said]
+    sources = [source for source in SOURCES if source in thing.raw]
     if len(sources) != 1:
         problem = (
             " and ".join(map(repr, sources)) + " contradict" if sources else "there is no 'file'"
@@ -247,17 +249,17 @@ def _source(thing: SharedResource) -> str:
     return sources[0]
 
 
-def _payload(thing: SharedResource, source: str, files: Files) -> bytes | None:
-    said: Mapping[str, Any] = thing.said
+def _payload(thing: SharedResource, source: str, files: ProjectFiles) -> bytes | None:
+    raw: Mapping[str, Any] = thing.raw
     place = thing.at(source)
     match source:
         case "file":
-            return files.content(files.base.path(said["file"]), place)
+            return files.content(files.base.path(raw["file"]), place)
         case "content":
-            content: str = said["content"]
+            content: str = raw["content"]
             return content.encode()
         case "environment":
-            if said["environment"] not in files.notes.env:
-                raise place.refuse(f"variable {said['environment']} is not set")
-            return files.notes.env[said["environment"]].encode()
+            if raw["environment"] not in files.notes.env:
+                raise place.refuse(f"variable {raw['environment']} is not set")
+            return files.notes.env[raw["environment"]].encode()
     return None

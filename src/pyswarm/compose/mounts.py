@@ -16,7 +16,7 @@ import attrs
 
 from pyswarm.compose.entry import Entry
 from pyswarm.compose.keys import Ignored, Key, Keys, section
-from pyswarm.compose.resources import SharedResource, undefined
+from pyswarm.compose.resources import SharedResource, undefined_error
 from pyswarm.compose.values import flag, name, size, text, word
 from pyswarm.document import ScalarNode
 from pyswarm.model.parse import parse_bytes
@@ -101,13 +101,13 @@ class Base:
 class VolumeUse:
     """A mount of the file, with its place."""
 
-    said: Mapping[str, Any]
+    raw: Mapping[str, Any]
     entry: Entry = attrs.field(eq=False)
 
     @property
     def target(self) -> str:
         """The mount's target in the tasks."""
-        target: str = self.said["target"]
+        target: str = self.raw["target"]
         return target
 
 
@@ -125,20 +125,20 @@ def tmpfs_uses(entry: Entry) -> tuple[VolumeUse, ...]:
 
 def _tmpfs(entry: Entry) -> VolumeUse:
     target, _, written = name(entry).partition(":")
-    said: dict[str, Any] = {"type": "tmpfs", "target": target}
+    raw: dict[str, Any] = {"type": "tmpfs", "target": target}
     for option in filter(None, written.split(",")):
         key, _, value = option.partition("=")
         if key == "size":
-            said.setdefault("tmpfs", {})["size"] = parse_bytes(value)
+            raw.setdefault("tmpfs", {})["size"] = parse_bytes(value)
         elif key == "mode" and re.fullmatch("0?[0-7]{1,4}", value):
-            said.setdefault("tmpfs", {})["mode"] = int(value, 8)
+            raw.setdefault("tmpfs", {})["mode"] = int(value, 8)
         elif option == "exec":
-            said.setdefault("tmpfs", {})["exec"] = True
+            raw.setdefault("tmpfs", {})["exec"] = True
         elif option == "ro":
-            said["read_only"] = True
+            raw["read_only"] = True
         elif option not in ("rw", "noexec", "nosuid", "nodev"):  # these are the defaults
             entry.warn(f"swarm mode does not support the option {option!r}, so it is ignored")
-    return VolumeUse(said, entry)
+    return VolumeUse(raw, entry)
 
 
 def merged_uses(old: tuple[VolumeUse, ...], new: tuple[VolumeUse, ...]) -> tuple[VolumeUse, ...]:
@@ -150,10 +150,10 @@ def merged_uses(old: tuple[VolumeUse, ...], new: tuple[VolumeUse, ...]) -> tuple
 def _use(entry: Entry) -> VolumeUse:
     if entry.value.__class__ is ScalarNode:
         return VolumeUse(_of_text(entry), entry)
-    said = entry.fields(LONG)
-    if "target" not in said:
+    raw = entry.fields(LONG)
+    if "target" not in raw:
         raise entry.refuse("'target' is missing")
-    return VolumeUse({"type": "volume", **said}, entry)
+    return VolumeUse({"type": "volume", **raw}, entry)
 
 
 def _of_text(entry: Entry) -> dict[str, Any]:
@@ -167,17 +167,17 @@ def _of_text(entry: Entry) -> dict[str, Any]:
     if len(parts) == 1:
         return {"type": "volume", "target": parts[0]}
     source, target, *options = parts
-    said: dict[str, Any] = {"type": "volume", "source": source, "target": target}
+    raw: dict[str, Any] = {"type": "volume", "source": source, "target": target}
     if is_path(source):
-        said["type"] = "bind"
+        raw["type"] = "bind"
     for option in options[0].split(",") if options else ():
         if option in ("ro", "rw"):
-            said["read_only"] = option == "ro"
+            raw["read_only"] = option == "ro"
         elif option == "nocopy":
-            said["volume"] = {"nocopy": True}
+            raw["volume"] = {"nocopy": True}
         elif option in PROPAGATIONS:
-            said["bind"] = {"propagation": option}
-    return said
+            raw["bind"] = {"propagation": option}
+    return raw
 
 
 def _sections(spec: str) -> list[str]:
@@ -207,56 +207,56 @@ def mounts(
 
 
 def _mount(use: VolumeUse, volumes: Mapping[str, SharedResource], base: Base) -> Mount:
-    said, kind = use.said, MountType(use.said["type"])
+    raw, kind = use.raw, MountType(use.raw["type"])
     for option in ("bind", "volume", "tmpfs"):
-        if option in said and said["type"] != option:
+        if option in raw and raw["type"] != option:
             raise use.entry.refuse(f"{option} options cannot be used with a {kind} mount")
-    source = said.get("source", "")
+    source = raw.get("source", "")
     more: dict[str, Any] = {}
     if kind is MountType.BIND:
         if not source:
             raise use.entry.refuse("'source' is missing")
         source = base.path(source)
-        more["bind"] = _bind(said["bind"]) if said.get("bind") else None
+        more["bind"] = _bind(raw["bind"]) if raw.get("bind") else None
     elif kind is MountType.TMPFS:
         if source:
             raise use.entry.refuse("a tmpfs has no source")
-        if "tmpfs" in said:
-            options = said["tmpfs"]
+        if "tmpfs" in raw:
+            options = raw["tmpfs"]
             flags = '[["exec"]]' if options.get("exec") else ""
             more["tmpfs"] = TmpfsOptions(options.get("size", 0), options.get("mode", 0), flags)
     elif kind is MountType.VOLUME and source:
         source, more["volume"] = _volume(use, volumes)
     return Mount(
-        target=said["target"],
+        target=raw["target"],
         source=source,
         type=kind,
-        read_only=said.get("read_only", False),
-        consistency=said.get("consistency", ""),
+        read_only=raw.get("read_only", False),
+        consistency=raw.get("consistency", ""),
         **more,
     )
 
 
-def _bind(said: Mapping[str, Any]) -> BindOptions:
+def _bind(raw: Mapping[str, Any]) -> BindOptions:
     return BindOptions(
-        propagation=said.get("propagation", ""),
-        create_mountpoint=said.get("create_host_path", False),
-        **RECURSIVE[said.get("recursive", "enabled")],
+        propagation=raw.get("propagation", ""),
+        create_mountpoint=raw.get("create_host_path", False),
+        **RECURSIVE[raw.get("recursive", "enabled")],
     )
 
 
 def _volume(use: VolumeUse, volumes: Mapping[str, SharedResource]) -> tuple[str, VolumeOptions]:
     """Return a volume's full name, driver and labels."""
-    key = use.said["source"]
+    key = use.raw["source"]
     if key not in volumes:
-        raise undefined("volume", key, volumes, use.entry)
-    volume, options = volumes[key], use.said.get("volume", {})
+        raise undefined_error("volume", key, volumes, use.entry)
+    volume, options = volumes[key], use.raw.get("volume", {})
     how = {"no_copy": options.get("nocopy", False), "subpath": options.get("subpath", "")}
     if volume.external:
         return volume.name, VolumeOptions(**how)
     return volume.name, VolumeOptions(
         labels=volume.labels,
-        driver=volume.said.get("driver", ""),
-        driver_options=volume.said.get("driver_opts", {}),
+        driver=volume.raw.get("driver", ""),
+        driver_options=volume.raw.get("driver_opts", {}),
         **how,
     )

@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 from typing import Any
 
 from pyswarm.compose.entry import Severity
-from pyswarm.compose.files import Files
+from pyswarm.compose.files import ProjectFiles
 from pyswarm.compose.mounts import VolumeUse
 from pyswarm.compose.services import DEFAULT_NETWORK, WRONG, Use
 from pyswarm.compose.specs import Origin
@@ -35,9 +35,9 @@ DROPPED_BY_DOCKER = ("links", "network_mode", "security_opt", "shm_size", "tmpfs
 CPU_PERIOD = 100_000  # the kernel's default, in microseconds
 
 
-def normalize(found: Files, profiles: Collection[str]) -> None:
+def normalize(found: ProjectFiles, profiles: Collection[str]) -> None:
     """Rewrite the services of ``found`` in place. Mistakes are collected."""
-    services: dict[str, Service] = found.said.get("services", {})
+    services: dict[str, Service] = found.raw.get("services", {})
     _select(services, profiles)
     for key, service in services.items():
         if WRONG in service:
@@ -47,7 +47,7 @@ def normalize(found: Files, profiles: Collection[str]) -> None:
             _resources(service, origin)
             _volumes_from(service, services, origin)
             _memory_mounts(service, origin)
-            _network_mode(service, found.said, origin)
+            _network_mode(service, found.raw, origin)
     for service in services.values():
         _links(service, services)
         _one_shots(service, services)
@@ -55,13 +55,13 @@ def normalize(found: Files, profiles: Collection[str]) -> None:
         _no_restart(service, Origin(found.origins[key]))
 
 
-def without_dropped_keys(said: Mapping[str, Any]) -> dict[str, Any]:
+def without_dropped_keys(raw: Mapping[str, Any]) -> dict[str, Any]:
     """Return a copy of merged files with only the keys that ``docker stack deploy`` uses."""
     services = {
         name: {key: value for key, value in service.items() if key not in DROPPED_BY_DOCKER}
-        for name, service in said.get("services", {}).items()
+        for name, service in raw.get("services", {}).items()
     }
-    return {**said, "services": services}
+    return {**raw, "services": services}
 
 
 def _select(services: dict[str, Service], active: Collection[str]) -> None:
@@ -76,7 +76,7 @@ def _select(services: dict[str, Service], active: Collection[str]) -> None:
         del services[key]
     for service in services.values():
         for name, use in service.get("depends_on", {}).items():
-            if name in inactive and use.said.get("required", True):
+            if name in inactive and use.raw.get("required", True):
                 problem = f"service {name!r} is left out, because none of its profiles is active"
                 use.entry.note(use.entry.refuse(problem, f"select --profile {inactive[name][0]}"))
 
@@ -116,21 +116,21 @@ def _volumes_from(service: Service, services: Mapping[str, Service], origin: Ori
             problem = f"{written!r} is not a service of this stack that lists its own volumes"
             raise place.refuse(problem, "name the volume under 'volumes:' of both services")
         for use in services[name].get("volumes", ()):
-            if use.said["type"] == "tmpfs":
+            if use.raw["type"] == "tmpfs":
                 continue
-            if not use.said.get("source"):
+            if not use.raw.get("source"):
                 problem = f"tasks cannot share the anonymous volume at {use.target}"
                 raise place.refuse(problem, "give the volume a name")
             access = {"read_only": True} if mode == "ro" else {}
-            _mount(service, VolumeUse({**use.said, **access}, use.entry))
+            _mount(service, VolumeUse({**use.raw, **access}, use.entry))
 
 
 def _memory_mounts(service: Service, origin: Origin) -> None:
     for use in service.pop("tmpfs", ()):
         _mount(service, use)
     if size := service.pop("shm_size", 0):
-        said = {"type": "tmpfs", "target": "/dev/shm", "tmpfs": {"size": size}}
-        _mount(service, VolumeUse(said, origin.find("shm_size")))
+        raw = {"type": "tmpfs", "target": "/dev/shm", "tmpfs": {"size": size}}
+        _mount(service, VolumeUse(raw, origin.find("shm_size")))
 
 
 def _mount(service: Service, use: VolumeUse) -> None:
@@ -140,7 +140,7 @@ def _mount(service: Service, use: VolumeUse) -> None:
         service["volumes"] = (*volumes, use)
 
 
-def _network_mode(service: Service, said: dict[str, Any], origin: Origin) -> None:
+def _network_mode(service: Service, raw: dict[str, Any], origin: Origin) -> None:
     mode = service.get("network_mode", "")
     if mode in ("", "default"):
         return
@@ -159,7 +159,7 @@ def _network_mode(service: Service, said: dict[str, Any], origin: Origin) -> Non
     else:
         key = f"network-mode-{mode}"
         network = {"name": mode, "external": True, "entry": place}
-        said["networks"] = {**said.get("networks", {}), key: network}
+        raw["networks"] = {**raw.get("networks", {}), key: network}
         service["networks"] = {key: Use(key, {}, place)}
         del service["network_mode"]
 
@@ -176,16 +176,16 @@ def _links(service: Service, services: Mapping[str, Service]) -> None:
         default = {DEFAULT_NETWORK: Use(DEFAULT_NETWORK, {}, link.entry)}
         networks = services[name]["networks"] = dict(services[name].get("networks") or default)
         for key in service.get("networks") or default:
-            if key in networks and alias not in (aliases := networks[key].said.get("aliases", ())):
-                said = {**networks[key].said, "aliases": (*aliases, alias)}
-                networks[key] = Use(key, said, networks[key].entry)
+            if key in networks and alias not in (aliases := networks[key].raw.get("aliases", ())):
+                raw = {**networks[key].raw, "aliases": (*aliases, alias)}
+                networks[key] = Use(key, raw, networks[key].entry)
 
 
 def _one_shots(service: Service, services: Mapping[str, Service]) -> None:
     """Turn the services whose completion this one waits for into jobs."""
     for name, use in service.get("depends_on", {}).items():
         other = services.get(name)
-        if other is None or use.said.get("condition") != "service_completed_successfully":
+        if other is None or use.raw.get("condition") != "service_completed_successfully":
             continue
         deploy = other.get("deploy", {})
         policy = other.get("restart", "no")

@@ -25,10 +25,10 @@ def waits(services: Mapping[str, Mapping[str, Any]]) -> dict[str, dict[str, Cond
     uses = {
         key: {
             name: (use, condition)
-            for name, use in reversed(said.get("depends_on", {}).items())  # taken from the end
+            for name, use in reversed(raw.get("depends_on", {}).items())  # taken from the end
             if (condition := _condition(name, use, services)) is not None
         }
-        for key, said in services.items()
+        for key, raw in services.items()
     }
     found: dict[str, dict[str, Condition]] = {}
     begun: dict[str, dict[str, Condition]] = {}  # each before those that it waits for
@@ -53,14 +53,14 @@ def waits(services: Mapping[str, Mapping[str, Any]]) -> dict[str, dict[str, Cond
 
 def _condition(name: str, use: Use, services: Mapping[str, Mapping[str, Any]]) -> Condition | None:
     if name not in services:
-        if use.said.get("required", True):
+        if use.raw.get("required", True):
             use.entry.warn(f"there is no service {name!r} to wait for", "leave it out")
         return None
-    if use.said.get("restart"):
+    if use.raw.get("restart"):
         use.entry.warn(
             "a swarm does not restart a service when its dependency changes", "leave out 'restart'"
         )
-    condition = CONDITIONS[use.said.get("condition", "service_started")]
+    condition = CONDITIONS[use.raw.get("condition", "service_started")]
     is_job = services[name].get("deploy", {}).get("mode", "").endswith("-job")
     if condition == "completed" and not is_job:
         instead = f"remove 'deploy.mode' and 'restart' from {name!r}"

@@ -63,17 +63,17 @@ def _identity(port: PortConfig) -> tuple[Any, ...]:
 def _one(entry: Entry) -> tuple[PortConfig, ...]:
     if entry.value.__class__ is ScalarNode:
         return _of_text(entry)
-    said = entry.fields(LONG)
-    if "target" not in said:
+    raw = entry.fields(LONG)
+    if "target" not in raw:
         raise entry.refuse("'target' is missing")
-    if "host_ip" in said:
-        _warn_of_address(entry, said["host_ip"])
+    if "host_ip" in raw:
+        _warn_of_address(entry, raw["host_ip"])
     return (
         PortConfig(
-            target_port=said["target"],
-            published_port=said.get("published", 0),
-            protocol=Protocol(said.get("protocol", "tcp")),
-            publish_mode=PublishMode(said.get("mode", "ingress")),
+            target_port=raw["target"],
+            published_port=raw.get("published", 0),
+            protocol=Protocol(raw.get("protocol", "tcp")),
+            publish_mode=PublishMode(raw.get("mode", "ingress")),
         ),
     )
 

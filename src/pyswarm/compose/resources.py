@@ -8,7 +8,7 @@ from typing import Any
 import attrs
 
 from pyswarm.compose.entry import Entry
-from pyswarm.compose.keys import IgnoredKey, Key, Keys, by_name, merged, section
+from pyswarm.compose.keys import IgnoredKey, Key, Keys, by_name, merge_values, section
 from pyswarm.compose.stack import NAMESPACE
 from pyswarm.compose.values import flag, labels, name, text
 from pyswarm.document import ScalarNode
@@ -33,12 +33,12 @@ def _addresses(entry: Entry) -> tuple[IPAMConfig, ...]:
 
 
 def _address(entry: Entry) -> IPAMConfig:
-    said = entry.fields(IPAM_CONFIG)
+    raw = entry.fields(IPAM_CONFIG)
     return IPAMConfig(
-        subnet=said.get("subnet", ""),
-        range=said.get("ip_range", ""),
-        gateway=said.get("gateway", ""),
-        reserved=said.get("aux_addresses", {}),
+        subnet=raw.get("subnet", ""),
+        range=raw.get("ip_range", ""),
+        gateway=raw.get("gateway", ""),
+        reserved=raw.get("aux_addresses", {}),
     )
 
 
@@ -97,7 +97,7 @@ class SharedResource:
     name: str
     external: bool
     labels: Mapping[str, str]
-    said: Mapping[str, Any]
+    raw: Mapping[str, Any]
     entry: Entry
 
     def at(self, key: str) -> Entry:
@@ -109,45 +109,45 @@ def things(keys: Keys, kind: str) -> Key:
     """Return a reader for all objects of a kind, by their names in the file."""
 
     def read_one(entry: Entry) -> dict[str, Any]:
-        said = {} if entry.is_null else entry.fields(keys)
-        if isinstance(said.get("external"), str) and said.get("name", "") not in (
+        raw = {} if entry.is_null else entry.fields(keys)
+        if isinstance(raw.get("external"), str) and raw.get("name", "") not in (
             "",
-            said["external"],
+            raw["external"],
         ):
             raise entry.at("external").refuse("'name' and 'external.name' contradict", "use 'name'")
-        if said.get("external"):
-            for key in said:
+        if raw.get("external"):
+            for key in raw:
                 if key in BESIDE_EXTERNAL:
                     continue
                 problem = f"an external {kind} already exists, so this key is ignored"
                 if kind == "volume":  # as with the docker CLI
                     raise entry.at(key).refuse(problem, f"leave out {key!r} or 'external'")
                 entry.at(key).warn(problem, f"leave out {key!r}")
-        return {**said, "entry": entry}
+        return {**raw, "entry": entry}
 
     def read(entry: Entry) -> dict[str, Any]:
         found = {key: one.attempt(read_one) for key, one in entry.named().items()}
-        return {key: said or {"entry": entry.at(key)} for key, said in found.items()}
+        return {key: raw or {"entry": entry.at(key)} for key, raw in found.items()}
 
     def merge(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
         result = dict(old)
-        for key, said in new.items():
+        for key, raw in new.items():
             before = old.get(key)
-            is_other = before is None or bool(said.get("external")) != bool(before.get("external"))
-            result[key] = said if is_other else _merged(keys, before, said)
+            is_other = before is None or bool(raw.get("external")) != bool(before.get("external"))
+            result[key] = raw if is_other else _merged(keys, before, raw)
         return result
 
     return Key(read, f"the {kind}s that services can refer to", merge, keys)
 
 
 def _merged(keys: Keys, old: Any, new: dict[str, Any]) -> dict[str, Any]:
-    return merged({**keys, "entry": IgnoredKey()}, old, new)
+    return merge_values({**keys, "entry": IgnoredKey()}, old, new)
 
 
-def resolved(said: Mapping[str, dict[str, Any]], stack: str) -> dict[str, SharedResource]:
+def resolve_resources(raw: Mapping[str, dict[str, Any]], stack: str) -> dict[str, SharedResource]:
     """Return the objects of a kind with their full names."""
     found = {}
-    for key, one in said.items():
+    for key, one in raw.items():
         external = one.get("external", False)
         full = one.get("name") or (external if isinstance(external, str) else "")
         full = full or (key if external else f"{stack}_{key}")
@@ -163,38 +163,38 @@ def default_network(stack: str, entry: Entry) -> SharedResource:
 
 def network_spec(thing: SharedResource) -> NetworkSpec:
     """Return the spec of a network."""
-    said = thing.said
-    ipam = said.get("ipam", {})
+    raw = thing.raw
+    ipam = raw.get("ipam", {})
     return NetworkSpec(
         name=thing.name,
         labels=thing.labels,
-        driver=said.get("driver") or DRIVER,
-        driver_options=said.get("driver_opts", {}),
-        ipv6=said.get("enable_ipv6", False),
-        internal=said.get("internal", False),
-        attachable=said.get("attachable", False),
+        driver=raw.get("driver") or DRIVER,
+        driver_options=raw.get("driver_opts", {}),
+        ipv6=raw.get("enable_ipv6", False),
+        internal=raw.get("internal", False),
+        attachable=raw.get("attachable", False),
         ipam=IPAMOptions(ipam.get("driver", ""), ipam.get("config", ()), ipam.get("options", {})),
     )
 
 
 def secret_spec(thing: SharedResource) -> SecretSpec:
     """Return the spec of a secret, without its content."""
-    driver = thing.said.get("driver")
+    driver = thing.raw.get("driver")
     return SecretSpec(
         name=thing.name,
         labels=thing.labels,
-        templating=thing.said.get("template_driver", ""),
-        driver=Driver(driver, thing.said.get("driver_opts", {})) if driver else None,
+        templating=thing.raw.get("template_driver", ""),
+        driver=Driver(driver, thing.raw.get("driver_opts", {})) if driver else None,
     )
 
 
 def config_spec(thing: SharedResource) -> ConfigSpec:
     """Return the spec of a config, without its content."""
-    templating = thing.said.get("template_driver", "")
+    templating = thing.raw.get("template_driver", "")
     return ConfigSpec(name=thing.name, labels=thing.labels, templating=templating)
 
 
-def undefined(kind: str, key: str, known: Mapping[str, Any], entry: Entry) -> InvalidArgument:
+def undefined_error(kind: str, key: str, known: Mapping[str, Any], entry: Entry) -> InvalidArgument:
     """Return the error for an undefined name."""
     near = entry.nearest(key, known)
     problem = f"there is no {kind} {key!r}" + (f", did you mean {near!r}?" if near else "")

@@ -16,7 +16,7 @@ from pyswarm.compose.keys import (
     Key,
     Keys,
     Merge,
-    Refused,
+    Rejected,
     by_name,
     joined,
     later,
@@ -72,10 +72,10 @@ def _ulimits(entry: Entry) -> dict[str, Ulimit]:
         if one.value.__class__ is ScalarNode:
             found[key] = Ulimit(key, limit(one), limit(one))
             continue
-        said = one.fields({"soft": limit, "hard": limit})
-        if len(said) < 2:
+        raw = one.fields({"soft": limit, "hard": limit})
+        if len(raw) < 2:
             raise one.refuse("'soft' and 'hard' belong together")
-        found[key] = Ulimit(key, **said)
+        found[key] = Ulimit(key, **raw)
     return found
 
 
@@ -139,7 +139,7 @@ class Use:
     """The use of a network, secret or config, with its place."""
 
     key: str
-    said: Mapping[str, Any]
+    raw: Mapping[str, Any]
     entry: Entry = attrs.field(eq=False)
 
 
@@ -199,17 +199,17 @@ def _file_uses(entry: Entry) -> tuple[Use, ...]:
     found = []
     for item in entry.entries():
         is_name = item.value.__class__ is ScalarNode
-        said = {"source": text(item)} if is_name else item.attempt(_file_use)
-        if said is not None:
-            found.append(Use(said["source"], said, item))
+        raw = {"source": text(item)} if is_name else item.attempt(_file_use)
+        if raw is not None:
+            found.append(Use(raw["source"], raw, item))
     return tuple(found)
 
 
 def _file_use(entry: Entry) -> dict[str, Any]:
-    said = entry.fields(FILE_USE)
-    if "source" not in said:
+    raw = entry.fields(FILE_USE)
+    if "source" not in raw:
         raise entry.refuse("'source' is missing")
-    return said
+    return raw
 
 
 def _merged_files(old: tuple[Use, ...], new: tuple[Use, ...]) -> tuple[Use, ...]:
@@ -242,7 +242,7 @@ def depends_on(entry: Entry) -> dict[str, Use]:
 
 def _logging(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
     """Merge logging options, if the driver is the same."""
-    drivers = {said["driver"] for said in (old, new) if said.get("driver")}
+    drivers = {raw["driver"] for raw in (old, new) if raw.get("driver")}
     if len(drivers) > 1:
         return new
     return {**old, **new, "options": {**old.get("options", {}), **new.get("options", {})}}
@@ -275,10 +275,10 @@ EXTENDS: Keys = {
 
 def _extends(entry: Entry) -> Use:
     is_name = entry.value.__class__ is ScalarNode
-    said = {"service": name(entry)} if is_name else entry.fields(EXTENDS)
-    if "service" not in said:
+    raw = {"service": name(entry)} if is_name else entry.fields(EXTENDS)
+    if "service" not in raw:
         raise entry.refuse("'service' is missing")
-    return Use(said["service"], said, entry)
+    return Use(raw["service"], raw, entry)
 
 
 def _links(entry: Entry) -> tuple[Use, ...]:
@@ -402,7 +402,7 @@ SERVICE: Keys = {
     "oom_kill_disable": Ignored("see oom_score_adj"),
     **_unsupported_limits("cpuset", "cpu_shares", "cpu_count", "cpu_percent"),
     **_unsupported_limits("cpu_rt_runtime", "cpu_rt_period"),
-    "use_api_socket": Refused("mount /var/run/docker.sock under volumes"),
-    "provider": Refused("run the service from an image"),
-    "models": Refused("run the model server as a service"),
+    "use_api_socket": Rejected("mount /var/run/docker.sock under volumes"),
+    "provider": Rejected("run the service from an image"),
+    "models": Rejected("run the model server as a service"),
 }

@@ -14,7 +14,7 @@ import attrs
 from pyswarm.compose import deploy
 from pyswarm.compose.entry import Entry
 from pyswarm.compose.mounts import Base, mounts
-from pyswarm.compose.resources import SharedResource, undefined
+from pyswarm.compose.resources import SharedResource, undefined_error
 from pyswarm.compose.security import privileges
 from pyswarm.compose.services import DEFAULT_NETWORK, NODES_OWN, Use
 from pyswarm.compose.stack import IMAGE, NAMESPACE
@@ -85,64 +85,64 @@ class Shared:
     """Returns the content of a file that a service names."""
 
 
-def spec_of(key: str, said: Mapping[str, Any], origin: Origin, shared: Shared) -> ServiceSpec:
+def spec_of(key: str, raw: Mapping[str, Any], origin: Origin, shared: Shared) -> ServiceSpec:
     """Return the spec of the service ``key``. Raises ``InvalidArgument`` with the place."""
-    if "image" not in said:
+    if "image" not in raw:
         hint = "a swarm does not build images: push the image, and give its name"
         raise origin.find().refuse("'image' is missing", hint)
-    wanted = said.get("deploy", {})
+    wanted = raw.get("deploy", {})
     if "replicas" in wanted and wanted.get("mode", "replicated").startswith("global"):
         place = origin.find("deploy", "replicas")
         raise place.refuse(f"replicas cannot be used with mode {wanted['mode']!r}")
     marked = {NAMESPACE: shared.stack}
-    added, dropped = _capabilities(said.get("cap_add", ()), said.get("cap_drop", ()))
+    added, dropped = _capabilities(raw.get("cap_add", ()), raw.get("cap_drop", ()))
     found = {
         # Keys with the name of a keyword have its meaning, unless they are converted below.
-        **{name: content for name, content in said.items() if name in KEYWORDS},
+        **{name: content for name, content in raw.items() if name in KEYWORDS},
         **deploy.options(wanted),
-        "image": _image(said["image"], origin),
-        "command": said.get("entrypoint"),
-        "args": said.get("command"),
-        "env": sorted(environment(said.get("environment", {}))),
-        "labels": {**wanted.get("labels", {}), **marked, IMAGE: said["image"]},
-        "container_labels": {**said.get("labels", {}), **marked},
-        "dir": said.get("working_dir"),
-        "ports": sorted(said.get("ports", ()), key=lambda port: port.published_port),
-        "groups": said.get("group_add"),
-        "open_stdin": said.get("stdin_open"),
-        "hosts": said.get("extra_hosts"),
+        "image": _image(raw["image"], origin),
+        "command": raw.get("entrypoint"),
+        "args": raw.get("command"),
+        "env": sorted(environment(raw.get("environment", {}))),
+        "labels": {**wanted.get("labels", {}), **marked, IMAGE: raw["image"]},
+        "container_labels": {**raw.get("labels", {}), **marked},
+        "dir": raw.get("working_dir"),
+        "ports": sorted(raw.get("ports", ()), key=lambda port: port.published_port),
+        "groups": raw.get("group_add"),
+        "open_stdin": raw.get("stdin_open"),
+        "hosts": raw.get("extra_hosts"),
         "cap_add": added,
         "cap_drop": dropped,
-        "restart": deploy.restart(wanted.get("restart_policy"), said.get("restart")),
-        "healthcheck": _health(said.get("healthcheck"), origin),
-        "mounts": _mounts(said, shared),
-        "networks": _attachments(key, said, shared, origin.find()),
-        "platforms": [said["platform"]] if "platform" in said else None,
-        "secrets": _files(SecretReference, "secret", said.get("secrets", ()), shared.secrets),
-        "configs": _configs(said, shared.configs),
-        "ulimits": [one for _, one in sorted(said.get("ulimits", {}).items())],
+        "restart": deploy.restart(wanted.get("restart_policy"), raw.get("restart")),
+        "healthcheck": _health(raw.get("healthcheck"), origin),
+        "mounts": _mounts(raw, shared),
+        "networks": _attachments(key, raw, shared, origin.find()),
+        "platforms": [raw["platform"]] if "platform" in raw else None,
+        "secrets": _files(SecretReference, "secret", raw.get("secrets", ()), shared.secrets),
+        "configs": _configs(raw, shared.configs),
+        "ulimits": [one for _, one in sorted(raw.get("ulimits", {}).items())],
         "privileges": privileges(
-            _credentials(said, shared.configs, origin), said.get("security_opt", ()), shared.read
+            _credentials(raw, shared.configs, origin), raw.get("security_opt", ()), shared.read
         ),
     }
-    if any(one in said for one in DNS_KEYS):
-        found["dns"] = DNSConfig(*(said.get(one, ()) for one in DNS_KEYS))
-    if "logging" in said:
-        logging = said["logging"]
+    if any(one in raw for one in DNS_KEYS):
+        found["dns"] = DNSConfig(*(raw.get(one, ()) for one in DNS_KEYS))
+    if "logging" in raw:
+        logging = raw["logging"]
         found["log_driver"] = LogDriver(logging.get("driver", ""), logging.get("options", {}))
     options: Any = {one: value for one, value in found.items() if value is not None}
     spec = service_spec(f"{shared.stack}_{key}", **options)
-    return attrs.evolve(spec, task=_as_sent(_with_swap(spec.task, said), wanted))
+    return attrs.evolve(spec, task=_as_sent(_with_swap(spec.task, raw), wanted))
 
 
-def check_uses(key: str, said: Mapping[str, Any], origin: Origin, shared: Shared) -> None:
+def check_uses(key: str, raw: Mapping[str, Any], origin: Origin, shared: Shared) -> None:
     """Collect uses of undefined objects by a service that has other mistakes, and so no spec."""
-    if "image" in said:
-        _image(said["image"], origin)
-    _attachments(key, said, shared, origin.find())
-    _files(SecretReference, "secret", said.get("secrets", ()), shared.secrets)
-    _files(ConfigReference, "config", said.get("configs", ()), shared.configs)
-    mounts(said.get("volumes", ()), shared.volumes, shared.base)
+    if "image" in raw:
+        _image(raw["image"], origin)
+    _attachments(key, raw, shared, origin.find())
+    _files(SecretReference, "secret", raw.get("secrets", ()), shared.secrets)
+    _files(ConfigReference, "config", raw.get("configs", ()), shared.configs)
+    mounts(raw.get("volumes", ()), shared.volumes, shared.base)
 
 
 def _image(written: str, origin: Origin) -> str:
@@ -152,22 +152,22 @@ def _image(written: str, origin: Origin) -> str:
     return written
 
 
-def _mounts(said: Mapping[str, Any], shared: Shared) -> list[Mount]:
-    found = mounts(said.get("volumes", ()), shared.volumes, shared.base)
-    for index, mount in enumerate(found if "volume_driver" in said else ()):
+def _mounts(raw: Mapping[str, Any], shared: Shared) -> list[Mount]:
+    found = mounts(raw.get("volumes", ()), shared.volumes, shared.base)
+    for index, mount in enumerate(found if "volume_driver" in raw else ()):
         options = mount.volume or VolumeOptions()
         if mount.type is MountType.VOLUME and not options.driver:
-            options = attrs.evolve(options, driver=said["volume_driver"])
+            options = attrs.evolve(options, driver=raw["volume_driver"])
             found[index] = attrs.evolve(mount, volume=options)
     return found
 
 
-def _with_swap(task: TaskSpec, said: Mapping[str, Any]) -> TaskSpec:
+def _with_swap(task: TaskSpec, raw: Mapping[str, Any]) -> TaskSpec:
     """Add the swap settings. Compose limits memory plus swap, and a swarm limits swap alone."""
-    total = said.get("memswap_limit", 0)
+    total = raw.get("memswap_limit", 0)
     swap = total - task.resources.limits.memory_bytes if total > 0 else total or None
     resources = attrs.evolve(
-        task.resources, swap_bytes=swap, memory_swappiness=said.get("mem_swappiness")
+        task.resources, swap_bytes=swap, memory_swappiness=raw.get("mem_swappiness")
     )
     return attrs.evolve(task, resources=resources)
 
@@ -206,15 +206,15 @@ def _attachments(
     uses = service.get("networks") or {DEFAULT_NETWORK: Use(DEFAULT_NETWORK, {}, entry)}
     for name, use in uses.items():
         if name not in shared.networks:
-            use.entry.note(undefined("network", name, shared.networks, use.entry))
+            use.entry.note(undefined_error("network", name, shared.networks, use.entry))
             continue
-        target, said = shared.networks[name].name, use.said
+        target, raw = shared.networks[name].name, use.raw
         own = () if target in NODES_OWN else (key,)
         found.append(
             NetworkAttachmentConfig(
                 target=target,
-                aliases=(*said.get("aliases", ()), *own),
-                driver_options=said.get("driver_opts", {}),
+                aliases=(*raw.get("aliases", ()), *own),
+                driver_options=raw.get("driver_opts", {}),
             )
         )
     return sorted(found, key=lambda one: one.target)
@@ -227,29 +227,29 @@ def _files(
     found: dict[str, R] = {}
     for use in uses:
         if use.key not in known:
-            use.entry.note(undefined(kind, use.key, known, use.entry))
+            use.entry.note(undefined_error(kind, use.key, known, use.entry))
             continue
-        more = {key: use.said[key] for key in ("uid", "gid", "mode") if key in use.said}
-        target = use.said.get("target", use.key)
+        more = {key: use.raw[key] for key in ("uid", "gid", "mode") if key in use.raw}
+        target = use.raw.get("target", use.key)
         if target in found:
             use.entry.note(use.entry.refuse(f"another {kind} already has the target {target!r}"))
         found[target] = cls("", known[use.key].name, target, **more)
     return sorted(found.values(), key=lambda one: named(one).name)
 
 
-def _configs(said: Mapping[str, Any], known: Mapping[str, SharedResource]) -> list[ConfigReference]:
+def _configs(raw: Mapping[str, Any], known: Mapping[str, SharedResource]) -> list[ConfigReference]:
     """Return the configs, with that of a Windows account, which is not a file."""
-    found = _files(ConfigReference, "config", said.get("configs", ()), known)
-    account = said.get("credential_spec", {}).get("config")
+    found = _files(ConfigReference, "config", raw.get("configs", ()), known)
+    account = raw.get("credential_spec", {}).get("config")
     if account in known:
         found.append(ConfigReference("", known[account].name, runtime=True))
     return sorted(found, key=lambda one: one.config_name)
 
 
 def _credentials(
-    said: Mapping[str, Any], configs: Mapping[str, SharedResource], origin: Origin
+    raw: Mapping[str, Any], configs: Mapping[str, SharedResource], origin: Origin
 ) -> CredentialSpec | None:
-    account = said.get("credential_spec")
+    account = raw.get("credential_spec")
     if not account:
         return None
     place = origin.find("credential_spec")
@@ -258,17 +258,17 @@ def _credentials(
     if "config" not in account:
         return CredentialSpec(**account)
     if account["config"] not in configs:
-        raise undefined("config", account["config"], configs, place)
+        raise undefined_error("config", account["config"], configs, place)
     return CredentialSpec(config=configs[account["config"]].name)
 
 
-def _health(said: Mapping[str, Any] | None, origin: Origin) -> Healthcheck | None:
-    if said is None:
+def _health(raw: Mapping[str, Any] | None, origin: Origin) -> Healthcheck | None:
+    if raw is None:
         return None
-    times = {key: value for key, value in said.items() if key != "disable"}
-    if not said.get("disable"):
+    times = {key: value for key, value in raw.items() if key != "disable"}
+    if not raw.get("disable"):
         return Healthcheck(**times)
-    if said.get("test"):
+    if raw.get("test"):
         raise origin.find("healthcheck", "disable").refuse("'test' and 'disable' contradict")
     return Healthcheck(test=("NONE",))
 

@@ -81,7 +81,7 @@ def name(entry: Entry) -> str:
     return str(entry.value)
 
 
-def printed(entry: Entry) -> str | None:
+def go_string(entry: Entry) -> str | None:
     """Return the text that Go prints for the value; None for null."""
     node = _scalar(entry)
     if not node.plain:
@@ -120,10 +120,10 @@ def go_float(value: float) -> str:
 def pairs(entry: Entry) -> dict[str, str | None]:
     """Read a mapping, or a list of ``KEY=VALUE``. The value is None if it is missing."""
     if entry.value.__class__ is MappingNode:
-        return {key: printed(value) for key, value in entry.named().items()}
+        return {key: go_string(value) for key, value in entry.named().items()}
     found: dict[str, str | None] = {}
     for item in entry.entries():
-        key, sign, value = (printed(item) or "").partition("=")
+        key, sign, value = (go_string(item) or "").partition("=")
         found[key] = value if sign else None
     return found
 

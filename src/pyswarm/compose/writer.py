@@ -12,7 +12,7 @@ from typing import Any
 
 from pyswarm.compose.deploy import memory
 from pyswarm.compose.entry import OWN_PREFIX
-from pyswarm.compose.files import FILE, Files
+from pyswarm.compose.files import FILE, ProjectFiles
 from pyswarm.compose.keys import Key, Keys
 from pyswarm.compose.mounts import LONG, VolumeUse, tmpfs_mode
 from pyswarm.compose.security import SecurityOption
@@ -25,34 +25,34 @@ from pyswarm.model.states import RestartCondition
 THINGS = ("networks", "volumes", "secrets", "configs")
 
 
-def one_file(found: Files) -> dict[str, Any]:
+def one_file(found: ProjectFiles) -> dict[str, Any]:
     """Return the merged files as plain data."""
     written: dict[str, Any] = {}
     for kind in ("services", *THINGS):
         keys = SERVICE if kind == "services" else FILE[kind].keys  # type: ignore[union-attr]
-        things = found.said.get(kind, {})
+        things = found.raw.get(kind, {})
         if things:
             written[kind] = {name: _section(keys, one, found) for name, one in things.items()}
     return written
 
 
-def _section(keys: Keys, said: Mapping[str, Any], found: Files) -> dict[str, Any]:
+def _section(keys: Keys, raw: Mapping[str, Any], found: ProjectFiles) -> dict[str, Any]:
     written = {}
-    for name, value in said.items():
+    for name, value in raw.items():
         key = keys.get(name)
         if isinstance(key, Key):
             written[name if key.in_docker else OWN_PREFIX + name] = _value(key, value, found)
-    if any(_is_conditional(use) for use in said.get("depends_on", {}).values()):
-        conditions = {name: dict(use.said) for name, use in said["depends_on"].items()}
+    if any(_is_conditional(use) for use in raw.get("depends_on", {}).values()):
+        conditions = {name: dict(use.raw) for name, use in raw["depends_on"].items()}
         written[f"{OWN_PREFIX}depends_on"] = conditions
-    if isinstance(said.get("external"), str):  # the old form
-        written |= {"name": _text(said["external"]), "external": True}
-    if "file" in said and "template_driver" in keys:
-        written["file"] = _text(found.base.path(said["file"]))
+    if isinstance(raw.get("external"), str):  # the old form
+        written |= {"name": _text(raw["external"]), "external": True}
+    if "file" in raw and "template_driver" in keys:
+        written["file"] = _text(found.base.path(raw["file"]))
     return written
 
 
-def _value(key: Key, value: Any, found: Files) -> Any:
+def _value(key: Key, value: Any, found: ProjectFiles) -> Any:
     write = OF_READERS.get(key.read)
     if write is not None:
         return write(value)
@@ -63,7 +63,7 @@ def _value(key: Key, value: Any, found: Files) -> Any:
     return {name: _plain(one, found) for name, one in value.items()}
 
 
-def _plain(value: Any, found: Files) -> Any:
+def _plain(value: Any, found: ProjectFiles) -> Any:
     if isinstance(value, str):
         return _text(value)
     if isinstance(value, tuple):
@@ -71,15 +71,15 @@ def _plain(value: Any, found: Files) -> Any:
     if isinstance(value, Mapping):
         return {key: _plain(one, found) for key, one in value.items()}
     if isinstance(value, VolumeUse):
-        written = _section(LONG, value.said, found)
-        if value.said["type"] == "bind" and "source" in written:
-            written["source"] = _text(found.base.path(value.said["source"]))
+        written = _section(LONG, value.raw, found)
+        if value.raw["type"] == "bind" and "source" in written:
+            written["source"] = _text(found.base.path(value.raw["source"]))
         return written
     if isinstance(value, SecurityOption):
         path = found.base.path(value.value)
         return _text(f"seccomp={path}" if value.is_file else str(value))
     if isinstance(value, Use):
-        return {key: _plain(one, found) for key, one in value.said.items()} or None
+        return {key: _plain(one, found) for key, one in value.raw.items()} or None
     write = FORMS.get(value.__class__)
     return value if write is None else write(value)
 
@@ -121,7 +121,7 @@ def _hosts(lines: tuple[str, ...]) -> list[str]:
 
 def _is_conditional(use: Use) -> bool:
     """Return whether an entry of ``depends_on`` says more than its name in a list would."""
-    return use.said not in ({}, {"condition": "service_started"})
+    return use.raw not in ({}, {"condition": "service_started"})
 
 
 OF_READERS: dict[Any, Callable[[Any], Any]] = {

@@ -25,7 +25,7 @@ import trio
 
 from pyswarm import sdk
 from pyswarm.agent import Executor
-from pyswarm.daemon.node_runner import FAILED, LEFT, STOPPED, NodeRunner, insisting
+from pyswarm.daemon.node_runner import FAILED, LEFT, STOPPED, NodeRunner, with_retries
 from pyswarm.daemon.saved_addresses import Addresses, AddressFile
 from pyswarm.docker.api.host_operations import (
     DATA_PATH_PORTS,
@@ -248,7 +248,7 @@ class Host:
             token = sdk.checked_token(wish.token)
             settings = self._settings(found, wish.availability)
             self._memory.save(found)
-            joining = insisting(sdk.join(settings, remotes, token))
+            joining = with_retries(sdk.join(settings, remotes, token))
             with trio.move_on_after(JOIN_WAIT_S) as waiting:
                 try:
                     member = await self._begin(settings, joining, found, HostState.PENDING)
@@ -292,7 +292,7 @@ class Host:
                     raise LeaveRefused(str(refused), hint=refused.hint) from None
             elif not force and self._state is HostState.LOCKED:
                 raise LeaveRefused(LEAVING_LOCKED)
-            elif not force and self._state is HostState.ERROR and self._had_seat():
+            elif not force and self._state is HostState.ERROR and self._was_manager():
                 raise LeaveRefused(LEAVING_STOPPED_MANAGER)
             await self._forget()
 
@@ -418,7 +418,7 @@ class Host:
         if self._state is not HostState.INACTIVE:
             raise AlreadyInSwarm
 
-    def _had_seat(self) -> bool:
+    def _was_manager(self) -> bool:
         """Whether the node that cannot start was a manager: then its log still exists."""
         return bool(SystemFiles().list(self.config.state_dir / "raft"))
 

@@ -96,7 +96,7 @@ class NodeRunner:
         await self._ended.wait()
 
 
-def insisting(prepare: Prepare) -> Prepare:
+def with_retries(prepare: Prepare) -> Prepare:
     """Return ``prepare`` with retries until a manager answers, even if only "no leader"."""
 
     async def insist() -> Prepared:

@@ -79,7 +79,7 @@ async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
             if config.addresses:
                 await nursery.start(_serve_engine, host, config.addresses, config.beside)
             startup.close()
-            page = await nursery.start(_serve_page, host, config, make_cluster)
+            page = await nursery.start(_serve_dashboard, host, config, make_cluster)
             log_event(
                 name,
                 "daemon.ready",
@@ -113,7 +113,7 @@ async def _serve_engine(
     await serve(host, addresses, images=images, beside=beside, task_status=task_status)
 
 
-async def _serve_page(
+async def _serve_dashboard(
     host: Host,
     config: DaemonConfig,
     make_cluster: MakeCluster,

@@ -184,7 +184,7 @@ class _Given:
     asker: Asker
     forwarder: Forwarder | None
     env: dict[str, str] = attrs.field(factory=dict)
-    tells_ports: bool = False
+    reports_ports: bool = False
     serving: trio.CancelScope = attrs.field(factory=trio.CancelScope)
 
 
@@ -243,21 +243,21 @@ class TaskNames:
             return {}
         if task.id not in self._given:
             given = self._make(task, Asker.of(task.task, on_loopback=True))
-            given.tells_ports = True
+            given.reports_ports = True
             given.env[ADDRESS] = address
-            if sockets := opened(address):
+            if sockets := open_dns_sockets(address):
                 host, port = sockets[0].getsockname()
                 given.env[DNS] = f"{host}:{port}"
                 self.serve(task.id, sockets)
         return self._told(task)
 
-    def in_namespace(self, task: TaskContext, *, tells_ports: bool = False) -> Mapping[str, str]:
+    def in_namespace(self, task: TaskContext, *, reports_ports: bool = False) -> Mapping[str, str]:
         """Return the variables for a task with a network namespace of its own. It is served at
-        :data:`INSIDE`, as soon as :meth:`serve` has the sockets. With ``tells_ports``, its ports
+        :data:`INSIDE`, as soon as :meth:`serve` has the sockets. With ``reports_ports``, its ports
         are reported to the swarm, and others reach it there."""
         if task.id not in self._given:
             given = self._make(task, Asker.of(task.task))
-            given.tells_ports = tells_ports
+            given.reports_ports = reports_ports
             given.env |= {DNS: f"{INSIDE}:{DNS_PORT}", ADDRESS: "0.0.0.0"}
         return self._told(task)
 
@@ -276,7 +276,7 @@ class TaskNames:
     ) -> None:
         """Report to the swarm at which ports the task listens, if others reach it there."""
         given = self._given.get(task_id)
-        if given is not None and given.tells_ports and self._nursery is not None:
+        if given is not None and given.reports_ports and self._nursery is not None:
             shared = given.task.host_env if given.asker.on_loopback else {}
             env = {**given.task.env, **shared, **given.env}
             task = attrs.evolve(given.task, env=env)
@@ -326,7 +326,7 @@ class TaskNames:
             await trio.sleep(PAUSE_S)
 
 
-def opened(
+def open_dns_sockets(
     address: str,
     wanted: int = DNS_PORT,
     make: Callable[[int], socket.socket] = partial(socket.socket, socket.AF_INET),

@@ -51,7 +51,7 @@ from pyswarm.dataplane.port_discovery import port_failure
 from pyswarm.dataplane.rootless import NodeNetworks, obstacle
 from pyswarm.errors import SwarmError
 from pyswarm.executors.health import HealthWatch
-from pyswarm.executors.ownership import belonging
+from pyswarm.executors.ownership import reserve_executor
 from pyswarm.executors.task_times import TaskTimesTable
 from pyswarm.executors.templates import expand_file
 from pyswarm.exports import exported_by
@@ -350,7 +350,7 @@ class ExecutorBridge:
             names.serve(context.id, await networks.open_resolver(context.task))
             return attachment
 
-        told = partial(names.in_namespace, context, tells_ports=networks.space is not None)
+        told = partial(names.in_namespace, context, reports_ports=networks.space is not None)
         return attrs.evolve(context, attach=attach, names_env=told)
 
     def _opened(self, source: FileSource) -> bytes:
@@ -388,7 +388,7 @@ async def open_bridge(
     ``post`` is called in the node's loop, never from within ``perform``. Raises ``InvalidArgument``
     for an executor that belongs to another node.
     """
-    with belonging(executor):
+    with reserve_executor(executor):
         try:
             async with trio.open_nursery() as nursery:
                 bridge = ExecutorBridge(

@@ -24,7 +24,7 @@ from pyswarm.agent.health import (
     Health,
     HealthState,
     Prober,
-    TellsProbes,
+    ReportsProbeOutput,
     healthcheck_of,
     probe_failure,
 )
@@ -163,7 +163,11 @@ class HealthWatch:
         with trio.move_on_after(health.timeout):
             try:
                 code = await executor.probe(task_id)
-                output = executor.probe_output(task_id) if isinstance(executor, TellsProbes) else ""
+                output = (
+                    executor.probe_output(task_id)
+                    if isinstance(executor, ReportsProbeOutput)
+                    else ""
+                )
                 why = probe_failure(code, output)
             except SwarmError as error:
                 logger.info("the health check of task %s cannot be run: %s", task_id, error)

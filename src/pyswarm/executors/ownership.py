@@ -29,7 +29,7 @@ def check_free(executor: Any) -> None:
 
 
 @contextmanager
-def belonging(executor: Any) -> Iterator[None]:
+def reserve_executor(executor: Any) -> Iterator[None]:
     """Reserve the executor for this block. Raises what :func:`check_free` raises."""
     check_free(executor)
     _in_use.append(executor)

@@ -82,7 +82,7 @@ def needs_mount(options: Mapping[str, str]) -> bool:
     return bool(options.get("device") or options.get("type"))
 
 
-def parsed(words: str) -> tuple[int, str]:
+def parse_options(words: str) -> tuple[int, str]:
     """Return the kernel's flags, and the rest for the file system."""
     flags, data = 0, []
     for word in words.split(","):
@@ -104,7 +104,7 @@ def value_of(words: str, key: str) -> str:
     return ""
 
 
-def masked(text: str, words: str) -> str:
+def mask_passwords(text: str, words: str) -> str:
     """Return the text with passwords masked."""
     for word in words.split(","):
         key, _, secret = word.partition("=")

@@ -31,8 +31,10 @@ def check_approvals(view: Reader, commit: Commit) -> Iterator[Violation]:
             if _is_of_update(task, service)
         )
         if len(taken) > (allowed := int(service.spec.labels[LABEL])):
-            said = f"{service.spec.name}: {len(taken)} slots are taken, {allowed} are approved"
-            yield Violation("approvals", said)
+            description = (
+                f"{service.spec.name}: {len(taken)} slots are taken, {allowed} are approved"
+            )
+            yield Violation("approvals", description)
 
 
 def _waits(service: Service) -> bool:

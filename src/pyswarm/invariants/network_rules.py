@@ -19,7 +19,7 @@ from pyswarm.store import Store
 
 
 @attrs.define(eq=False)
-class _Told:
+class _NodeView:
     """What a node knows of ports and networks since its last start, and its rules in force."""
 
     life: int
@@ -32,7 +32,7 @@ class RulesOfNodes:
     """Follows every node, and compares its rules with the store once everything has converged."""
 
     def __init__(self) -> None:
-        self._told: dict[str, _Told] = {}
+        self._told: dict[str, _NodeView] = {}
 
     def learn(self, host: Any, effect: TrafficChanged | NetworksChanged) -> None:
         """Apply a change that a node received."""
@@ -43,10 +43,10 @@ class RulesOfNodes:
             touched = told.networks.learn(effect.news, full=effect.full)
             told.rules.update(overlay_rules(told.networks, host.node_id, touched))
 
-    def _of(self, host: Any) -> _Told:
+    def _of(self, host: Any) -> _NodeView:
         told = self._told.get(host.name)
         if told is None or told.life != host.life:
-            told = self._told[host.name] = _Told(host.life)
+            told = self._told[host.name] = _NodeView(host.life)
         return told
 
     def unlike(self, store: Store, hosts: Iterable[Any]) -> Iterator[Violation]:
@@ -86,7 +86,7 @@ def _published(store: Store) -> dict[tuple[str, int], list[str]]:
     }
 
 
-def _unlike(told: _Told, table: NetworkTable, node: Node, store: Store) -> Iterator[Violation]:
+def _unlike(told: _NodeView, table: NetworkTable, node: Node, store: Store) -> Iterator[Violation]:
     anew = NetworksView()
     anew.learn(table.full(node, store), full=True)
     wanted = overlay_rules(anew, node.id)

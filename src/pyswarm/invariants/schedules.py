@@ -60,8 +60,8 @@ class ScheduledRuns:
         due = minute - int(job.began // 60)
         missed = status.missed - job.missed
         if job.runs + missed != due:
-            said = f"{job.runs} runs and {missed} missed of {due}"
-            yield Violation("schedules", f"{service.spec.name}: {said}")
+            description = f"{job.runs} runs and {missed} missed of {due}"
+            yield Violation("schedules", f"{service.spec.name}: {description}")
 
     def overdue(self, store: Store, wall: float) -> list[str]:
         """Return the jobs whose last minute neither had a run nor was counted as missed."""

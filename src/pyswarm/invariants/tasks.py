@@ -24,7 +24,7 @@ from pyswarm.model import (
     UpdateOrder,
     UpdateState,
 )
-from pyswarm.model.assignment_parts import joined
+from pyswarm.model.assignment_parts import join_parts
 from pyswarm.model.session import Assignments
 from pyswarm.node import Published, SendTo
 from pyswarm.store import Change, Commit, Reader
@@ -165,7 +165,7 @@ class SecretsStayHome:
         if isinstance(effect, SendTo) and isinstance(message := effect.message, Assignments):
             self._parts.setdefault(message.session_id, []).append(message)
             if not message.more:
-                return self._check(effect.addr, joined(self._parts.pop(message.session_id)))
+                return self._check(effect.addr, join_parts(self._parts.pop(message.session_id)))
         return ()
 
     def _check(self, addr: str, message: Assignments) -> Iterator[Violation]:

@@ -55,7 +55,7 @@ def numbers(names: Sequence[str], what: str = "CapDrop") -> frozenset[int]:
     return frozenset(found)
 
 
-def dropped(add: Sequence[str], drop: Sequence[str]) -> tuple[int, ...]:
+def capabilities_to_drop(add: Sequence[str], drop: Sequence[str]) -> tuple[int, ...]:
     """Return the node's capabilities that the task must lose. Raises :class:`TaskRejected`."""
     wanted, without = numbers(add, "CapAdd"), numbers(drop)
     own = effective()

@@ -65,7 +65,7 @@ def split(message: Assignments) -> list[Assignments]:
     ]
 
 
-def joined(parts: Sequence[Assignments]) -> Assignments:
+def join_parts(parts: Sequence[Assignments]) -> Assignments:
     """Return the message that :func:`split` made these parts of."""
     first = parts[0]
     if len(parts) == 1:

@@ -9,7 +9,7 @@ from __future__ import annotations
 STEPS = ("starting", "started")  # the steps that can have a note
 
 
-def noted(message: str, note: str) -> str:
+def with_note(message: str, note: str) -> str:
     """Return a message with its note replaced by this one; "" removes it."""
     step = split(message)[0]
     return f"{step}: {note}" if note else step

@@ -7,6 +7,9 @@ its client's address. The sockets are in :mod:`pyswarm.dataplane.mesh`. For over
 rules for the kernel.
 """
 
+from typing import TYPE_CHECKING
+
+from pyswarm.moved import released_names
 from pyswarm.network.answers import (
     Answer as Answer,
     Asker as Asker,
@@ -14,7 +17,10 @@ from pyswarm.network.answers import (
     answer as answer,
 )
 from pyswarm.network.balancer import Balancer as Balancer
-from pyswarm.network.loopback_rules import Door as Door, doors as doors
+from pyswarm.network.loopback_rules import (
+    LoopbackListener as LoopbackListener,
+    listener_rules as listener_rules,
+)
 from pyswarm.network.names import Names as Names
 from pyswarm.network.overlay import difference as difference, overlay_rules as overlay_rules
 from pyswarm.network.plane import (
@@ -25,3 +31,6 @@ from pyswarm.network.plane import (
 )
 from pyswarm.network.topology import NetworksView as NetworksView, NetworkView as NetworkView
 from pyswarm.network.view import TrafficView as TrafficView
+
+if not TYPE_CHECKING:
+    __getattr__ = released_names(__name__)

@@ -21,16 +21,16 @@ from pyswarm.network.topology import NetworksView, NetworkView, Subject
 
 
 @attrs.frozen
-class Door:
+class LoopbackListener:
     """An address and port of this host at which the node listens for tasks."""
 
     address: str
     port: Port
 
 
-def doors(
+def listener_rules(
     view: NetworksView, node_id: str, subjects: Iterable[Subject] | None = None, zone: str = ""
-) -> dict[Subject, dict[Door, Forward]]:
+) -> dict[Subject, dict[LoopbackListener, Forward]]:
     """Return the rules for all subjects in ``view``, or for these alone; a subject without rules
     has an empty dict.
 
@@ -44,7 +44,7 @@ def doors(
 
 def _doors(
     view: NetworkView | None, node_id: str, subject: Subject, zone: str
-) -> dict[Door, Forward]:
+) -> dict[LoopbackListener, Forward]:
     _, kind, id = subject
     if view is None:
         return {}
@@ -59,9 +59,15 @@ def _doors(
     return {}
 
 
-def _inside(found: Mapping[Door, Forward], address: str, zone: str) -> dict[Door, Forward]:
+def _inside(
+    found: Mapping[LoopbackListener, Forward], address: str, zone: str
+) -> dict[LoopbackListener, Forward]:
     """Return the same listeners for tasks with network namespaces."""
-    return {Door(address + zone, door.port): rule for door, rule in found.items() if zone}
+    return {
+        LoopbackListener(address + zone, listener.port): rule
+        for listener, rule in found.items()
+        if zone
+    }
 
 
 def _rules(
@@ -71,7 +77,7 @@ def _rules(
     tasks: Sequence[NetworkMember],
     *,
     forwarded_only: bool = False,
-) -> dict[Door, Forward]:
+) -> dict[LoopbackListener, Forward]:
     found: dict[Port, list[Target]] = {}
     for task in tasks:
         for one in task.ports if task.takes_traffic else ():
@@ -81,7 +87,9 @@ def _rules(
                 found.setdefault(port, []).append(target)
     local = loopback_of(view.network, address)
     return {
-        Door(local, port): Forward(tasks[0].service_id, name, port.number, tuple(targets))
+        LoopbackListener(local, port): Forward(
+            tasks[0].service_id, name, port.number, tuple(targets)
+        )
         for port, targets in found.items()
         if local
     }

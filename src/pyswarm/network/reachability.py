@@ -13,7 +13,7 @@ TURNS = 3  # rounds in a row that must contradict a status before it changes
 ASKED_MAX = 200  # nodes probed in one round; the others follow in the next rounds
 
 
-class Reach:
+class ReachabilityTracker:
     """The reachability of each node, from rounds of pings. A new node counts as reachable."""
 
     def __init__(self) -> None:

@@ -31,7 +31,7 @@ from pyswarm.model.serializable import Serializable, Variant
 from pyswarm.model.step_notes import split
 from pyswarm.node.waiting import lasting_obstacles, waits_for_place
 from pyswarm.orchestrator.approval import waits_for_person
-from pyswarm.orchestrator.depends_on import awaited
+from pyswarm.orchestrator.depends_on import awaited_services
 from pyswarm.orchestrator.global_ import occupants, wants_task_on
 from pyswarm.orchestrator.moves import is_updating
 from pyswarm.orchestrator.rollout import Key, Rollout, settings
@@ -234,7 +234,7 @@ class Watcher:
 
     def _stuck(self, view: Reader, service: Service, slots: list[list[Task]]) -> Outcome | None:
         """Return Blocked or Failed if none of the unfinished ``slots`` can advance by itself."""
-        others = [view.need("service", id) for id in awaited(view, service)]
+        others = [view.need("service", id) for id in awaited_services(view, service)]
         if held := starts_after(service, [o for o in others if self._will_not_start(view, o)]):
             return held
         stuck = _Stuck(view, service)

@@ -112,7 +112,7 @@ class NodeMachine:
         self._halt_reason = "stopped"
         self._removal = Removal()
         self._halt_by: float | None = None
-        self._left_seats: tuple[int, ...] = ()
+        self._former_member_ids: tuple[int, ...] = ()
         self.manager: Manager | None = None
         self.agent: Agent = Agent(
             config.identity.node_id,
@@ -121,12 +121,12 @@ class NodeMachine:
             config.saved_tasks,
         )
         if config.log is not None and config.log.member_id:
-            self._take_seat(config.log)
+            self._join_raft_group(config.log)
         self._leader_addr = ""
         # the agent or the replica may know of a change in this node's Raft membership
         self._has_heard = False
         self._agent_at = self.agent.wake_at()
-        self._has_told_managers = False
+        self._has_seeded_managers = False
 
     # -- what others may see ----------------------------------------------------------------
 
@@ -188,17 +188,17 @@ class NodeMachine:
                 self._call(input)
             case Wake(wall):
                 self._wall_ahead = wall - self._now
-                self._tell_known_managers()
+                self._seed_known_managers()
                 if self.manager is not None:
                     self.manager.woken(wall, self._now)
             case CallBatch(calls):
                 for call in calls:
                     self._call(call)
             case FromExecutor(event):
-                self._tell_agent(event)
+                self._step_agent(event)
             case SessionBroken(addr, reason, untrusted):
                 self._calls.broken(addr)
-                self._tell_agent(SessionLost(addr, reason, untrusted))
+                self._step_agent(SessionLost(addr, reason, untrusted))
             case Stop():
                 self._stop()
 
@@ -210,7 +210,7 @@ class NodeMachine:
         if self._calls.forwarded:
             self._calls.expire(now)
         if self._agent_at is not None and self._agent_at <= now:
-            self._tell_agent(Tick())
+            self._step_agent(Tick())
         moved = True
         while moved or out.to_self:
             if out.to_self:
@@ -227,7 +227,7 @@ class NodeMachine:
         if manager is not None and not manager.store.has_swarm:
             self._check_founded(manager)
         if self._has_heard:
-            self._check_seat()
+            self._check_membership()
         if self._halt_by is not None and (now >= self._halt_by or not self.is_leader):
             self._halt(self._halt_reason)
 
@@ -282,7 +282,7 @@ class NodeMachine:
         if (manager is None or message.to != manager.replica.id) and not self.agent.session_id:
             # The sender considers this node a Raft member, which this node does not know yet: ask
             # that manager.
-            self._tell_agent(ManagersKnown((peer,)))
+            self._step_agent(ManagersKnown((peer,)))
 
     def _from_agent(self, identity: Identity, addr: str, message: ToLeader) -> None:
         """Take a message of an agent's session; only the leader holds sessions."""
@@ -310,7 +310,7 @@ class NodeMachine:
             self._removal.known()
             self._note_managers(message.managers)
         if isinstance(message, ToAgent):
-            self._tell_agent(FromManager(peer, message))
+            self._step_agent(FromManager(peer, message))
 
     # -- joining ----------------------------------------------------------------------------
 
@@ -403,7 +403,7 @@ class NodeMachine:
 
     # -- the agent --------------------------------------------------------------------------
 
-    def _tell_agent(self, event: AgentInput) -> None:
+    def _step_agent(self, event: AgentInput) -> None:
         for effect in self.agent.step(self._now, event):
             match effect:
                 case ToManager(manager, message):
@@ -423,11 +423,11 @@ class NodeMachine:
                     self._out.add(effect)
         self._agent_at, self._has_heard = self.agent.wake_at(), True
 
-    def _tell_known_managers(self) -> None:
+    def _seed_known_managers(self) -> None:
         """Give the agent, as its first input, the managers' addresses of the node's last run."""
-        if not self._has_told_managers:
-            self._has_told_managers = True
-            self._tell_agent(ManagersKnown(self._managers))
+        if not self._has_seeded_managers:
+            self._has_seeded_managers = True
+            self._step_agent(ManagersKnown(self._managers))
 
     def _follow_leader(self, manager: Manager) -> None:
         """Notify a manager's agent of a new leader: the replica knows it before any refusal
@@ -443,7 +443,7 @@ class NodeMachine:
             known = tuple(self._known_managers()) or self._managers
             if leader is not None and leader not in known:
                 known = (*known, leader)
-            self._tell_agent(ManagersKnown(known, addr))
+            self._step_agent(ManagersKnown(known, addr))
         # A leader that the log does not list yet may still turn up at another address.
         manager.has_changed = (
             replica.leader is not None and replica.leader not in replica.configuration
@@ -451,7 +451,7 @@ class NodeMachine:
 
     # -- seat and record --------------------------------------------------------------------
 
-    def _take_seat(self, log: RecoveredLog) -> None:
+    def _join_raft_group(self, log: RecoveredLog) -> None:
         self.manager = Manager(
             self.config, log, self._out, self._rng.child(f"seat {log.member_id}"), now=self._now
         )
@@ -462,7 +462,7 @@ class NodeMachine:
             self._managers = managers
             self._save_record()
             # A session may know newer managers, but these are worth a try too.
-            self._tell_agent(ManagersKnown(managers))
+            self._step_agent(ManagersKnown(managers))
 
     def _check_founded(self, manager: Manager) -> None:
         """Halt with an error if the first node of a swarm stopped before its swarm was on disk: no
@@ -474,12 +474,12 @@ class NodeMachine:
         if manager.replica.is_leader_ready or is_alone:
             self._halt("failed", FailedPrecondition(NEVER_FOUNDED, hint=FOUND_AGAIN))
 
-    def _check_seat(self) -> None:
+    def _check_membership(self) -> None:
         """Join or leave the Raft group, as the leader's last session message says."""
         manager, node, self._has_heard = self.manager, self.agent.node, False
         if manager is not None:
             if manager.replica.removed:
-                self._leave_seat()
+                self._leave_raft_group()
             elif manager.replica.forgot:
                 self._halt("failed", manager.disk_lost)
                 return
@@ -488,21 +488,25 @@ class NodeMachine:
         seat = node.manager
         if (
             self.manager is not None
-            and _has_lost_seat(self.manager, seat)
+            and _was_removed_from_group(self.manager, seat)
             and self.agent.session_id
         ):
-            self._leave_seat()
-        if self.manager is None and seat is not None and seat.member_id not in self._left_seats:
+            self._leave_raft_group()
+        if (
+            self.manager is None
+            and seat is not None
+            and seat.member_id not in self._former_member_ids
+        ):
             self.identity = Identity(self.node_id, Role.MANAGER, self.identity.swarm_id)
-            self._take_seat(RecoveredLog(seat.member_id, HardState(epoch=seat.epoch)))
+            self._join_raft_group(RecoveredLog(seat.member_id, HardState(epoch=seat.epoch)))
             self._save_record()
             self._out.observe("seat.taken", member=seat.member_id)
 
-    def _leave_seat(self) -> None:
+    def _leave_raft_group(self) -> None:
         manager, self.manager = self.manager, None
         assert manager is not None
         manager.close()
-        self._left_seats = (*self._left_seats, manager.replica.id)
+        self._former_member_ids = (*self._former_member_ids, manager.replica.id)
         self.config = attrs.evolve(self.config, bootstrap=None)  # a swarm is founded once
         self.identity = Identity(self.node_id, Role.WORKER, self.identity.swarm_id)
         self._out.add(DropLog())
@@ -533,7 +537,7 @@ class NodeMachine:
             return
         self._stopping = True
         self._hand_over()
-        self._tell_agent(StopAgent())
+        self._step_agent(StopAgent())
 
     def _hand_over(self) -> None:
         if self.is_leader and self.manager is not None:
@@ -560,7 +564,7 @@ class NodeMachine:
         self._out.add(Halted(reason, error))
 
 
-def _has_lost_seat(manager: Manager, seat: ManagerStatus | None) -> bool:
+def _was_removed_from_group(manager: Manager, seat: ManagerStatus | None) -> bool:
     """Return whether the leader of the session has removed this member from the Raft group.
 
     A replica usually learns that from the log, or from other members. It cannot if the log never

@@ -56,7 +56,7 @@ class RaftMembership:
 
     def __init__(self, view: Reader) -> None:
         self._wanted: dict[str, None] = {}
-        self._seated: dict[str, None] = {}
+        self._members: dict[str, None] = {}
         self._still: Configuration | None = None
         for node in view.nodes():
             self._note(node.id, node)
@@ -64,7 +64,7 @@ class RaftMembership:
     def committed(self, changes: Iterable[Change]) -> None:
         """Note nodes that joined, left, or have another desired role."""
         for change in changes:
-            if change.kind == "node" and _concerns_seats(change.old, change.new):
+            if change.kind == "node" and _concerns_membership(change.old, change.new):
                 self._still = None
                 self._note(change.id, change.new)
 
@@ -74,9 +74,9 @@ class RaftMembership:
         else:
             self._wanted.pop(node_id, None)
         if node is not None and (node.manager is not None or node.role is Role.MANAGER):
-            self._seated[node_id] = None
+            self._members[node_id] = None
         else:
-            self._seated.pop(node_id, None)
+            self._members.pop(node_id, None)
 
     def is_still(self, configuration: Configuration) -> bool:
         """Return True if the configuration is as desired, and nothing has changed since. This is
@@ -122,7 +122,7 @@ class RaftMembership:
             ):
                 return True
         is_newer = self._format(view, seats) > view.swarm.format
-        return is_newer or any(node_id not in seats for node_id in self._seated)
+        return is_newer or any(node_id not in seats for node_id in self._members)
 
     def _format(self, view: Reader, seats: Iterable[str]) -> int:
         """Return the newest format that all present and future members read."""
@@ -145,7 +145,7 @@ class RaftMembership:
                 tx.update(
                     replace(node, role=Role.MANAGER, manager=status), Reason("seat", (member.id,))
                 )
-        for node_id in self._seated:
+        for node_id in self._members:
             node = tx.node(node_id)
             if node is not None and node_id not in seats:
                 tx.update(replace(node, role=Role.WORKER, manager=None), Reason("no-seat"))
@@ -156,8 +156,8 @@ class RaftMembership:
         """If the cluster was recreated by force from one member, make the managers that are not
         Raft members workers, since they are considered lost. Such a cluster has nodes whose member
         id is from another epoch."""
-        seated = [tx.node(node_id) for node_id in self._seated]
-        statuses = [node.manager for node in seated if node is not None and node.manager]
+        member_nodes = [tx.node(node_id) for node_id in self._members]
+        statuses = [node.manager for node in member_nodes if node is not None and node.manager]
         if all(status.epoch == configuration.epoch for status in statuses):
             return
         wanted = [node for node in tx.nodes() if node.spec.desired_role is Role.MANAGER]
@@ -188,7 +188,7 @@ def check_demotion(view: Reader, body: object, replica: Replica) -> None:
         )
 
 
-def _concerns_seats(old: Node | None, new: Node | None) -> bool:
+def _concerns_membership(old: Node | None, new: Node | None) -> bool:
     return (
         old is None
         or new is None

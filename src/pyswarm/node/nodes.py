@@ -193,7 +193,7 @@ def record_statuses(tx: Transaction, request: RecordStatuses, context: Context) 
 
 def record_status(tx: Transaction, task: Task, status: TaskStatus, applied_by: str) -> None:
     """Write one task's status, if it has changed. A task's state only moves forward."""
-    if status.state < task.state or _says_nothing_new(task, status):
+    if status.state < task.state or _repeats_status(task, status):
         return
     running_at = task.running_at
     if status.state is TaskState.RUNNING and not running_at:
@@ -215,7 +215,7 @@ def record_status(tx: Transaction, task: Task, status: TaskStatus, applied_by: s
     )
 
 
-def _says_nothing_new(task: Task, status: TaskStatus) -> bool:
+def _repeats_status(task: Task, status: TaskStatus) -> bool:
     """Return whether a report repeats the known status. Times do not count: agents lack cluster
     time."""
     return (

@@ -34,7 +34,7 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.node.stack_record import UndoPlan, undo_plan
-from pyswarm.node.stacks import id_or_name, says_same, stack_name, used_by
+from pyswarm.node.stacks import id_or_name, is_equivalent_spec, stack_name, used_by
 from pyswarm.secretstore import version_of
 from pyswarm.store import Reader
 
@@ -224,9 +224,9 @@ def _service_step(view: Reader, step: Step) -> Iterator[Step]:
         service = view.by_name("service", spec.name)
         if service is None:
             yield CreateService(spec)
-        elif says_same(spec, service.spec):
+        elif is_equivalent_spec(spec, service.spec):
             return
-        elif service.previous_spec is not None and says_same(spec, service.previous_spec):
+        elif service.previous_spec is not None and is_equivalent_spec(spec, service.previous_spec):
             yield UpdateService(service.id, service.version, rollback=True)
         else:
             yield UpdateService(service.id, service.version, spec)

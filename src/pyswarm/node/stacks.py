@@ -196,7 +196,7 @@ def _service_steps(
         if current is None:
             after = tuple(stack.after.get(name, {}).items())
             yield CreateService(wanted, after=after)
-        elif not says_same(wanted, current.spec):
+        elif not is_equivalent_spec(wanted, current.spec):
             yield UpdateService(current.id, current.version, wanted)
 
 
@@ -210,7 +210,7 @@ def keeping_force_count(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
     return attrs.evolve(spec, task=attrs.evolve(spec.task, force_update=current.task.force_update))
 
 
-def says_same(wanted: ServiceSpec, present: ServiceSpec) -> bool:
+def is_equivalent_spec(wanted: ServiceSpec, present: ServiceSpec) -> bool:
     """Return whether two specs have the same meaning, even if written differently: the docker CLI
     sends some parts that are empty."""
     task = attrs.evolve(wanted.task, given=present.task.given)
@@ -315,7 +315,7 @@ def named_by(spec: TaskSpec) -> Iterator[str]:
     yield from (named(one).id for one in references(spec))
 
 
-def referring(
+def with_chosen_versions(
     view: Reader, spec: ServiceSpec, chosen: Mapping[tuple[Kind, str], Chosen]
 ) -> ServiceSpec:
     """Return ``spec`` with references to the chosen versions, under the same targets, and with the

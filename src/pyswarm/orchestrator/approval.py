@@ -37,7 +37,7 @@ def for_successor(service: Service, ended: Task, reader: Reader) -> Service:
         return replace(service, job_status=attrs.evolve(job, iteration=ended.job_iteration))
     if ended.spec_version == service.spec_version:
         return service
-    return approved(service, reader)
+    return approved_service(service, reader)
 
 
 def waits_for_person(status: UpdateStatus) -> bool:
@@ -45,7 +45,7 @@ def waits_for_person(status: UpdateStatus) -> bool:
     return status.state is UpdateState.PAUSED and 0.0 < status.held_at >= status.resumed_at
 
 
-def approved(service: Service, reader: Reader) -> Service:
+def approved_service(service: Service, reader: Reader) -> Service:
     """Return the service from which to create tasks outside its update: with the previous spec, as
     long as the update awaits approval.
 

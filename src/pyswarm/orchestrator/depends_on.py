@@ -16,7 +16,7 @@ from pyswarm.store import Reader
 STARTED, HEALTHY, COMPLETED = "started", "healthy", "completed"
 
 
-def awaited(view: Reader, service: Service) -> list[str]:
+def awaited_services(view: Reader, service: Service) -> list[str]:
     """Return the ids of the services that this one is waiting for."""
     return [id for id, condition in service.after if not _is_met(view, id, condition)]
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 import attrs
 
 from pyswarm.model import Task, TaskState
-from pyswarm.orchestrator.event_messages import hindrance, plainly
+from pyswarm.orchestrator.event_messages import describe_error, hindrance
 
 FAILED = (TaskState.FAILED, TaskState.REJECTED)
 
@@ -34,7 +34,8 @@ class Diagnosis:
     """The error in plain words, if they say more than ``error``."""
 
     def __str__(self) -> str:
-        return f"{'keeps failing: ' if self.is_repeated else ''}{self.plain or plainly(self.error)}"
+        prefix = "keeps failing: " if self.is_repeated else ""
+        return prefix + (self.plain or describe_error(self.error))
 
 
 def is_trouble(task: Task) -> bool:

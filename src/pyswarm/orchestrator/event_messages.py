@@ -1,8 +1,8 @@
 """Human-readable messages about changes of services, tasks and nodes.
 
 The dashboard, the CLI and the demo take their messages from here. A task's error is stored in
-Docker's wording, which Docker's clients show and users search for. :func:`plainly` translates it to
-a plain description, and :func:`hindrance` prefers the node's note.
+Docker's wording, which Docker's clients show and users search for. :func:`describe_error`
+translates it to a plain description, and :func:`hindrance` prefers the node's note.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ STEPS = (TaskState.ACCEPTED, TaskState.PREPARING, TaskState.READY, TaskState.STA
 """Transient states on the way to RUNNING, which are not reported."""
 
 
-def plainly(error: str) -> str:
+def describe_error(error: str) -> str:
     """Return the error of a task, or the message of an update, in plain words.
 
     A message that is not recognized is returned unchanged.
@@ -84,7 +84,7 @@ def hindrance(task: Task) -> str:
         return note or ("waits for its health check" if _is_checked(task) else "")
     if note and task.err.endswith(UNHEALTHY_REASON):
         return note
-    return plainly(task.err)
+    return describe_error(task.err)
 
 
 def _is_checked(task: Task) -> bool:
@@ -102,12 +102,12 @@ def label(task: Task, nodes: Mapping[str, str]) -> str:
     return f"{task.service_name}.{task.slot or nodes.get(task.node_id, task.node_id)}"
 
 
-def doing(task: Task, nodes: Mapping[str, str]) -> str:
+def describe_task(task: Task, nodes: Mapping[str, str]) -> str:
     """Describe what a task does now, or how it ended: ``runs on node-2``."""
     return STATES[task.state].format(nodes.get(task.node_id, task.node_id) or "a node")
 
 
-def told(old: Any, new: Any, because: Reason, nodes: Mapping[str, str]) -> str:
+def describe_change(old: Any, new: Any, because: Reason, nodes: Mapping[str, str]) -> str:
     """Describe a change of an object; "" if it is not worth reporting.
 
     ``old`` is None for a new object, ``new`` for a removed one.
@@ -138,7 +138,7 @@ def _of_task(old: Task | None, new: Task, because: Reason, nodes: Mapping[str, s
     if old is None and because.code == "restart" and new.node_id:
         return f"{name} will start again on {nodes.get(new.node_id, new.node_id)}"
     error = f": {hindrance(new)}" if new.err else ""
-    return f"{name} {doing(new, nodes)}{error}"
+    return f"{name} {describe_task(new, nodes)}{error}"
 
 
 def _of_service(old: Service | None, new: Service | None) -> str:
@@ -148,7 +148,7 @@ def _of_service(old: Service | None, new: Service | None) -> str:
     if old is None:
         return f"{name} was created"
     if old.update_status != new.update_status and new.update_status is not None:
-        return f"{name}: {plainly(new.update_status.message)}"
+        return f"{name}: {describe_error(new.update_status.message)}"
     if old.spec == new.spec:
         return ""
     before, after = old.spec.mode, new.spec.mode

@@ -23,7 +23,7 @@ from collections.abc import Iterable, Sequence
 from pyswarm.env import Rng
 from pyswarm.model.objects import Node, Service, Task
 from pyswarm.model.states import Availability, TaskState
-from pyswarm.orchestrator.approval import approved
+from pyswarm.orchestrator.approval import approved_service
 from pyswarm.orchestrator.backlog import Backlog
 from pyswarm.orchestrator.fit import may_fit_otherwise, meets, neighbours_fit
 from pyswarm.orchestrator.reasons import because
@@ -220,7 +220,7 @@ def _reconcile_node(
                 tx.update(with_desired(task, TaskState.SHUTDOWN), reason)
         if len(stale) < len(found):
             return
-    service = approved(service, tx)
+    service = approved_service(service, tx)
     tx.create(new_task(tx, service, rng, node_id=node_id), because("node-joined", node_id))
 
 

@@ -19,7 +19,7 @@ from pyswarm.env import Rng
 from pyswarm.model.objects import Service, Task
 from pyswarm.model.specs import Replicated as ReplicatedMode
 from pyswarm.model.states import TaskState, UpdateState
-from pyswarm.orchestrator.approval import approved
+from pyswarm.orchestrator.approval import approved_service
 from pyswarm.orchestrator.backlog import Backlog
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.task import (
@@ -133,7 +133,7 @@ def _free_slots(alive: dict[int, list[Task]], count: int) -> list[int]:
 
 def _create(tx: Transaction, service: Service, slots: list[int], rng: Rng) -> int:
     """Create tasks in ``slots`` until the turn is full; return their number."""
-    service = approved(service, tx)
+    service = approved_service(service, tx)
     for count, slot in enumerate(slots):
         if tx.room <= 0:
             return count

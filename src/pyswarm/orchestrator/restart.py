@@ -32,7 +32,7 @@ from pyswarm.model.states import Availability, NodeState, TaskOrigin, TaskState
 from pyswarm.orchestrator.approval import for_successor
 from pyswarm.orchestrator.backlog import Backlog
 from pyswarm.orchestrator.deadlines import Deadlines
-from pyswarm.orchestrator.depends_on import awaited
+from pyswarm.orchestrator.depends_on import awaited_services
 from pyswarm.orchestrator.fit import meets, neighbours_fit
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.schedules import may_overlap
@@ -147,7 +147,7 @@ class Restarts:
     def _may_start(self, tx: Transaction, task: Task, now: float) -> bool:
         service = tx.service(task.service_id)
         if service is not None and service.after:
-            if others := awaited(tx, service):
+            if others := awaited_services(tx, service):
                 for other in others:
                     self._held.setdefault(other, {})[task.id] = None
                 return False

@@ -22,7 +22,7 @@ from pyswarm.raft.configuration import (
     encode_configuration,
 )
 from pyswarm.raft.entry import Entry, EntryKind, HardState, MemberID
-from pyswarm.raft.log import surviving
+from pyswarm.raft.log import surviving_entries
 from pyswarm.raft.snapshot import Snapshot
 
 EPOCH_BITS = 63  # the epoch stays positive when stored as a signed 64-bit number
@@ -49,7 +49,7 @@ def new_epoch(old: int, entropy: Entropy) -> int:
 
 def latest_configuration(snapshot: Snapshot | None, entries: Sequence[Entry]) -> Configuration:
     """Return the configuration in effect on a disk with this content."""
-    entries = surviving(snapshot, entries)
+    entries = surviving_entries(snapshot, entries)
     after = snapshot.index if snapshot else 0
     for entry in reversed(entries):
         if entry.kind == EntryKind.MEMBERSHIP and entry.index > after:
@@ -74,7 +74,7 @@ def force_new_cluster(
     before = latest_configuration(snapshot, entries)
     if not before.members:
         raise FailedPrecondition("raft: there is no cluster here to force a new one from")
-    kept = surviving(snapshot, entries)
+    kept = surviving_entries(snapshot, entries)
     last = kept[-1].index if kept else 0
     last = max(last, snapshot.index if snapshot else 0)
     member = before.get(id)

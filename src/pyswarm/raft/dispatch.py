@@ -117,7 +117,7 @@ def is_from_removed(s: State, message: Message) -> bool:
         return False
     removed = s.log.committed_configuration.was_removed(message.from_)
     if removed:
-        leadership.say_goodbye(s, message.from_)
+        leadership.notify_removed(s, message.from_)
     return removed
 
 

@@ -100,7 +100,7 @@ def after_membership_commit(s: State, before: Configuration) -> None:
     and step down if this leader has no vote in it."""
     for id in before.ids:
         if s.log.committed_configuration.was_removed(id) and id != s.id:
-            say_goodbye(s, id)
+            notify_removed(s, id)
     if s.log.committed_configuration is s.log.configuration and not s.is_voter:
         resign_after_removal(s)
 
@@ -118,7 +118,7 @@ def resign_after_removal(s: State) -> None:
     s.become_follower(s.term, None)
 
 
-def say_goodbye(s: State, id: MemberID) -> None:
+def notify_removed(s: State, id: MemberID) -> None:
     """Notify a member that its removal is committed."""
     next_member_id = s.log.committed_configuration.next_member_id
     s.send(Removed(id, s.id, s.term, s.epoch, next_member_id))

@@ -45,7 +45,7 @@ class Write:
         self.term_voted: int = term_voted
 
 
-def surviving(snapshot: Snapshot | None, entries: Sequence[Entry]) -> Sequence[Entry]:
+def surviving_entries(snapshot: Snapshot | None, entries: Sequence[Entry]) -> Sequence[Entry]:
     """Return the entries on disk that are still valid beside ``snapshot``.
 
     All of them are valid if they contain the snapshot's last entry (same index and term) or follow
@@ -103,7 +103,7 @@ class RaftLog:
         self.base_index: int = 0
         self.base_term: int = 0
         self.reset(snapshot)
-        entries = surviving(snapshot, entries)
+        entries = surviving_entries(snapshot, entries)
         base = self.base_index
         if entries and entries[0].index <= base:
             # The disk also has entries before the snapshot's index: the first of them becomes the

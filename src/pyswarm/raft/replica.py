@@ -231,8 +231,8 @@ class Replica:
         s = self._s
         self.is_idle = False
         s.now += 1
-        if s.now >= s.tell_at:
-            starts.tell(s)
+        if s.now >= s.announce_at:
+            starts.announce_start(s)
         if s.role is LEADER:
             leadership.tick_leader(s)
             return
@@ -254,8 +254,8 @@ class Replica:
             due = s.election_timeout - s.election_elapsed
             if s.forwarded_reads:
                 due = min(due, every - s.now % every)
-        if s.tell_at - s.now < due:
-            due = s.tell_at - s.now
+        if s.announce_at - s.now < due:
+            due = s.announce_at - s.now
         return due - 1 if due > 1 else 0
 
     def skip_ticks(self, count: int) -> None:
@@ -405,7 +405,7 @@ class Replica:
             or reads_done
             or s.snapshot_to_save
             or s.aborted_reads
-            or s.removal_to_tell
+            or s.removal_to_announce
         ):
             self.is_idle = True
             return None
@@ -423,15 +423,15 @@ class Replica:
             committed,
             reads_done,
             tuple(s.aborted_reads),
-            s.removal_to_tell,
+            s.removal_to_announce,
         )
         s.messages.clear()
         s.after_sync.clear()
         s.aborted_reads.clear()
         s.snapshot_to_save = s.restore = None
-        s.removal_to_tell = False
+        s.removal_to_announce = False
         self.is_idle = log.applied_index == log.commit_index and not s.lost_disks
-        return ready if not s.lost_disks else starts.tell_losses(s, ready)
+        return ready if not s.lost_disks else starts.report_lost_disks(s, ready)
 
     def advance(self, ready: Ready) -> None:
         """Note that this Ready, and so all before it, is on disk."""

@@ -43,7 +43,7 @@ positive as a signed 64-bit number."""
 ASK_TICKS_MAX = 1200
 """The longest pause between two announcements to a peer that does not answer (a minute): it may be
 down, or run a version without this check."""
-NEW_MEMBER = "start it from its original disk, or remove it and add a new member"
+NEW_MEMBER = "start it from the disk that it had, or remove it and add a new member"
 
 
 class DiskLost(FailedPrecondition):
@@ -66,20 +66,22 @@ def begin(s: State, rng: Rng, *, is_new: bool) -> None:
         s.mark = 1 + rng.getrandbits(MARK_BITS)
         if s.term:
             s.count_start()
-            tell(s)
+            announce_start(s)
     else:
         s.set_starts(Starts(1, s.starts.known))
 
 
-def tell(s: State) -> None:
+def announce_start(s: State) -> None:
     """Announce this start to peers that have not answered, with back-off once the member may
     vote."""
     if s.role is Role.FOLLOWER or s.role is Role.LEADER:  # older versions read it as a pre-vote
         for id in unmet(s):
             s.promise(Started(id, s.id, 0, s.epoch, s.starts.own, s.mark))
     is_late = s.now >= s.silent_until
-    s.tell_every = min(2 * s.tell_every, ASK_TICKS_MAX) if is_late else s.config.heartbeat_ticks
-    s.tell_at = s.now + s.tell_every
+    s.announce_every = (
+        min(2 * s.announce_every, ASK_TICKS_MAX) if is_late else s.config.heartbeat_ticks
+    )
+    s.announce_at = s.now + s.announce_every
 
 
 def unmet(s: State) -> list[MemberID]:
@@ -97,7 +99,7 @@ def on_started(s: State, m: Started) -> None:
         s.set_starts(s.starts)  # so that a Ready follows
         return
     if s.mark and m.from_ not in s.met:
-        s.tell_at = s.now  # the sender is up: announce this start to it now
+        s.announce_at = s.now  # the sender is up: announce this start to it now
     known = next((one for one in s.starts.known if one.member == m.from_), None)
     start = Start(m.from_, m.number, m.mark)
     if known is not None and start != known and start.number <= known.number:
@@ -128,14 +130,14 @@ def forget(s: State) -> None:
         return
     if s.role is not Role.FOLLOWER:
         s.become_follower(s.term, None)
-    s.forgot, s.lost_disks, s.tell_at = True, (s.id,), NEVER
+    s.forgot, s.lost_disks, s.announce_at = True, (s.id,), NEVER
     s.set_starts(s.starts)  # so that a Ready follows
     for id in s.configuration.ids:
         if id != s.id:
             s.send(Started(id, s.id, 0, s.epoch, 0, s.mark))
 
 
-def tell_losses(s: State, ready: Ready) -> Ready:
+def report_lost_disks(s: State, ready: Ready) -> Ready:
     """Return ``ready`` with the members whose disks are older copies. If this member is one of
     them, leave out everything else."""
     if s.forgot:

@@ -131,9 +131,9 @@ class State:
         self.is_counted: bool = False
         self.met: set[MemberID] = set()
         """The members that have answered the announcement of this start."""
-        self.tell_at: int = NEVER
+        self.announce_at: int = NEVER
         """The tick at which this start is announced again to the others."""
-        self.tell_every = 1
+        self.announce_every = 1
         self.silent_until: int = 0
         """Before this tick, this member votes for nobody, not even for itself."""
         self.forgot = False
@@ -157,7 +157,7 @@ class State:
         self.after_sync: list[Message] = []
         self.snapshot_to_save: Snapshot | None = None
         self.restore: Snapshot | None = None
-        self.removal_to_tell: bool = False
+        self.removal_to_announce: bool = False
         self.ready_number = 0
 
     # -- queries
@@ -243,7 +243,7 @@ class State:
         leader contacts it, its disk is empty."""
         self.is_counted = True
         self.set_starts(Starts(self.starts.own + 1, self.starts.known))
-        self.tell_at = self.now
+        self.announce_at = self.now
         if self.configuration.voters != (self.id,):
             self.silent_until = self.now + self.config.election_timeout_ticks
 
@@ -267,9 +267,9 @@ class State:
         self.members: frozenset[int] = frozenset(self.seen_configuration.ids)
         self.is_quorum: bool = self.seen_configuration.quorum == 1  # the leader's disk suffices
         if self.is_counted:
-            self.tell_at = self.now  # there may be new members
+            self.announce_at = self.now  # there may be new members
 
     def note_removal(self) -> None:
         """Note that this member was removed from the group."""
         if not self.removed:
-            self.removed = self.removal_to_tell = True
+            self.removed = self.removal_to_announce = True

@@ -75,7 +75,7 @@ def check_change(change: MembershipChange, configuration: Configuration) -> None
     check_places(places | {f"member {changed}" if changed else "the new member": address})
 
 
-class Addresses:
+class MemberAddresses:
     """The members' addresses, from the log. Peers that are not in the log (the leader of a joining
     member, or removed members that still send) report their own addresses.
 

@@ -58,7 +58,7 @@ def begin(
     found = storage.load()
     unwritten = None
     if forced_at is not None:
-        found, unwritten = alone(config.id, found, forced_at)
+        found, unwritten = force_single_member(config.id, found, forced_at)
     if found.is_empty:
         return InitialState(newcomer(config, rng, founders, epoch), found.notes)
     if found.snapshot is not None:
@@ -93,7 +93,7 @@ def newcomer(config: RaftConfig, rng: Rng, founders: Mapping[MemberID, str], epo
     return Replica(config, rng, bootstrap=configuration, counts_starts=True)
 
 
-def alone(id: MemberID, found: Recovered, address: str) -> tuple[Recovered, Batch]:
+def force_single_member(id: MemberID, found: Recovered, address: str) -> tuple[Recovered, Batch]:
     """Return the disk's contents after this member is forced into a single-member group, and the
     batch that writes them."""
     forced = force_new_cluster(
@@ -109,7 +109,7 @@ def alone(id: MemberID, found: Recovered, address: str) -> tuple[Recovered, Batc
     return after, Batch(forced.hard_state, forced.entries)
 
 
-async def written(storage: LogStorage, batch: Batch) -> BaseException | None:
+async def write_batch(storage: LogStorage, batch: Batch) -> BaseException | None:
     """Write ``batch``; return the error, or None once it is on disk."""
     waiter = Waiter()
     storage.submit(batch, waiter.answer)

@@ -8,14 +8,14 @@ from typing import Any
 from pyswarm.errors import SwarmError, from_wire
 from pyswarm.ioutil.waiter import Waiter
 from pyswarm.raft import Entry, Replica
-from pyswarm.raftnode.outcomes import displaced
+from pyswarm.raftnode.outcomes import displaced_error
 from pyswarm.raftnode.peers import Frame, Peers
 
 RECENT_RESULTS = 4096
 """Results of applied entries that are kept for proposals whose index is not known here yet."""
 
 
-class Forwarder:
+class ProposalForwarder:
     """Both ends of forwarded proposals on one member."""
 
     def __init__(self, replica: Replica, peers: Peers) -> None:
@@ -43,7 +43,7 @@ class Forwarder:
             return await committed(index, term)
         applied_term, value, error = result
         if applied_term != term:
-            raise displaced()
+            raise displaced_error()
         if error is not None:
             raise error
         return value

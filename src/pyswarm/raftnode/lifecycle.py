@@ -14,7 +14,7 @@ from pyswarm.errors import Cancelled
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.loops import STOPPED, LoopThread, trio_loop
 from pyswarm.ioutil.startable import Startable
-from pyswarm.raftnode.outcomes import stopped
+from pyswarm.raftnode.outcomes import stopped_error
 from pyswarm.raftnode.statemachine import MachineFailed
 
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ def _callable_from_outside(node: RaftNode, loop: LoopThread) -> Iterator[None]:
         except Cancelled as error:
             if error.message != STOPPED:
                 raise
-            raise stopped(node.failure, outcome="unknown") from None
+            raise stopped_error(node.failure, outcome="unknown") from None
 
     for name, method in inspect.getmembers(type(node), inspect.iscoroutinefunction):
         if not name.startswith("_"):

@@ -55,22 +55,22 @@ from pyswarm.raft.log import NORMAL
 from pyswarm.raft.replica import Replica
 from pyswarm.raft.status import Status
 from pyswarm.raft.wire import from_form
-from pyswarm.raftnode.addresses import Addresses, check_change
-from pyswarm.raftnode.bootstrap import begin, written
+from pyswarm.raftnode.addresses import MemberAddresses, check_change
+from pyswarm.raftnode.bootstrap import begin, write_batch
 from pyswarm.raftnode.clock import TickClock
-from pyswarm.raftnode.forwarder import Forwarder
+from pyswarm.raftnode.forwarder import ProposalForwarder
 from pyswarm.raftnode.metrics import RaftMetrics
 from pyswarm.raftnode.outcomes import (
     RETRY_SECONDS,
-    displaced,
+    answer_readers,
+    displaced_error,
     expire,
-    lost,
-    stopped,
-    tell_readers,
-    within,
+    lost_error,
+    retry_until,
+    stopped_error,
 )
 from pyswarm.raftnode.peers import LONE_WAITERS, MESSAGE, PUMP_ENTRIES, Frame, Peers
-from pyswarm.raftnode.snapshots import Snapshots
+from pyswarm.raftnode.snapshots import MemberSnapshots
 from pyswarm.raftnode.statemachine import AnyStateMachine, MachineFailed, check_machine
 from pyswarm.raftnode.transport import PolledTransport, RaftTransport
 from pyswarm.storage.errors import DiskFull, WriteFailed
@@ -128,7 +128,7 @@ class RaftNode:
         self.notes: tuple[str, ...] = beginning.notes
         """Repairs of the disk's files when this member started."""
         self._unwritten = beginning.unwritten
-        self._addresses = Addresses(founders or {})
+        self._addresses = MemberAddresses(founders or {})
         replica.keeps_news = True
         self._peers = Peers(replica, transport, self._addresses, storage)
         self._wakeup = Wakeup()
@@ -141,14 +141,14 @@ class RaftNode:
         self._polled = storage if isinstance(storage, PolledStorage) else None
         self._polled_peers = transport if isinstance(transport, PolledTransport) else None
         self._waiting: dict[int, Waiter] = {}  # by index
-        self._forwarder = Forwarder(replica, self._peers)
+        self._forwarder = ProposalForwarder(replica, self._peers)
         self._reading: dict[int, Waiter] = {}
         self._number = 0
         self._led_by: MemberID | None = None
         self._applied = self.replica.applied_index
         # a snapshot from the leader, and the Readys that wait for it
         self._late: deque[Ready] = deque()
-        self._snapshots = Snapshots(
+        self._snapshots = MemberSnapshots(
             machine, replica, storage, snapshot_entries, self._wakeup.notify
         )
         self._proposals = 0  # for metrics
@@ -250,7 +250,7 @@ class RaftNode:
 
     async def _within(self, timeout: float, once: Callable[[], Any]) -> Any:
         check_not_forked(self._pid)
-        return await within(timeout, once, self._stopped, lambda: stopped(self.failure))
+        return await retry_until(timeout, once, self._stopped, lambda: stopped_error(self.failure))
 
     async def _propose_once(self, command: bytes) -> Any:
         leader = self.replica.leader
@@ -265,14 +265,14 @@ class RaftNode:
     async def _committed(self, index: int, term: int) -> Any:
         """Wait for the result of applying the entry at ``index`` and ``term`` here."""
         if index <= self._applied:
-            raise lost()
+            raise lost_error()
         return await self._expect(index, term, inf).wait()
 
     def _expect(self, index: int, term: int, deadline: float) -> Waiter:
         """Return the waiter for that result. An abandoned waiter stays until its entry is
         applied."""
         if not self._is_driven and self._stopped.is_set():
-            raise stopped(self.failure, outcome="unknown")
+            raise stopped_error(self.failure, outcome="unknown")
         waiter = self._waiting[index] = Waiter(term, deadline)
         self._proposed += 1
         if self._proposed >= PUMP_ENTRIES or (self._answered <= 1 and len(self._waiting) == 1):
@@ -286,7 +286,7 @@ class RaftNode:
 
     async def _read_once(self) -> None:
         if self._stopped.is_set():
-            raise stopped(self.failure)
+            raise stopped_error(self.failure)
         number = self._number = self._number + 1
         waiter = self._reading[number] = Waiter()
         try:
@@ -326,8 +326,8 @@ class RaftNode:
                 self._forwarder.on_forward(address, *content)
             elif kind == Frame.ANSWER:
                 self._forwarder.on_answer(*content)
-        except DiskLost as lost:
-            self._fail(lost)
+        except DiskLost as error:
+            self._fail(error)
         except (InvalidArgument, ValueError, TypeError, msgpack.UnpackException):
             return
 
@@ -341,7 +341,7 @@ class RaftNode:
     async def drive(self) -> None:
         """Run the replica with ticks and inputs, until cancelled or removed."""
         if self._unwritten is not None:
-            error = await written(self.storage, self._unwritten)
+            error = await write_batch(self.storage, self._unwritten)
             if error is not None:
                 self.failure = error if isinstance(error, DiskFull | WriteFailed) else None
                 self.end()
@@ -349,13 +349,13 @@ class RaftNode:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._tick)
             self._is_driven = self._wakeup.is_pending = True
-            lull = IdleHook(lambda: self.replica.has_news, self._wakeup.wake)
-            trio.lowlevel.add_instrument(lull)
+            idle_hook = IdleHook(lambda: self.replica.has_news, self._wakeup.wake)
+            trio.lowlevel.add_instrument(idle_hook)
             try:
                 await self._heed()
             finally:
                 self._is_driven = False
-                trio.lowlevel.remove_instrument(lull)
+                trio.lowlevel.remove_instrument(idle_hook)
             nursery.cancel_scope.cancel()
         self.end()  # a member that was removed or lost its disk answers no more callers
         if (problem := self.failure or self._problem) is not None:
@@ -526,7 +526,7 @@ class RaftNode:
         elif (index := snapshots.step()) is not None:
             self._applied = index
             for covered in [one for one in self._waiting if one <= index]:
-                self._waiting.pop(covered).answer(None, lost())
+                self._waiting.pop(covered).answer(None, lost_error())
 
     def _carry_out(self, ready: Ready) -> None:
         if self._late or ready.restore is not None:
@@ -538,7 +538,7 @@ class RaftNode:
         if ready.committed:
             self._apply(ready.committed)
         if self._reading:
-            tell_readers(self._reading, ready)
+            answer_readers(self._reading, ready)
 
     def _apply(self, entries: tuple[Entry, ...]) -> None:
         waiting, size, answered = self._waiting, 0, 0
@@ -562,7 +562,7 @@ class RaftNode:
                 answered += 1
                 waiter.answer(value, error)
             else:
-                waiter.answer(None, displaced())
+                waiter.answer(None, displaced_error())
         self._applied = index
         self._answered = answered
         self._proposals += answered
@@ -573,11 +573,11 @@ class RaftNode:
         index, and all if this member was the leader. Others are answered when their entry is
         applied."""
         for waiter in self._forwarder.waiting.values():
-            waiter.answer(None, lost())
+            waiter.answer(None, lost_error())
         if was_leader:
             waiting, self._waiting = self._waiting, {}
             for waiter in waiting.values():
-                waiter.answer(None, lost())
+                waiter.answer(None, lost_error())
 
     def end(self) -> None:
         """Fail all waiting callers: the member has stopped."""
@@ -585,4 +585,4 @@ class RaftNode:
         self._stopped.set()
         for waiters in (self._waiting, self._forwarder.waiting, self._reading):
             for waiter in waiters.values():
-                waiter.answer(None, stopped(self.failure, outcome="unknown"))
+                waiter.answer(None, stopped_error(self.failure, outcome="unknown"))

@@ -14,7 +14,7 @@ from pyswarm.raft import Ready
 RETRY_SECONDS = 0.05  # between two tries while there is no leader
 
 
-async def within(
+async def retry_until(
     timeout: float, once: Callable[[], Any], stopping: trio.Event, refuse: Callable[[], SwarmError]
 ) -> Any:
     """Retry until success, a final refusal, or ``timeout``."""
@@ -32,7 +32,7 @@ async def within(
     raise refusal
 
 
-def tell_readers(waiting: Mapping[int, Waiter], ready: Ready) -> None:
+def answer_readers(waiting: Mapping[int, Waiter], ready: Ready) -> None:
     """Answer the callers whose reads are confirmed, or aborted."""
     for number, _ in ready.reads:
         if (waiter := waiting.get(number)) is not None:
@@ -48,7 +48,7 @@ def expire(waiting: dict[int, Waiter], now: float) -> None:
         waiting.pop(index).answer(None, too_late())
 
 
-def lost() -> Unavailable:
+def lost_error() -> Unavailable:
     """Return the error for a proposal of unknown outcome."""
     return Unavailable(
         "raft: the leader was lost before the proposal was committed",
@@ -62,7 +62,7 @@ def too_late() -> Unavailable:
     return Unavailable("raft: no answer in time", outcome="unknown")
 
 
-def stopped(cause: BaseException | None = None, **how: Any) -> Unavailable:
+def stopped_error(cause: BaseException | None = None, **how: Any) -> Unavailable:
     """Return the error for a member that was stopped or removed, or that failed."""
     why = "" if cause is None else f": {cause}"
     error = Unavailable(f"raft: this member has stopped{why}", **how)
@@ -70,6 +70,6 @@ def stopped(cause: BaseException | None = None, **how: Any) -> Unavailable:
     return error
 
 
-def displaced() -> Unavailable:
+def displaced_error() -> Unavailable:
     """Return the error for a proposal that is certainly not applied."""
     return Unavailable("raft: the entry of another leader replaced the proposal")

@@ -21,7 +21,7 @@ from pyswarm.errors import SwarmError
 from pyswarm.raft import DiskLost, Entry, MemberID, Replica, UpdateMember
 from pyswarm.raft.message import AppendEntries, Message
 from pyswarm.raft.wire import to_form
-from pyswarm.raftnode.addresses import Addresses, is_anywhere
+from pyswarm.raftnode.addresses import MemberAddresses, is_anywhere
 from pyswarm.raftnode.handshake import Handshake, Handshakes
 from pyswarm.raftnode.transport import RaftTransport
 from pyswarm.storage.protocol import HasStorageId, LogStorage
@@ -70,7 +70,11 @@ class Peers:
     )
 
     def __init__(
-        self, replica: Replica, transport: RaftTransport, addresses: Addresses, storage: LogStorage
+        self,
+        replica: Replica,
+        transport: RaftTransport,
+        addresses: MemberAddresses,
+        storage: LogStorage,
     ) -> None:
         self._replica = replica
         disk = storage.instance if isinstance(storage, HasStorageId) else b""

@@ -21,7 +21,7 @@ ENTRY_BYTES = 128
 """The memory that an entry takes besides its command."""
 
 
-class Snapshots:
+class MemberSnapshots:
     """One member's snapshots since its start: one every ``every`` entries, or later. ``news`` is
     called when the replica has compacted its log to one."""
 

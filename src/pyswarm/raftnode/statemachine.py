@@ -79,7 +79,7 @@ class MachineFailed(FailedPrecondition):
 
 
 @contextmanager
-def blaming(machine: object, method: str) -> Iterator[None]:
+def machine_errors(machine: object, method: str) -> Iterator[None]:
     """Raise ``MachineFailed`` for any exception of the state machine."""
     try:
         yield
@@ -100,7 +100,7 @@ def check_machine(machine: object) -> None:
             )
 
 
-def checked(machine: object, method: str, data: object) -> bytes:
+def check_bytes(machine: object, method: str, data: object) -> bytes:
     """Return ``data``, which ``method`` returned, as bytes. Raises ``MachineFailed`` for another
     type."""
     if isinstance(data, bytes | bytearray | memoryview):
@@ -114,13 +114,13 @@ def take(machine: AnyStateMachine) -> Generator[None, None, tuple[bytes, ...]]:
     """Take a snapshot of the state as of the first ``next``, slice by slice; return its chunks.
     Raises ``MachineFailed``."""
     if not isinstance(machine, SlicedStateMachine):
-        with blaming(machine, "snapshot"):
+        with machine_errors(machine, "snapshot"):
             data = machine.snapshot()
-        return split_chunks(checked(machine, "snapshot", data))
+        return split_chunks(check_bytes(machine, "snapshot", data))
     packer = SlicePacker()
-    with blaming(machine, "snapshot_slices"):
+    with machine_errors(machine, "snapshot_slices"):
         for data in machine.snapshot_slices():
-            packer.add(checked(machine, "snapshot_slices", data))
+            packer.add(check_bytes(machine, "snapshot_slices", data))
             yield
     return (SLICED, *packer.chunks())
 
@@ -133,10 +133,10 @@ def restore(machine: AnyStateMachine, chunks: Sequence[bytes]) -> Iterator[None]
     if chunks and chunks[0] == SLICED:
         if not isinstance(machine, SlicedStateMachine):
             raise InvalidArgument("the snapshot is in slices: the machine needs restore_slices()")
-        with blaming(machine, "restore_slices"):
+        with machine_errors(machine, "restore_slices"):
             yield from machine.restore_slices(unpack_slices(chunks[1:]))
     elif hasattr(machine, "restore"):
-        with blaming(machine, "restore"):
+        with machine_errors(machine, "restore"):
             machine.restore(b"".join(chunks))
     else:
         raise InvalidArgument("the snapshot is in one piece: the machine needs restore()")

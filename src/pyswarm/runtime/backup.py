@@ -34,7 +34,7 @@ from pyswarm.storage import Batch, FileDirectory, Identity, NewerFormat
 from pyswarm.storage.directory import hold, release
 from pyswarm.storage.errors import disk_errors, read_errors
 from pyswarm.storage.files import SystemFiles, replace_file
-from pyswarm.storage.staging import made, new_path
+from pyswarm.storage.staging import new_path, staged_directory
 
 NOTE = "backup.json"
 FORMAT = 2  # in format 1, backup.json had no checksum of its own
@@ -94,7 +94,7 @@ class Image:
 def write_image(image: Image, target: Path, now: float) -> Backup:
     """Write a hot backup to ``target``. Raises ``AlreadyExists``, ``DiskFull`` and
     ``WriteFailed``."""
-    with made(target, "the backup") as path:
+    with staged_directory(target, "the backup") as path:
         directory = FileDirectory.open(
             path,
             unlock_key=image.unlock_key,
@@ -127,7 +127,7 @@ def copy_stopped(state_dir: Path, target: Path, now: float) -> Backup:
             raise FailedPrecondition(f"{state_dir} holds no manager")
         lock = hold(state_dir / LOCK)
     try:
-        with made(target, "the backup") as path, disk_errors("the backup"):
+        with staged_directory(target, "the backup") as path, disk_errors("the backup"):
             copy_files(state_dir, path)
             return _noted(path, target, None, 0, now)
     finally:

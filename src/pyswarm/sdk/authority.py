@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator
 import attrs
 
 from pyswarm.ca import RootCA
-from pyswarm.ca.authority import decided
+from pyswarm.ca.authority import apply_rotation_request
 from pyswarm.ca.rotation import check_desired_root
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
 from pyswarm.exports import exported_by
@@ -181,7 +181,7 @@ def with_root(
     forced = ca.force_rotate != swarm.spec.ca.force_rotate
     if not (forced or ca.signing_ca_cert or ca.signing_ca_key):
         return request
-    root = decided(
+    root = apply_rotation_request(
         swarm.root_ca,
         cert_pem=ca.signing_ca_cert,
         key_pem=ca.signing_ca_key or None,

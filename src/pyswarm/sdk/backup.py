@@ -27,7 +27,7 @@ from pyswarm.sdk.member import Member
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import StateDirectory
 from pyswarm.storage.errors import disk_errors, read_errors
-from pyswarm.storage.staging import made, new_path
+from pyswarm.storage.staging import new_path, staged_directory
 from pyswarm.store import Store
 
 
@@ -65,7 +65,7 @@ async def take_image(node: RunningNode, directory: StateDirectory) -> Image:
     taker = SnapshotTaker(manager.store, index)
     status = replica.status()
     head = replica.snapshot_at(index, ()) if index else None
-    key, version = wrapping(manager.store, directory)
+    key, version = newest_unlock_key(manager.store, directory)
     blobs = {
         name: blob
         for name in directory.state.names()
@@ -92,7 +92,7 @@ async def take_image(node: RunningNode, directory: StateDirectory) -> Image:
     return attrs.evolve(image, snapshot=attrs.evolve(head, chunks=taker.chunks))
 
 
-def wrapping(store: Store, directory: StateDirectory) -> tuple[UnlockKey | None, int]:
+def newest_unlock_key(store: Store, directory: StateDirectory) -> tuple[UnlockKey | None, int]:
     """Return the newest unlock key, of the swarm object or the disk, and its version.
 
     A manager that started without a quorum knows its log only up to its last snapshot, and the key
@@ -121,7 +121,7 @@ async def restore(
     source, state_dir = checked_path(source, "a backup"), new_path(state_dir, "state_dir")
     with read_errors():
         check_source(source)
-    with made(state_dir, "the state directory") as part:
+    with staged_directory(state_dir, "the state directory") as part:
         with disk_errors("the state directory"):
             copy_files(source, part)
         return await begin_anew(part, Resuming(unlock_key, True), advertise_addr)

@@ -52,7 +52,7 @@ async def leave(member: Member, *, force: bool) -> None:
         if not force:
             raise ManagerLeaves(await member.loop.run(_what_is_lost, member))
         if not await _is_last_manager(member):
-            await _give_up_seat(member)
+            await _demote_self(member)
     await member.call(Leave())
     await member.loop.run(member.node.wait_halted)
     await member.forget()
@@ -100,7 +100,7 @@ def _count_managers(member: Member) -> tuple[int, int] | None:
     return reachable, lost
 
 
-async def _give_up_seat(member: Member) -> None:
+async def _demote_self(member: Member) -> None:
     """Ask to be demoted and wait for it. A swarm without a quorum cannot be asked."""
 
     async def wait() -> None:

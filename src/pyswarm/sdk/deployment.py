@@ -39,13 +39,13 @@ from pyswarm.node.stacks import (
     SERVICE_STEPS,
     Chosen,
     Payload,
+    is_equivalent_spec,
     keeping_force_count,
     kept_networks,
     next_name,
-    referring,
-    says_same,
     steps_to,
     versions,
+    with_chosen_versions,
 )
 from pyswarm.sdk.member import ComparesSecrets, Member
 from pyswarm.sdk.pinning import pin_image
@@ -169,7 +169,7 @@ def _keeping_auth(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
     return with_auth(spec, known.registry_auth) if known.registry_auth else spec
 
 
-async def drafted(
+async def draft_deployment(
     member: Member, stack: Stack, *, prune: bool, resolve_image: ResolveImage = "changed"
 ) -> Draft:
     """Return the steps from the swarm's present state to ``stack``. Raises ``NotFound`` for missing
@@ -188,7 +188,7 @@ async def drafted(
         found = []
         for name, spec in stack.services.items():
             current = view.by_name("service", name)
-            wanted = referring(view, spec, chosen)
+            wanted = with_chosen_versions(view, spec, chosen)
             if current is not None:
                 wanted = keeping_force_count(_keeping_auth(wanted, current.spec), current.spec)
             found.append((wanted, current.spec if current else None))
@@ -200,14 +200,14 @@ async def drafted(
 
     async def prepare(spec: ServiceSpec, current: ServiceSpec | None) -> None:
         async with places:
-            ready[spec.name], said = await pin_image(
+            ready[spec.name], description = await pin_image(
                 member,
                 spec,
                 current=current,
                 anew=resolve_image == "always",
                 asks=resolve_image != "never",
             )
-            warnings.extend(said)
+            warnings.extend(description)
 
     with plain_errors():
         async with trio.open_nursery() as nursery:
@@ -239,9 +239,9 @@ def _keeping_dockers_reading(
         current = view.by_name("service", name)
         if current is None:
             continue
-        wanted = _keeping_auth(referring(view, spec, chosen), current.spec)
+        wanted = _keeping_auth(with_chosen_versions(view, spec, chosen), current.spec)
         wanted = keeping_force_count(keep_pinned(wanted, current.spec) or wanted, current.spec)
-        if says_same(wanted, current.spec):
+        if is_equivalent_spec(wanted, current.spec):
             services[name] = spec
             warnings.append(
                 f"{name} stays as docker stack deploy created it, without the keys that it drops "
@@ -262,8 +262,8 @@ def _unordered(member: Member, stack: Stack) -> Iterator[str]:
 def _kept(stack: Stack, name: str, setting: Difference) -> str:
     place = stack.places.get(("network", name))
     problem = f"network {name} is there and stays as it is, without {setting}"
-    said = place.refuse(problem).message if place is not None else problem
-    return f"{said}; give it another name, or remove the stack first"
+    description = place.refuse(problem).message if place is not None else problem
+    return f"{description}; give it another name, or remove the stack first"
 
 
 def _check_external(view: Reader, stack: Stack) -> None:
@@ -337,8 +337,8 @@ async def unknown_secrets(member: Member, stack: Stack) -> tuple[str, ...]:
         if present and not any(member.is_known(one) for one in present):
             problem = f"whether secret {name} changes is not known before it is deployed"
             place = stack.places.get(("secret", name))
-            said = place.refuse(problem).message if place is not None else problem
-            warnings.append(f"{said}; Docker shows no secrets")
+            description = place.refuse(problem).message if place is not None else problem
+            warnings.append(f"{description}; Docker shows no secrets")
     return tuple(warnings)
 
 

@@ -45,7 +45,7 @@ class Rebalanced(Serializable):
         return printable_lines([*lines, *([self.failure] if self.failure else [])])
 
 
-class Watch:
+class RebalanceWatcher:
     """Watches the moves. Call :meth:`look` after each commit until it returns the result."""
 
     def __init__(self, moves: tuple[Move, ...], version: int) -> None:
@@ -113,7 +113,7 @@ async def rebalanced(
         return Rebalanced(moves)
     await member.request(MoveTasks(tuple((one.task_id, one.target_id) for one in moves)))
     version = (await member.barrier()).version
-    watch = Watch(moves, version)
+    watch = RebalanceWatcher(moves, version)
     return await member.wait_until(
         watch.look, timeout=timeout, late=lambda: watch.late(timeout or 0.0)
     )

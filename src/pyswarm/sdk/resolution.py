@@ -51,8 +51,8 @@ class Resolved(Serializable):
         return self.addresses[0]
 
     def __repr__(self) -> str:
-        said = ", ".join(self.addresses) or "no task runs"
-        return f"<{self.name}: {said}{'' if self.is_reachable else ' (not reachable from here)'}>"
+        shown = ", ".join(self.addresses) or "no task runs"
+        return f"<{self.name}: {shown}{'' if self.is_reachable else ' (not reachable from here)'}>"
 
 
 async def resolve(member: Member, name: str) -> Resolved:
@@ -60,7 +60,9 @@ async def resolve(member: Member, name: str) -> Resolved:
     wanted = trimmed(name).rstrip(".").lower()
     own, id = member.node.names.names, member.node_id
     if member.is_manager:
-        return await member.read(lambda store: _found(seen(store, wanted), own, id, wanted, store))
+        return await member.read(
+            lambda store: _found(candidate_names(store, wanted), own, id, wanted, store)
+        )
 
     async def look_up() -> Resolved:  # a worker has no store to read
         member.check_alive()
@@ -69,7 +71,7 @@ async def resolve(member: Member, name: str) -> Resolved:
     return await member.loop.run(look_up)
 
 
-def seen(store: Reader, name: str) -> Names:
+def candidate_names(store: Reader, name: str) -> Names:
     """Return the names of the services that ``name`` may mean, on all their networks."""
     view = NetworksView()
     news: dict[str, NetworkNews] = {}

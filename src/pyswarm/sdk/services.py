@@ -135,7 +135,7 @@ class ServiceHandle(Handle[Service], target="service"):
         async def change(current: Service) -> UpdateService:
             ids = await network_ids(self._member, changes)
             wanted = changed(current.spec, changes, network_id=lambda name: ids.get(name, name))
-            wanted = await resolved(self._member, wanted)
+            wanted = await resolve_references(self._member, wanted)
             wanted, self.warnings = await pin_image(
                 self._member, wanted, current=current.spec, anew="image" in changes
             )
@@ -145,7 +145,7 @@ class ServiceHandle(Handle[Service], target="service"):
 
     async def _replace(self, spec: ServiceSpec) -> None:
         seen = (self.value.spec_version, self.value.spec_written)
-        spec = await resolved(self._member, keeping_force_count(spec, self.value.spec))
+        spec = await resolve_references(self._member, keeping_force_count(spec, self.value.spec))
         spec, self.warnings = await pin_image(self._member, spec, current=self.value.spec)
 
         async def once() -> None:
@@ -308,7 +308,7 @@ class Services(Collection[ServiceHandle], target="services"):
         Secrets, configs and networks may be given by name. Raises ``InvalidArgument``,
         ``AlreadyExists``, ``NotFound`` (a network), ``FailedPrecondition``.
         """
-        wanted = await resolved(self._member, _spec(spec, name, options))
+        wanted = await resolve_references(self._member, _spec(spec, name, options))
         wanted, warnings = await pin_image(self._member, wanted)
         return self._made(await self._member.request(CreateService(wanted)), warnings)
 
@@ -348,7 +348,7 @@ class Services(Collection[ServiceHandle], target="services"):
         current = await self._member.read(lambda store: store.by_name("service", spec.name))
         if current is None:
             return await self.create(spec)
-        wanted = await resolved(self._member, keeping_force_count(spec, current.spec))
+        wanted = await resolve_references(self._member, keeping_force_count(spec, current.spec))
         wanted, warnings = await pin_image(self._member, wanted, current=current.spec)
         if wanted == current.spec:
             return self._made(current, warnings)
@@ -373,7 +373,7 @@ def _spec(spec: ServiceSpec | str | None, name: str, options: Any) -> ServiceSpe
     return service_spec(spec or name, **with_host_paths(options))
 
 
-async def resolved(member: Member, spec: ServiceSpec) -> ServiceSpec:
+async def resolve_references(member: Member, spec: ServiceSpec) -> ServiceSpec:
     """Return ``spec`` with ids for the networks, secrets and configs that it names.
 
     Raises ``NotFound`` for one that does not exist.

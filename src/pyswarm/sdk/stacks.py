@@ -52,7 +52,7 @@ from pyswarm.node.convergence import (
 from pyswarm.node.stack_diff import StackDiff, changes_of
 from pyswarm.node.stack_undo import rest_of, rollback_of
 from pyswarm.node.stacks import DeployedStack, deployed_stack, deployed_stacks
-from pyswarm.orchestrator.depends_on import awaited
+from pyswarm.orchestrator.depends_on import awaited_services
 from pyswarm.scheduler.explain import show_rejections
 from pyswarm.sdk.convergence import wait_stable
 from pyswarm.sdk.deployment import (
@@ -60,7 +60,7 @@ from pyswarm.sdk.deployment import (
     Files,
     ResolveImage,
     compare_secrets,
-    drafted,
+    draft_deployment,
     read_stack,
     unknown_secrets,
     with_auth,
@@ -250,13 +250,13 @@ class _Watch:
     def late(self, stack: str, timeout: float) -> DeadlineExceeded:
         """Return the error for a timeout."""
         under_way = [name for name, one in self._found.items() if one is None]
-        said = [f"{name}: {self._watchers[name].progress}" for name in under_way]
+        description = [f"{name}: {self._watchers[name].progress}" for name in under_way]
         decided = StackOutcome(stack, tuple(one for one in self._found.values() if one is not None))
-        said += [] if decided.is_converged else map(str.strip, str(decided).splitlines())
-        if (more := len(said) - SHOWN_MAX) > 0:
-            said[SHOWN_MAX:] = [f"and {more} more"]
+        description += [] if decided.is_converged else map(str.strip, str(decided).splitlines())
+        if (more := len(description) - SHOWN_MAX) > 0:
+            description[SHOWN_MAX:] = [f"and {more} more"]
         return DeadlineExceeded(
-            f"stack {stack} did not converge within {timeout:g} s: {'; '.join(said)}",
+            f"stack {stack} did not converge within {timeout:g} s: {'; '.join(description)}",
             details={"services": under_way},
         )
 
@@ -274,7 +274,7 @@ def _doubted(view: Store, outcome: Outcome | None) -> Outcome | None:
 def _held(view: Reader, name: str, found: Mapping[str, Outcome | None]) -> Blocked | None:
     """Return Blocked if the service starts after one that this wait has given up."""
     service: Service = view.by_name("service", name)
-    others = awaited(view, service)
+    others = awaited_services(view, service)
     stuck = [one.service for one in found.values() if isinstance(one, Failed | Blocked)]
     return starts_after(service, [one for one in stuck if one.id in others])
 
@@ -442,7 +442,9 @@ class Stacks(Collection[StackHandle], target="stacks"):
 
     async def _drafted(self, stack: Stack, prune: bool, resolve_image: ResolveImage) -> Draft:
         try:
-            return await drafted(self._member, stack, prune=prune, resolve_image=resolve_image)
+            return await draft_deployment(
+                self._member, stack, prune=prune, resolve_image=resolve_image
+            )
         except SwarmError as error:
             raise _placed(error, stack) from None
 

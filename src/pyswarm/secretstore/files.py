@@ -43,12 +43,12 @@ class TaskFile(engine.TaskFile):
 
 def secret_path(target: str) -> str:
     """Return the path of a secret in its task: ``db`` → ``/run/secrets/db``."""
-    return resolved(SECRETS_ROOT, target)
+    return resolve_target(SECRETS_ROOT, target)
 
 
 def config_path(target: str) -> str:
     """Return the path of a config in its task: ``nginx.conf`` → ``/nginx.conf``."""
-    return resolved(CONFIGS_ROOT, target)
+    return resolve_target(CONFIGS_ROOT, target)
 
 
 def files_for_task(spec: TaskSpec, read: Callable[[Kind, str], bytes]) -> tuple[TaskFile, ...]:
@@ -77,7 +77,7 @@ def empty_files(spec: TaskSpec) -> Iterator[TaskFile]:
             yield TaskFile(kind, id, name, path, b"", *owner)
 
 
-def resolved(root: str, target: str) -> str:
+def resolve_target(root: str, target: str) -> str:
     """Return the path of ``target`` below ``root``; raises InvalidArgument if it names no file."""
     if not is_file_target(target):
         raise InvalidArgument("invalid target file name provided", details={"target": target})

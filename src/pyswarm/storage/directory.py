@@ -260,7 +260,7 @@ class FileDirectory:
         """Run ``job`` on the disk's thread and raise what it raises."""
         ended = trio.Event()
         errors: list[BaseException] = []
-        self.disk.run(job, collecting(ended, errors))
+        self.disk.run(job, error_collector(ended, errors))
         await ended.wait()
         if errors:
             raise errors[0]
@@ -285,7 +285,7 @@ class FileDirectory:
             release(lock)
 
 
-def collecting(ended: trio.Event, errors: list[BaseException]) -> Done:
+def error_collector(ended: trio.Event, errors: list[BaseException]) -> Done:
     """Return a ``done`` that stores the error and sets ``ended``."""
 
     def done(error: BaseException | None) -> None:

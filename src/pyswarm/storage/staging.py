@@ -33,7 +33,7 @@ name."""
 
 
 @contextlib.contextmanager
-def made(target: Path, what: str) -> Iterator[Path]:
+def staged_directory(target: Path, what: str) -> Iterator[Path]:
     """Create a directory beside ``target`` that takes its name at the end, or is removed. Raises
     ``AlreadyExists``, ``DiskFull`` and ``WriteFailed``.
     """

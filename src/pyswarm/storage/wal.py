@@ -62,7 +62,7 @@ MANIFEST_MAGIC = b"PYSWMMAN"
 _NAME = re.compile(r"([0-9a-f]{16})\.wal\Z")
 
 
-class Segment(NamedTuple):
+class LogSegment(NamedTuple):
     """One file of the log."""
 
     sequence: int
@@ -141,7 +141,7 @@ class WriteAheadLog:
         self.ring = ring
         self.files = files
         self.segment_bytes = segment_bytes
-        self.segments: list[Segment] = []
+        self.segments: list[LogSegment] = []
         self.next_sequence: int = 1
         self.hard_state: HardState = HardState()
         self.mark: SnapshotMark | None = None
@@ -233,33 +233,33 @@ class WriteAheadLog:
         if not scan.records:
             raise damaged(name, HEADER_BYTES, "it does not begin with a state")
         for number, record in enumerate(scan.records):
-            said = decode_log_record(record, name)
-            if isinstance(said, LogState) != (number == 0):
+            decoded = decode_log_record(record, name)
+            if isinstance(decoded, LogState) != (number == 0):
                 raise damaged(name, record.offset, "a state is out of place")
-            self.replay(said, name, record.offset)
-        self.segments.append(Segment(sequence, header.first_index, header.key_id))
+            self.replay(decoded, name, record.offset)
+        self.segments.append(LogSegment(sequence, header.first_index, header.key_id))
 
     def replay(
-        self, said: LogState | HardState | SnapshotMark | list[Entry], name: str, offset: int
+        self, decoded: LogState | HardState | SnapshotMark | list[Entry], name: str, offset: int
     ) -> None:
         """Apply one record."""
-        if isinstance(said, HardState):
-            self.hard_state = said
-        elif isinstance(said, LogState):
-            self.replay_state(said, name, offset)
-        elif isinstance(said, SnapshotMark):
-            self.mark = said
-            if not said.keeps_log:
+        if isinstance(decoded, HardState):
+            self.hard_state = decoded
+        elif isinstance(decoded, LogState):
+            self.replay_state(decoded, name, offset)
+        elif isinstance(decoded, SnapshotMark):
+            self.mark = decoded
+            if not decoded.keeps_log:
                 self.entries.clear()
-                self.terms.reset(said.snapshot_index, said.snapshot_term)
+                self.terms.reset(decoded.snapshot_index, decoded.snapshot_term)
         else:
-            first = said[0].index
+            first = decoded[0].index
             if first > self.terms.last + 1:
                 raise damaged(name, offset, f"entries from {self.terms.last + 1} are missing")
-            self.terms.extend(said)
+            self.terms.extend(decoded)
             if self.entries:
                 del self.entries[max(0, first - self.entries[0].index) :]
-            self.entries += said
+            self.entries += decoded
 
     def replay_state(self, state: LogState, name: str, offset: int) -> None:
         """Apply the state at a segment's beginning. In the first segment it is all that is known;
@@ -417,7 +417,7 @@ class WriteAheadLog:
             self.files.sync_directory(self.directory)
             # If the manifest fails half-way it may name this segment already: so from here on it is
             # part of the sequence (as an empty segment), and its number is taken.
-            self.segments.append(Segment(sequence, terms.last + 1, codec.header.key_id))
+            self.segments.append(LogSegment(sequence, terms.last + 1, codec.header.key_id))
             self.next_sequence = sequence + 1
             self.write_manifest(self.segments[0].sequence, sequence)
         except BaseException:

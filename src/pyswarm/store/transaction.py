@@ -43,7 +43,7 @@ class Savepoint(NamedTuple):
     mark: int
 
 
-class Follower(Protocol):
+class RollbackListener(Protocol):
     """An object that follows a transaction's log, and must undo the writes that are rolled back."""
 
     def undo(self, tx: Transaction, mark: int, /) -> None:
@@ -137,7 +137,7 @@ class Transaction(Reader):
         self._log: list[Change] = []
         self._priors: list[Change | None] = []  # for each write, the net change before it
         self._deltas: dict[tuple[str, str], Delta] = {}
-        self._followers: list[Follower] = []
+        self._followers: list[RollbackListener] = []
         self._grown = dict.fromkeys(tables, 0)
         self.based_on: int = based_on
         self.version: int = version
@@ -274,7 +274,7 @@ class Transaction(Reader):
         """Return a position to roll back to. Savepoints nest."""
         return Savepoint(len(self._log))
 
-    def follow(self, follower: Follower) -> None:
+    def follow(self, follower: RollbackListener) -> None:
         """Call ``follower`` on every rollback."""
         self._followers.append(follower)
 

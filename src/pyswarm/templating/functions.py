@@ -150,7 +150,7 @@ _JS = {"\\": "\\\\", "'": "\\'", '"': '\\"', "<": "\\u003C", ">": "\\u003E", "&"
 _JS |= {"=": "\\u003D"} | {chr(n): f"\\u{n:04X}" for n in range(32)}
 
 
-def escaped(table: dict[str, str]) -> Function:
+def escaper(table: dict[str, str]) -> Function:
     """Create a function that prints its arguments with some characters replaced."""
     codes = str.maketrans(table)
     return lambda *values: sprint(*values).translate(codes)
@@ -164,8 +164,8 @@ BUILTINS: Mapping[str, tuple[Function, int, int]] = {
     "print": (sprint, 0, MANY),
     "printf": (formatted, 1, MANY),
     "println": (sprintln, 0, MANY),
-    "html": (escaped(_HTML), 0, MANY),
-    "js": (escaped(_JS), 0, MANY),
+    "html": (escaper(_HTML), 0, MANY),
+    "js": (escaper(_JS), 0, MANY),
     "urlquery": (lambda *values: quote_plus(octets(sprint(*values)), safe=""), 0, MANY),
     "eq": (equal, 1, MANY),
     "ne": (lambda first, second: not equal(first, second), 2, 2),

@@ -9,7 +9,7 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model import Task, TaskState
 from pyswarm.node.whatif import Drain, Hypothesis, Lose, Scale
 from pyswarm.orchestrator.diagnosis import FAILED, is_trouble, latest, place_of
-from pyswarm.orchestrator.event_messages import doing, hindrance, label, told
+from pyswarm.orchestrator.event_messages import describe_change, describe_task, hindrance, label
 from pyswarm.scheduler.explain import Candidate, Explanation, together
 from pyswarm.sdk.events import Event
 from pyswarm.web.feed import ClusterView
@@ -32,7 +32,7 @@ async def about_task(cluster: ClusterView, id: str, past: Iterable[Event]) -> di
         "name": label(task, nodes),
         **_error(wrong),
         "now": _now(task, nodes),
-        "why": explained(await cluster.explain(task.id)),
+        "why": explanation_dict(await cluster.explain(task.id)),
         "earlier": [_now(one, nodes) for one in earlier],
         "events": _events(past, task.id, nodes),
     }
@@ -54,7 +54,7 @@ async def about_service(cluster: ClusterView, id: str, past: Iterable[Event]) ->
         "name": handle.name,
         **_error(latest(one for one in tasks if is_trouble(one))),
         "failed": None if failed is None else {"id": failed.id, "name": label(failed, nodes)},
-        "waiting": [explained(one) for one in waiting.values()],
+        "waiting": [explanation_dict(one) for one in waiting.values()],
         "tasks": [
             {"id": one.id, "name": label(one, nodes), **_now(one, nodes)}
             for one in current[:TASKS_MAX]
@@ -86,7 +86,7 @@ def _now(task: Task, nodes: Mapping[str, str]) -> dict[str, Any]:
     if task.failed_before and task.desired_state is TaskState.READY:
         node = nodes.get(task.node_id, "another node")
         return {"text": f"next try on {node}", "at": task.start_after, "error": ""}
-    return {"text": doing(task, nodes), "at": task.status_at, "error": hindrance(task)}
+    return {"text": describe_task(task, nodes), "at": task.status_at, "error": hindrance(task)}
 
 
 def _events(past: Iterable[Event], id: str, nodes: Mapping[str, str]) -> list[dict[str, Any]]:
@@ -95,12 +95,12 @@ def _events(past: Iterable[Event], id: str, nodes: Mapping[str, str]) -> list[di
         {"at": one.time, "text": text}
         for one in past
         if id in (one.id, getattr(one.new or one.old, "service_id", ""))
-        and (text := told(one.old, one.new, one.because, nodes))
+        and (text := describe_change(one.old, one.new, one.because, nodes))
     ]
     return found[: -EVENTS_MAX - 1 : -1]
 
 
-def explained(found: Explanation) -> dict[str, Any]:
+def explanation_dict(found: Explanation) -> dict[str, Any]:
     """Return an explanation as plain data."""
     return {
         "node": found.node,

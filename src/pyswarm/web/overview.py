@@ -14,7 +14,7 @@ from pyswarm.model import Node, Replicated, Service, Task, TaskState
 from pyswarm.model.specs import MODE_WORDS, ReplicatedJob
 from pyswarm.node.explain import service_note
 from pyswarm.orchestrator.diagnosis import is_trouble, trouble_of
-from pyswarm.orchestrator.event_messages import hindrance, plainly
+from pyswarm.orchestrator.event_messages import describe_error, hindrance
 
 Row = dict[str, Any]
 
@@ -95,7 +95,7 @@ class Overview:
         for id in self._stale:
             row = self._rows["service"].get(id)
             if row is not None:
-                told = told_of(self._troubles.get(id, {}).values(), row["spec"])
+                told = diagnosis_of(self._troubles.get(id, {}).values(), row["spec"])
                 self._set("service", id, {**row, **told})
         self._stale.clear()
 
@@ -146,9 +146,9 @@ def service_row(service: Service, troubles: Mapping[str, Task]) -> Row:
         "image": container.image.partition("@")[0] if container is not None else "",
         "spec": service.spec_version,
         "update": None if update is None else str(update.state),
-        "update_message": "" if update is None else plainly(update.message),
+        "update_message": "" if update is None else describe_error(update.message),
         "note": service_note(service),
-        **told_of(troubles.values(), service.spec_version),
+        **diagnosis_of(troubles.values(), service.spec_version),
     }
 
 
@@ -157,7 +157,7 @@ def is_current(task: Task) -> bool:
     return task.desired_state <= TaskState.RUNNING or task.state <= TaskState.RUNNING
 
 
-def told_of(troubles: Iterable[Task], spec_version: int) -> Row:
+def diagnosis_of(troubles: Iterable[Task], spec_version: int) -> Row:
     """Return the latest diagnosis of a service, and until when it is shown even if all tasks
     run."""
     found = trouble_of(troubles, spec_version)

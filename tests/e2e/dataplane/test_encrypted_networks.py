@@ -22,7 +22,7 @@ from pyswarm.network.overlay import mac_of
 
 if missing():
     pytest.skip(missing(), allow_module_level=True)
-from pyswarm.dataplane.overlay.fabric import Fabric, Plug
+from pyswarm.dataplane.overlay.fabric import Fabric, TaskInterface
 
 pytestmark = NEEDS_HOSTS
 
@@ -60,7 +60,9 @@ class Node:
 
     def _plug(self, network: str) -> socket.socket:
         address, task = f"10.0.{NUMBERS[network]}.{self.number}1", namespaces.new()
-        plug = Plug(self._fabric.bridge_of(network), "eth0", mac_of(address), (f"{address}/24",))
+        plug = TaskInterface(
+            self._fabric.bridge_of(network), "eth0", mac_of(address), (f"{address}/24",)
+        )
         self._fabric.plug(task, [plug])
         with namespaces.inside(task):
             found = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)

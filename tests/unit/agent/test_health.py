@@ -6,7 +6,7 @@ import pytest
 
 from pyswarm.agent.executor import Exited
 from pyswarm.agent.health import Health, HealthState, healthcheck_of, probe_command, probe_failure
-from pyswarm.agent.progress import STEPS, advanced, unhealthy
+from pyswarm.agent.progress import STEPS, after_operation, unhealthy
 from pyswarm.model.objects import Task, TaskStatus
 from pyswarm.model.specs import ContainerSpec, Healthcheck, TaskSpec
 from pyswarm.model.states import TaskState
@@ -123,6 +123,8 @@ def test_an_unhealthy_task_takes_no_traffic_and_fails_with_dockers_words() -> No
     task = Task("t", "s", TaskSpec(), state=told.state, message=told.message)
     assert not task.takes_traffic
     assert Task("t", "s", TaskSpec(), state=TaskState.RUNNING, message="started").takes_traffic
-    ended = advanced(told, STEPS[TaskState.RUNNING], Exited(137, "dockerexec: unhealthy container"))
+    ended = after_operation(
+        told, STEPS[TaskState.RUNNING], Exited(137, "dockerexec: unhealthy container")
+    )
     assert (ended.state, ended.message) == (TaskState.FAILED, "started")
     assert ended.err == "task: non-zero exit (137): dockerexec: unhealthy container"

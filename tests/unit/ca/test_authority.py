@@ -16,7 +16,7 @@ from pyswarm.ca import (
     create_csr,
     create_key,
 )
-from pyswarm.ca.authority import decided, first_state, running_rotation, signer
+from pyswarm.ca.authority import apply_rotation_request, first_state, running_rotation, signer
 from pyswarm.env import Rng
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Role, TLSInfo
@@ -39,7 +39,7 @@ def test_a_new_swarms_authority() -> None:
 
 
 def test_a_rotation_brings_what_the_swarm_will_have() -> None:
-    state = decided(STATE, cert_pem=NEW.cert_pem, key_pem=NEW.key_pem, now=NOW)
+    state = apply_rotation_request(STATE, cert_pem=NEW.cert_pem, key_pem=NEW.key_pem, now=NOW)
     rotation = state.rotation
     assert rotation is not None
     assert (state.cert, state.worker_token) == (STATE.cert, STATE.worker_token)
@@ -50,24 +50,24 @@ def test_a_rotation_brings_what_the_swarm_will_have() -> None:
     issuer = NodeCertificate.parse(chain).issuer(OLD.cert_pem)
     assert state.has_signed(TLSInfo(OLD.cert_pem, issuer.subject, issuer.public_key))
     assert not state.has_signed(STATE.tls)
-    again = decided(state, cert_pem=NEW.cert_pem, key_pem=NEW.key_pem, now=NOW)
+    again = apply_rotation_request(state, cert_pem=NEW.cert_pem, key_pem=NEW.key_pem, now=NOW)
     assert again == state, "the same wish changes nothing, tokens included"
-    assert decided(state, cert_pem=OLD.cert_pem, now=NOW) == STATE, "called off"
-    anew = decided(state, force=True, now=NOW)
+    assert apply_rotation_request(state, cert_pem=OLD.cert_pem, now=NOW) == STATE, "called off"
+    anew = apply_rotation_request(state, force=True, now=NOW)
     assert anew.rotation is not None
     assert anew.rotation.cert not in (OLD.cert_pem, NEW.cert_pem)
 
 
 def test_a_fips_swarm_keeps_its_form_of_token() -> None:
-    state = decided(first_state(OLD, fips=True), force=True, now=NOW)
+    state = apply_rotation_request(first_state(OLD, fips=True), force=True, now=NOW)
     assert state.rotation is not None
     assert JoinToken.parse(state.rotation.worker_token).fips
 
 
 def test_to_an_external_authority_and_back() -> None:
     with pytest.raises(InvalidArgument, match="corresponding to the desired CA certificate"):
-        decided(STATE, cert_pem=NEW.cert_pem, now=NOW)
-    state = decided(STATE, cert_pem=NEW.cert_pem, external=True, now=NOW)
+        apply_rotation_request(STATE, cert_pem=NEW.cert_pem, now=NOW)
+    state = apply_rotation_request(STATE, cert_pem=NEW.cert_pem, external=True, now=NOW)
     assert state.rotation is not None
     assert state.rotation.key == b""
     root = signer(state)
@@ -77,11 +77,11 @@ def test_to_an_external_authority_and_back() -> None:
 
     outside = attrs.evolve(STATE, key=b"")
     with pytest.raises(InvalidArgument, match="corresponding to the current CA certificate"):
-        decided(outside, force=True, external=True, now=NOW)
+        apply_rotation_request(outside, force=True, external=True, now=NOW)
     with pytest.raises(InvalidArgument, match="different external CA is not supported"):
-        decided(outside, cert_pem=NEW.cert_pem, external=True, now=NOW)
+        apply_rotation_request(outside, cert_pem=NEW.cert_pem, external=True, now=NOW)
     bridge = OLD.cross_sign(NEW.cert_pem)
-    begun = decided(
+    begun = apply_rotation_request(
         outside, cert_pem=NEW.cert_pem, key_pem=NEW.key_pem, cross_signed_pem=bridge, now=NOW
     )
     running = running_rotation(begun)
@@ -90,10 +90,10 @@ def test_to_an_external_authority_and_back() -> None:
     other = RootCA.create(NOW, entropy=Rng("other").bytes)
     for wrong in (other.cross_sign(NEW.cert_pem), OLD.cross_sign(other.cert_pem), NEW.cert_pem):
         with pytest.raises(InvalidCertificate, match="cross-signed certificate"):
-            decided(
+            apply_rotation_request(
                 outside, cert_pem=NEW.cert_pem, key_pem=NEW.key_pem, cross_signed_pem=wrong, now=NOW
             )
-    adopted = decided(outside, cert_pem=OLD.cert_pem, key_pem=OLD.key_pem, now=NOW)
+    adopted = apply_rotation_request(outside, cert_pem=OLD.cert_pem, key_pem=OLD.key_pem, now=NOW)
     assert adopted == STATE, "the key of the present root may be handed in"
 
 

@@ -98,8 +98,8 @@ def test_keys_without_a_stack_form():
     ],
 )
 def test_what_cannot_be_expressed_is_refused_with_its_line(keys, says):
-    said = refusal(f"services:\n  app: {{image: x, {keys}}}")
-    assert said.startswith(f"{MAIN}:2: services.app") and says in said and "\n" not in said
+    raw = refusal(f"services:\n  app: {{image: x, {keys}}}")
+    assert raw.startswith(f"{MAIN}:2: services.app") and says in raw and "\n" not in raw
 
 
 def test_extends_merges_and_keeps_the_paths_of_the_other_file():

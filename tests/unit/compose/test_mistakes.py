@@ -52,4 +52,4 @@ def test_every_mistake_is_told() -> None:
     with pytest.raises(InvalidArgument) as refused:
         load_stack("shop", ["web.yml"], env={}, read=read, folder="/")
     lines = str(refused.value).splitlines()
-    assert [line[: len(said)] for line, said in zip(lines, SAID, strict=True)] == SAID
+    assert [line[: len(raw)] for line, raw in zip(lines, SAID, strict=True)] == SAID

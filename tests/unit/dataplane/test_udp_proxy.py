@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from pyswarm.dataplane.mesh.loop import PollLoop
-from pyswarm.dataplane.mesh.udp_proxy import DatagramGate
+from pyswarm.dataplane.mesh.udp_proxy import UdpProxy
 from pyswarm.network import Forward, Port, Target
 
 WAIT_S = 30.0
@@ -29,7 +29,7 @@ def test_a_task_that_ends_before_it_is_found_gets_no_flow() -> None:
         task.bind(("127.0.0.1", 0))
         client.bind(("127.0.0.1", 0))
         number = client.getsockname()[1]
-        gate = DatagramGate(loop, around, ["127.0.0.2"], Port("udp", number))
+        gate = UdpProxy(loop, around, ["127.0.0.2"], Port("udp", number))
         target = Target("task", "node", "", 53)
         loop.start()
         try:

@@ -107,7 +107,7 @@ def test_what_is_refused_with_its_line(text: str | bytes, message: str) -> None:
     [
         ("```yaml\na: 1\n```", "remove the lines with ```"),
         ('{\n  // nodes\n  "a": 1}', "comments begin with #"),
-        ("a:\xa01\nb: 2", "non-ASCII space"),
+        ("a:\xa01\nb: 2", "replace the non-ASCII space"),
         ("a: b: c", "a string that contains ': ' needs quotes"),
         ("a: @b", "a string that begins with this character needs quotes"),
     ],

@@ -5,15 +5,18 @@ from __future__ import annotations
 import pytest
 
 from pyswarm.executors.process import volume_mounts
-from pyswarm.executors.volume_options import masked
+from pyswarm.executors.volume_options import mask_passwords
 
 
 def test_only_the_servers_own_word_gets_its_address(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(volume_mounts, "address_of", lambda name: f"<{name}>")
     words = "mountaddr=files,addr=files,ro"
-    assert volume_mounts.resolved("nfs", ":/x", words) == (":/x", "mountaddr=files,addr=<files>,ro")
-    assert volume_mounts.resolved("cifs", "//files/x", "ro") == ("//<files>/x", "ro")
-    assert volume_mounts.resolved("tmpfs", "tmpfs", words) == ("tmpfs", words)
+    assert volume_mounts.resolve_server("nfs", ":/x", words) == (
+        ":/x",
+        "mountaddr=files,addr=<files>,ro",
+    )
+    assert volume_mounts.resolve_server("cifs", "//files/x", "ro") == ("//<files>/x", "ro")
+    assert volume_mounts.resolve_server("tmpfs", "tmpfs", words) == ("tmpfs", words)
 
 
 @pytest.mark.parametrize(
@@ -21,4 +24,6 @@ def test_only_the_servers_own_word_gets_its_address(monkeypatch: pytest.MonkeyPa
     ["password=hunter2", "user=a,pass=hunter2,ro", "pass2=hunter2", "password=a,password=hunter2"],
 )
 def test_no_password_is_told(words: str) -> None:
-    assert "hunter2" not in masked(f"mount //files/x, data: {words}: permission denied", words)
+    assert "hunter2" not in mask_passwords(
+        f"mount //files/x, data: {words}: permission denied", words
+    )

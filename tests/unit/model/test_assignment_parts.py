@@ -6,7 +6,7 @@ import pytest
 
 from pyswarm.dispatch.session import Session
 from pyswarm.model import Network, NetworkSpec, PortConfig, Task, assignment_parts, service_spec
-from pyswarm.model.assignment_parts import joined, split
+from pyswarm.model.assignment_parts import join_parts, split
 from pyswarm.model.limits import size_of
 from pyswarm.model.session import Assignments, Backend, NetworkMember, NetworkNews, Traffic
 
@@ -37,7 +37,7 @@ def test_tasks_backends_and_members_are_split_and_joined_again():
     parts = split(MESSAGE)
     assert max(map(size_of, parts)) <= 10_000
     assert [part.sequence for part in parts] == list(range(1, len(parts) + 1))
-    assert joined(parts) == MESSAGE
+    assert join_parts(parts) == MESSAGE
 
 
 def test_an_agent_of_an_older_release_gets_one_message():

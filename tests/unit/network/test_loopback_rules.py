@@ -7,7 +7,7 @@ import attrs
 from pyswarm.model import Network, PortConfig, PublishMode
 from pyswarm.model.session import NetworkMember, NetworkNews, NetworkService
 from pyswarm.model.specs import IPAMConfig, NetworkSpec
-from pyswarm.network import Door, NetworksView, Port, doors
+from pyswarm.network import LoopbackListener, NetworksView, Port, listener_rules
 from pyswarm.network.loopback import loopback_of
 
 NETWORK = Network("back", NetworkSpec(name="back"), ipam=(IPAMConfig("10.0.1.0/24"),))
@@ -32,9 +32,11 @@ def view(*members: NetworkMember) -> NetworksView:
 def opened(found: NetworksView, node: str) -> dict[tuple[str, str], list[str]]:
     """(end of the address, port) → the tasks that it leads to."""
     return {
-        (door.address.rpartition(".")[2], str(door.port)): [one.task_id for one in rule.targets]
-        for rules in doors(found, node).values()
-        for door, rule in rules.items()
+        (listener.address.rpartition(".")[2], str(listener.port)): [
+            one.task_id for one in rule.targets
+        ]
+        for rules in listener_rules(found, node).values()
+        for listener, rule in rules.items()
     }
 
 
@@ -56,8 +58,12 @@ def test_a_service_is_open_at_each_port_that_its_tasks_listen_at() -> None:
 
 def test_tasks_with_namespaces_have_doors_of_their_own() -> None:
     found = view(task(3, "n1", LISTENS), task(4, "n2", LISTENS))
-    rules = {str(door.address) for one in doors(found, "n1", zone="%yard").values() for door in one}
-    own = {"10.0.1.2%yard", "10.0.1.4%yard"}  # not that of its own task, which is there itself
+    rules = {
+        str(listener.address)
+        for one in listener_rules(found, "n1", zone="%router").values()
+        for listener in one
+    }
+    own = {"10.0.1.2%router", "10.0.1.4%router"}  # not that of its own task, which is there itself
     assert rules == own | {loopback_of(NETWORK, f"10.0.1.{end}") for end in (2, 3, 4)}
 
 
@@ -66,10 +72,12 @@ def test_what_is_gone_or_unhealthy_is_behind_no_door() -> None:
     sick = attrs.evolve(task(3, "n1", LISTENS), takes_traffic=False)
     touched = found.learn([NetworkNews("back", members=(sick,), removed_members=("t4",))])
     assert set(touched) >= {("back", "service", "db"), ("back", "member", "t4")}
-    assert not any(doors(found, "n2", touched).values())
+    assert not any(listener_rules(found, "n2", touched).values())
 
 
 def test_networks_of_other_swarms_have_other_loopback_addresses() -> None:
     other = attrs.evolve(NETWORK, id="other")
     assert loopback_of(NETWORK, "10.0.1.2") != loopback_of(other, "10.0.1.2")
-    assert Door(loopback_of(NETWORK, "10.0.1.2"), Port("tcp", 1)).address.startswith("127.")
+    assert LoopbackListener(loopback_of(NETWORK, "10.0.1.2"), Port("tcp", 1)).address.startswith(
+        "127."
+    )

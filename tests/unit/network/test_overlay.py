@@ -20,7 +20,7 @@ from pyswarm.network.overlay import (
     inner_address,
     mac_of,
 )
-from pyswarm.network.reachability import ASKED_MAX, TURNS, Reach
+from pyswarm.network.reachability import ASKED_MAX, TURNS, ReachabilityTracker
 
 SUBNET = (IPAMConfig("10.0.1.0/24"),)
 NET = Network("net", NetworkSpec("net"), ipam=SUBNET, driver_state={VXLAN_OPTION: "4097"})
@@ -178,7 +178,7 @@ def test_a_cut_leads_to_the_tasks_that_are_reached_and_to_all_if_there_are_none(
 
 
 def test_a_node_is_lost_and_found_after_several_answers_in_a_row() -> None:
-    reach, judged = Reach(), []
+    reach, judged = ReachabilityTracker(), []
     for answer_of_n2 in "++--+----++-++++":
         answered = ["n2", "n3"] if answer_of_n2 == "+" else ["n3"]
         assert reach.turn(["n2", "n3"], answered) == ["n2", "n3"]
@@ -192,6 +192,6 @@ def test_a_node_is_lost_and_found_after_several_answers_in_a_row() -> None:
 
 
 def test_of_many_nodes_some_are_asked_in_each_turn() -> None:
-    reach, nodes = Reach(), [f"n{number}" for number in range(2 * ASKED_MAX + 1)]
+    reach, nodes = ReachabilityTracker(), [f"n{number}" for number in range(2 * ASKED_MAX + 1)]
     asked = [reach.turn(nodes, nodes) for _ in range(3)]
     assert [one for turn in asked for one in turn] == nodes

@@ -9,7 +9,7 @@ from pyswarm.model.defaults import RESTART_DELAYS
 from pyswarm.model.specs import RestartPolicy
 from pyswarm.model.states import RestartCondition, TaskState
 from pyswarm.node.explain import explain_task
-from pyswarm.orchestrator.event_messages import told
+from pyswarm.orchestrator.event_messages import describe_change
 
 from .harness import Program, World, a_spec
 
@@ -80,7 +80,7 @@ def test_everybody_hears_of_it() -> None:
     note = "failed 7 times, next try in 40 s"
     assert retry_note(task) == note
     assert show_task(task)["Status"]["Err"] == note  # `docker service ps`
-    assert told(None, task, Reason("retry", (7, 40)), {}) == f"web.1 {note}"
+    assert describe_change(None, task, Reason("retry", (7, 40)), {}) == f"web.1 {note}"
     later = task.created_at + 30
     explained = explain_task(world.store, task, now=later)
     why = "the program ended with exit code 1"

@@ -10,7 +10,7 @@ from pyswarm.model import Node, NodeState, Replicated, ServiceSpec, TaskSpec, Ta
 from pyswarm.model.objects import NodeDescription, Service, Task
 from pyswarm.model.specs import ContainerSpec, Healthcheck
 from pyswarm.orchestrator.diagnosis import trouble_of
-from pyswarm.orchestrator.event_messages import hindrance, plainly, told
+from pyswarm.orchestrator.event_messages import describe_change, describe_error, hindrance
 
 NODES = {"n1": "node-1"}
 SERVICE = Service("s", ServiceSpec("web", TaskSpec(), mode=Replicated(2)), 1)
@@ -46,7 +46,7 @@ SERVICE = Service("s", ServiceSpec("web", TaskSpec(), mode=Replicated(2)), 1)
     ],
 )
 def test_errors_in_plain_words(error: str, plain: str) -> None:
-    assert plainly(error) == plain
+    assert describe_error(error) == plain
 
 
 UNHEALTHY = "task: non-zero exit (137): dockerexec: unhealthy container"
@@ -81,7 +81,7 @@ def test_what_is_in_the_way_of_a_task(state: TaskState, message: str, err: str, 
     assert hindrance(task) == words
     if state is TaskState.FAILED:
         assert str(trouble_of([task], 0)) == words
-        assert told(None, task, Reason("x"), NODES).endswith(f": {words}")
+        assert describe_change(None, task, Reason("x"), NODES).endswith(f": {words}")
     elif message == "starting" and not err:
         for container in (UNCHECKED, None):
             assert hindrance(attrs.evolve(task, spec=TaskSpec(container))) == ""
@@ -116,7 +116,7 @@ def test_the_life_of_a_task() -> None:
         (running, failed, status, "web.2 failed on node-1: the program ended with exit code 1"),
         (failed, None, Reason("history", (5,)), ""),
     ):
-        assert told(old, after, reason, NODES) == text
+        assert describe_change(old, after, reason, NODES) == text
 
 
 def test_services_and_nodes() -> None:
@@ -131,4 +131,4 @@ def test_services_and_nodes() -> None:
         (node, down, "node-1 is down (heartbeat failure)"),
         (down, attrs.evolve(down, version=2), ""),
     ):
-        assert told(old, new, Reason("request"), {}) == text
+        assert describe_change(old, new, Reason("request"), {}) == text

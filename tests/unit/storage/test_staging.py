@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from pyswarm.errors import AlreadyExists
-from pyswarm.storage.staging import MARK, made, remove_stale
+from pyswarm.storage.staging import MARK, remove_stale, staged_directory
 
 MAKER = """
 import sys, time
@@ -30,17 +30,17 @@ def names(path: Path) -> list[str]:
 
 def test_it_takes_its_name_at_the_end(tmp_path: Path) -> None:
     target = tmp_path / "it"
-    with made(target, "it") as path:
+    with staged_directory(target, "it") as path:
         (path / "file").write_bytes(b"whole")
         assert not target.exists()
     assert names(tmp_path) == ["it"]
     assert names(target) == ["file"]
-    with pytest.raises(AlreadyExists), made(target, "it"):
+    with pytest.raises(AlreadyExists), staged_directory(target, "it"):
         pass
 
 
 def test_it_goes_if_its_making_fails(tmp_path: Path) -> None:
-    with pytest.raises(ZeroDivisionError), made(tmp_path / "it", "it"):
+    with pytest.raises(ZeroDivisionError), staged_directory(tmp_path / "it", "it"):
         raise ZeroDivisionError
     assert names(tmp_path) == []
 
@@ -56,7 +56,7 @@ def test_what_a_killed_maker_left_goes_with_the_next(tmp_path: Path) -> None:
         assert names(part) == [MARK, "half"]
         os.kill(maker.pid, signal.SIGKILL)
     assert names(part) == [MARK, "half"]
-    with made(target, "it"):
+    with staged_directory(target, "it"):
         assert not part.exists()
     assert names(tmp_path) == ["it"]
 
@@ -74,7 +74,7 @@ def test_what_is_not_proved_to_be_left_over_stays(tmp_path: Path) -> None:
     (tmp_path / "it.cccccccc.part").mkdir()
     (tmp_path / "it.cccccccc.part" / MARK).symlink_to("../elsewhere/" + MARK)
     before = names(tmp_path)
-    with made(tmp_path / "it", "it"):
+    with staged_directory(tmp_path / "it", "it"):
         pass
     assert names(tmp_path) == sorted([*before, "it"])
     assert names(tmp_path / "elsewhere") == [MARK]

@@ -34,7 +34,7 @@ REMEMBERED_MAX = 1024  # encoded answers in the cache, which any change of the n
 
 
 @attrs.define(eq=False)
-class _Desk:
+class _ClientState:
     """One asker's forwarder and connections, with their limits."""
 
     asker: Asker
@@ -87,7 +87,7 @@ class NameServer:
     ) -> None:
         """Answer ``asker`` at these sockets: bound ones for UDP, listening ones for TCP. They are
         closed at the end. ``forwarder`` replaces the one for the host's servers."""
-        desk = _Desk(asker, forwarder or self._forwarder)
+        desk = _ClientState(asker, forwarder or self._forwarder)
         async with trio.open_nursery() as nursery:
             for sock in sockets:
                 fork.close_on_fork(sock).setblocking(False)
@@ -96,7 +96,7 @@ class NameServer:
 
     # -- UDP
 
-    async def _datagrams(self, desk: _Desk, sock: trio.socket.SocketType) -> None:
+    async def _datagrams(self, desk: _ClientState, sock: trio.socket.SocketType) -> None:
         second, asked = 0, 0
         with sock:
             async with trio.open_nursery() as nursery:
@@ -117,13 +117,13 @@ class NameServer:
                             await sock.sendto(reply, client)
 
     async def _pass_on(
-        self, desk: _Desk, sock: trio.socket.SocketType, data: bytes, client: Any
+        self, desk: _ClientState, sock: trio.socket.SocketType, data: bytes, client: Any
     ) -> None:
         reply = await self._ask_others(desk, data, by_tcp=False)
         with suppress(OSError):
             await sock.sendto(reply, client)
 
-    async def _ask_others(self, desk: _Desk, data: bytes, *, by_tcp: bool) -> bytes:
+    async def _ask_others(self, desk: _ClientState, data: bytes, *, by_tcp: bool) -> bytes:
         if desk.forwarded.statistics().tasks_waiting >= WAITING_MAX:
             return messages.refusal(data, "REFUSED")
         async with desk.forwarded:
@@ -131,7 +131,7 @@ class NameServer:
 
     # -- TCP
 
-    async def _clients(self, desk: _Desk, listener: trio.socket.SocketType) -> None:
+    async def _clients(self, desk: _ClientState, listener: trio.socket.SocketType) -> None:
         with listener:
             async with trio.open_nursery() as nursery:
                 while True:
@@ -146,7 +146,7 @@ class NameServer:
                         desk.clients += 1
                         nursery.start_soon(self._client, desk, trio.SocketStream(sock))
 
-    async def _client(self, desk: _Desk, stream: trio.SocketStream) -> None:
+    async def _client(self, desk: _ClientState, stream: trio.SocketStream) -> None:
         try:
             async with stream:
                 while await self._exchange(desk, stream):
@@ -156,7 +156,7 @@ class NameServer:
         finally:
             desk.clients -= 1
 
-    async def _exchange(self, desk: _Desk, stream: trio.SocketStream) -> bool:
+    async def _exchange(self, desk: _ClientState, stream: trio.SocketStream) -> bool:
         """Answer one question; return whether another one may follow."""
         with trio.fail_after(CLIENT_S):
             data = await read_message(stream)

@@ -42,15 +42,17 @@ def _share(limit: int) -> int:
     return max(limit - FILES_KEPT, limit // 2)
 
 
-def _no_yard(_: int) -> socket.socket:
+def _no_router(_: int) -> socket.socket:
     raise OSError("no task here has a network namespace")
 
 
 class PollLoop:
     """The event loop and its thread. Its owner calls ``start`` and ``stop``."""
 
-    def __init__(self, name: str, open_in_yard: Callable[[int], socket.socket] = _no_yard) -> None:
-        self.open_in_yard = open_in_yard
+    def __init__(
+        self, name: str, open_in_router: Callable[[int], socket.socket] = _no_router
+    ) -> None:
+        self.open_in_router = open_in_router
         """Opens a socket of the given kind in the router namespace
         (:mod:`pyswarm.dataplane.rootless.userns`)."""
         self.now: float = time.monotonic()  # when the last events came

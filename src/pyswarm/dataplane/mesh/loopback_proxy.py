@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterable
 
 from pyswarm.dataplane.mesh.loop import PollLoop
 from pyswarm.dataplane.mesh.tcp_proxy import ProxyCallbacks, TcpProxy
-from pyswarm.dataplane.mesh.udp_proxy import DatagramGate
+from pyswarm.dataplane.mesh.udp_proxy import UdpProxy
 from pyswarm.model.session import WIDE
-from pyswarm.network import Door, Forward, NetworksView, Port, doors
+from pyswarm.network import Forward, LoopbackListener, NetworksView, Port, listener_rules
 from pyswarm.network.topology import Subject
 
 
@@ -29,26 +29,28 @@ class LoopbackProxies:
         place: Callable[[], tuple[PollLoop, ProxyCallbacks]],
     ) -> None:
         self.view = view
-        self.rules: dict[Subject, dict[Door, Forward]] = {}  # the rules in force
+        self.rules: dict[Subject, dict[LoopbackListener, Forward]] = {}  # the rules in force
         self._node_id = node_id
         self._place = place
         self._wide: dict[str, dict[Port, None]] = {}
         """Service → the ports at which its programs listen at all addresses."""
-        self._gates: dict[Door, TcpProxy | DatagramGate] = {}  # used only in the mesh's thread
+        self._proxies: dict[
+            LoopbackListener, TcpProxy | UdpProxy
+        ] = {}  # used only in the mesh's thread
 
-    def follow(self, touched: Iterable[Subject], tell: Callable[..., None], zone: str = "") -> None:
-        """Apply the changes of these subjects; ``tell`` calls a function in the mesh's thread. For
-        ``zone`` see :func:`pyswarm.network.doors`."""
-        for subject, new in doors(self.view, self._node_id(), touched, zone).items():
+    def follow(self, touched: Iterable[Subject], post: Callable[..., None], zone: str = "") -> None:
+        """Apply the changes of these subjects; ``post`` calls a function in the mesh's thread. For
+        ``zone`` see :func:`pyswarm.network.listener_rules`."""
+        for subject, new in listener_rules(self.view, self._node_id(), touched, zone).items():
             before = self.rules.pop(subject, {})
             if new:
                 self.rules[subject] = new
-            for door in before:
-                if door not in new:
-                    tell(self.close_in_loop, door)
-            for door, forward in new.items():
-                if before.get(door) != forward:
-                    tell(self.use_in_loop, door, forward)
+            for listener in before:
+                if listener not in new:
+                    post(self.close_in_loop, listener)
+            for listener, forward in new.items():
+                if before.get(listener) != forward:
+                    post(self.use_in_loop, listener, forward)
             self._note_wide(subject)
 
     def wide_ports(self, service_id: str) -> tuple[Port, ...]:
@@ -69,28 +71,28 @@ class LoopbackProxies:
 
     # -- in the mesh's thread
 
-    def use_in_loop(self, door: Door, forward: Forward) -> None:
-        """Forward connections to ``door`` by this rule."""
-        gate = self._gates.get(door)
-        if gate is None:
-            make = TcpProxy if door.port.protocol == "tcp" else DatagramGate
-            gate = make(*self._place(), (door.address,), door.port, is_published=False)
-            self._gates[door] = gate
-        gate.use(forward, expects_task=False)
+    def use_in_loop(self, listener: LoopbackListener, forward: Forward) -> None:
+        """Forward connections to ``listener`` by this rule."""
+        proxy = self._proxies.get(listener)
+        if proxy is None:
+            make = TcpProxy if listener.port.protocol == "tcp" else UdpProxy
+            proxy = make(*self._place(), (listener.address,), listener.port, is_published=False)
+            self._proxies[listener] = proxy
+        proxy.use(forward, expects_task=False)
 
-    def close_in_loop(self, door: Door) -> None:
-        """Accept no new clients at ``door``."""
-        if (gate := self._gates.pop(door, None)) is not None:
-            gate.close()
+    def close_in_loop(self, listener: LoopbackListener) -> None:
+        """Accept no new clients at ``listener``."""
+        if (proxy := self._proxies.pop(listener, None)) is not None:
+            proxy.close()
 
     def make_way_in_loop(self, ports: Iterable[Port]) -> None:
         """Close these ports for a moment, so that a program about to start can bind them."""
         wanted = dict.fromkeys(ports)
-        for door, gate in self._gates.items():
-            if door.port in wanted:
-                gate.make_way()
+        for listener, proxy in self._proxies.items():
+            if listener.port in wanted:
+                proxy.make_way()
 
     def end_in_loop(self) -> None:
         """Close all proxies and their connections at once."""
-        for gate in self._gates.values():
-            gate.end()
+        for proxy in self._proxies.values():
+            proxy.end()

@@ -30,11 +30,11 @@ from pyswarm.dataplane.mesh.loopback_proxy import LoopbackProxies
 from pyswarm.dataplane.mesh.relay import Relay
 from pyswarm.dataplane.mesh.sockets import Place
 from pyswarm.dataplane.mesh.tcp_proxy import OTHERS, Found, ProxyCallbacks, TcpProxy
-from pyswarm.dataplane.mesh.tunnel import Answered, Question
+from pyswarm.dataplane.mesh.tunnel import Answered, StreamRequest
 from pyswarm.dataplane.mesh.tunnels import Tunnels
-from pyswarm.dataplane.mesh.udp_proxy import DatagramGate
+from pyswarm.dataplane.mesh.udp_proxy import UdpProxy
 from pyswarm.dataplane.rootless import NodeNetworks, obstacle
-from pyswarm.dataplane.rootless.node_networks import YARD
+from pyswarm.dataplane.rootless.node_networks import ROUTER_ZONE
 from pyswarm.errors import SwarmError
 from pyswarm.ioutil.channel import Channel
 from pyswarm.model import PortConfig, PublishMode, Task, TaskState
@@ -100,11 +100,11 @@ class Mesh:
         self._on_host: dict[Port, Forward] = {}
         """The rules for ports that tasks publish on this node alone."""
         self._of_service: dict[str, tuple[Port, ...]] = {}
-        self._gates: dict[Port, TcpProxy | DatagramGate] = {}
+        self._proxies: dict[Port, TcpProxy | UdpProxy] = {}
         """Used only in the loop's thread."""
         self._networks = networks
-        self._doorways = LoopbackProxies(networks.view, lambda: agent.node_id, self._place)
-        self._finding: dict[tuple[str, Question], list[Found]] = {}
+        self._loopback_proxies = LoopbackProxies(networks.view, lambda: agent.node_id, self._place)
+        self._finding: dict[tuple[str, StreamRequest], list[Found]] = {}
         """Callbacks that wait for a task's address; used only in the loop's thread."""
         self._tunnels: Tunnels | None = None
         self._loop: PollLoop | None = None
@@ -129,19 +129,19 @@ class Mesh:
                 rule = self.rules.get(port)
                 if port not in new and rule is not None and rule.service_id == id:
                     del self.rules[port]
-                    self._tell(self._close, port)
+                    self._post(self._close, port)
         for port, forward in new.items():
             of_service = self._of_service.get(forward.service_id, ())
             self._of_service[forward.service_id] = (*of_service, port)
             if self.rules.get(port) != forward:
                 self.rules[port] = forward
-                self._tell(self._use, port, forward, self._expects_task(forward.service_id))
+                self._post(self._use, port, forward, self._expects_task(forward.service_id))
 
     def follow(self, touched: Iterable[Subject]) -> None:
         """Apply the changes of these subjects in the networks of this node's tasks."""
         if self.is_on and HAS_LOOPBACK_NETWORK:
-            zone = YARD if self._networks.space is not None else ""
-            self._doorways.follow(touched, self._tell, zone)
+            zone = ROUTER_ZONE if self._networks.space is not None else ""
+            self._loopback_proxies.follow(touched, self._post, zone)
 
     def publish(self, task: Task) -> tuple[PortConfig, ...]:
         """Forward the ports that a task publishes on its own node alone to its network namespace.
@@ -171,20 +171,20 @@ class Mesh:
     def _lead(self, port: Port, forward: Forward, targets: tuple[Target, ...]) -> None:
         if not targets:
             del self._on_host[port]
-            self._tell(self._close, port)
+            self._post(self._close, port)
             return
         self._on_host[port] = attrs.evolve(forward, targets=targets)
-        self._tell(self._use, port, self._on_host[port], False)
+        self._post(self._use, port, self._on_host[port], False)
 
     async def make_way(self, task: Task) -> None:
         """Close ports for a moment before a task starts, so that it can bind them: those that its
         service is known to bind, and published ones that a failed task may have needed itself."""
-        ports = self._doorways.wide_ports(task.service_id) if self.shares_host else ()
+        ports = self._loopback_proxies.wide_ports(task.service_id) if self.shares_host else ()
         own = self._own_ports(task)
         if not (ports or own) or self._loop is None:
             return
         over = trio.Event()
-        self._loop.post(self._doorways.make_way_in_loop, ports)
+        self._loop.post(self._loopback_proxies.make_way_in_loop, ports)
         self._loop.post(self._make_way, own)
         self._loop.post(self._in_node, over.set)
         await over.wait()
@@ -246,7 +246,7 @@ class Mesh:
         assert self._loop is not None
         return self._loop, self
 
-    def _tell(self, function: Callable[..., None], *args: Any) -> None:
+    def _post(self, function: Callable[..., None], *args: Any) -> None:
         """Call a function in the loop's thread, which the first call starts."""
         if self._loop is not None:
             self._loop.post(function, *args)
@@ -274,22 +274,22 @@ class Mesh:
             await trio.sleep(START_RETRY_S)
 
     def _use(self, port: Port, forward: Forward, expects_task: bool) -> None:
-        gate = self._gates.get(port)
-        if gate is None:
+        proxy = self._proxies.get(port)
+        if proxy is None:
             assert self._loop is not None
-            make = TcpProxy if port.protocol == "tcp" else DatagramGate
-            gate = self._gates[port] = make(self._loop, self, self._hosts, port)
-        gate.use(forward, expects_task=expects_task)
+            make = TcpProxy if port.protocol == "tcp" else UdpProxy
+            proxy = self._proxies[port] = make(self._loop, self, self._hosts, port)
+        proxy.use(forward, expects_task=expects_task)
 
     def _close(self, port: Port) -> None:
-        gate = self._gates.pop(port, None)
-        if gate is not None:
-            gate.close()
+        proxy = self._proxies.pop(port, None)
+        if proxy is not None:
+            proxy.close()
 
     def _make_way(self, ports: list[Port]) -> None:
         for port in ports:
-            if gate := self._gates.get(port):
-                gate.make_way()
+            if proxy := self._proxies.get(port):
+                proxy.make_way()
 
     def _take_in(self, channel: Channel, peer: str) -> None:
         assert self._tunnels is not None
@@ -299,7 +299,7 @@ class Mesh:
         assert self._loop is not None
         assert self._tunnels is not None
         all_relays = [
-            gate.relays for gate in self._gates.values() if isinstance(gate, TcpProxy)
+            proxy.relays for proxy in self._proxies.values() if isinstance(proxy, TcpProxy)
         ] + [self._tunnels.relays]
 
         def relays() -> list[Relay]:
@@ -307,7 +307,7 @@ class Mesh:
 
         drain(self._loop, relays, limit, done)
 
-    def _found(self, asked: tuple[str, Question], place: Place | None) -> None:
+    def _found(self, asked: tuple[str, StreamRequest], place: Place | None) -> None:
         for found in self._finding.pop(asked):
             found(place)
 
@@ -316,9 +316,9 @@ class Mesh:
         self._tunnels.places.clear()
 
     def _end(self) -> None:
-        for gate in self._gates.values():
-            gate.end()
-        self._doorways.end_in_loop()
+        for proxy in self._proxies.values():
+            proxy.end()
+        self._loopback_proxies.end_in_loop()
         if self._tunnels is not None:
             self._tunnels.end()
 
@@ -328,7 +328,7 @@ class Mesh:
         """Return whether the task runs on this node."""
         return target.node_id == self._agent.node_id
 
-    def locate(self, wanted: Question, found: Found, *, peer: str = "") -> None:
+    def locate(self, wanted: StreamRequest, found: Found, *, peer: str = "") -> None:
         """Ask the executor where a task of this node listens, once for all callers that wait.
         ``peer`` is the node that asks, "" for this one.
         """
@@ -337,7 +337,7 @@ class Mesh:
         if len(waiting) == 1:
             self._in_node(self._start, self._find, peer, wanted)
 
-    def ask(self, target: Target, question: Question, answered: Answered) -> None:
+    def ask(self, target: Target, question: StreamRequest, answered: Answered) -> None:
         """Ask the task's node for a stream to the task."""
         assert self._tunnels is not None
         self._tunnels.ask(target, question, answered)
@@ -348,7 +348,7 @@ class Mesh:
 
     def taken(self, port: Port, error: str, hint: str = OTHERS) -> None:
         """Report a port that cannot be opened, or accepts no more clients."""
-        self._in_node(self._say_taken, port, error, hint)
+        self._in_node(self._report_taken, port, error, hint)
 
     def _in_node(self, function: Callable[..., None], *args: Any) -> None:
         assert self._token is not None
@@ -363,7 +363,7 @@ class Mesh:
 
     def _serve(self, channel: Channel, peer: str) -> None:
         if self._token is not None:
-            self._tell(self._take_in, channel, peer)
+            self._post(self._take_in, channel, peer)
         else:
             channel.close()
 
@@ -374,7 +374,7 @@ class Mesh:
         if self._loop is not None:
             self._loop.post(opened, channel)
 
-    async def _find(self, peer: str, wanted: Question) -> None:
+    async def _find(self, peer: str, wanted: StreamRequest) -> None:
         place: Place | None = None
         port = self._published(wanted, is_own=not peer)
         if port is None and not self._shares_network(peer, wanted):
@@ -391,14 +391,14 @@ class Mesh:
         if self._loop is not None:
             self._loop.post(self._found, (peer, wanted), place)
 
-    def _shares_network(self, peer: str, wanted: Question) -> bool:
+    def _shares_network(self, peer: str, wanted: StreamRequest) -> bool:
         """Return whether the task is on a network of the node that asks."""
         task = self._agent.task(wanted.task_id)
-        known = self._doorways.view.networks
+        known = self._loopback_proxies.view.networks
         found = [known.get(one.network_id) for one in task.networks] if task is not None else []
         return any(one is not None and (not peer or peer in one.members) for one in found)
 
-    def _published(self, wanted: Question, *, is_own: bool) -> PortConfig | None:
+    def _published(self, wanted: StreamRequest, *, is_own: bool) -> PortConfig | None:
         task = self._agent.task(wanted.task_id)
         ports = task.endpoint.ports if task is not None and task.endpoint is not None else ()
         for one in ports:
@@ -407,7 +407,7 @@ class Mesh:
                 return one
         return None
 
-    def _say_taken(self, port: Port, error: str, hint: str) -> None:
+    def _report_taken(self, port: Port, error: str, hint: str) -> None:
         now = trio.current_time()
         if now - self._said.get(port, -math.inf) < QUIET_S:
             return

@@ -196,14 +196,14 @@ class Side:
     def finish(self) -> None:
         """Tell this peer that it has received everything."""
         self.is_finished = True
-        self.say_end()
+        self.shut_down_sending()
         self._end_if_over()
 
     def _end_if_over(self) -> None:
         if self.has_ended and not self.rest:
             self.relay.close(is_clean=True)
 
-    def say_end(self) -> None:
+    def shut_down_sending(self) -> None:
         """Shut down the sending direction, unless the relay is about to close the socket."""
         if not self.has_ended:
             with suppress(OSError):

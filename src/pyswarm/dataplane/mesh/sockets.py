@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 from pyswarm.dataplane.mesh.loop import OUT, PollLoop
-from pyswarm.dataplane.rootless.node_networks import YARD
+from pyswarm.dataplane.rootless.node_networks import ROUTER_ZONE
 from pyswarm.ioutil import fork
 
 CONNECT_S = 3.0  # how long one task may take to accept a connection
@@ -33,8 +33,8 @@ Done = Callable[[socket.socket | None], None]
 
 def open_socket(loop: PollLoop, host: str, kind: int) -> tuple[socket.socket, str]:
     """Return a socket for ``host``, and the address by which the kernel knows that host."""
-    if host.endswith(YARD):
-        return loop.open_in_yard(kind), host.removesuffix(YARD)
+    if host.endswith(ROUTER_ZONE):
+        return loop.open_in_router(kind), host.removesuffix(ROUTER_ZONE)
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     return fork.close_on_fork(socket.socket(family, kind)), host
 
@@ -52,7 +52,7 @@ def open_port(loop: PollLoop, hosts: Iterable[str], port: int, kind: int) -> lis
                     continue  # this system has no IPv6
                 raise
             try:
-                _bind(found[-1], host.removesuffix(YARD), port)
+                _bind(found[-1], host.removesuffix(ROUTER_ZONE), port)
             except OSError as error:
                 if ":" not in host or error.errno != errno.EADDRNOTAVAIL:
                     raise

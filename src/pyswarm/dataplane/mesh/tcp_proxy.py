@@ -18,7 +18,7 @@ from pyswarm.dataplane.host_ports import is_own_address
 from pyswarm.dataplane.mesh.loop import IN, PollLoop
 from pyswarm.dataplane.mesh.relay import SWEEP_S, Relay, Side
 from pyswarm.dataplane.mesh.sockets import Place, connect, open_port, send_at_once
-from pyswarm.dataplane.mesh.tunnel import Answered, Question, Stream
+from pyswarm.dataplane.mesh.tunnel import Answered, Stream, StreamRequest
 from pyswarm.env import Rng, system_entropy
 from pyswarm.ioutil import fork
 from pyswarm.network import Balancer, Forward, Port, Target
@@ -57,12 +57,12 @@ class ProxyCallbacks(Protocol):
         """Whether this node's tasks share the host's network with the proxy."""
         ...
 
-    def locate(self, wanted: Question, found: Found, /) -> None:
+    def locate(self, wanted: StreamRequest, found: Found, /) -> None:
         """Find the address at which a task of this node listens, and call ``found`` with it in the
         loop's thread."""
         ...
 
-    def ask(self, target: Target, question: Question, answered: Answered, /) -> None:
+    def ask(self, target: Target, question: StreamRequest, answered: Answered, /) -> None:
         """Ask the task's node for a stream to the task."""
         ...
 
@@ -93,7 +93,7 @@ class TcpProxy:
         self.balancer: Balancer = Balancer(rng=Rng(int.from_bytes(system_entropy(8), "big")))
         self.forward: Forward = Forward("", "")
         self.places: dict[str, Place] = {}  # task of this node → where it listens
-        self.calls: dict[Call, None] = {}  # clients that wait for a task
+        self.calls: dict[PendingClient, None] = {}  # clients that wait for a task
         self.relays: dict[Relay, str] = {}  # joined connections → task
         self._hosts = hosts
         self._is_published = is_published
@@ -176,7 +176,7 @@ class TcpProxy:
             else:
                 self._open()
 
-        self.around.locate(Question(here[0].task_id, here[0].port), found)
+        self.around.locate(StreamRequest(here[0].task_id, here[0].port), found)
 
     def _open(self) -> None:
         self._is_opening = False
@@ -216,7 +216,7 @@ class TcpProxy:
                     self._pause(listener, error.strerror or str(error), ROOM)
                 return
             fork.close_on_fork(client).setblocking(False)
-            call = Call(self, client)
+            call = PendingClient(self, client)
             self.calls[call] = None
             call.begin()
 
@@ -234,7 +234,7 @@ class TcpProxy:
 
     # -- connections
 
-    def over(self, call: Call) -> None:
+    def over(self, call: PendingClient) -> None:
         """Forget a call whose client has found its task or was given up."""
         self.calls.pop(call, None)
         if self._is_busy and len(self.calls) < CALLS_MAX // 2:
@@ -260,38 +260,38 @@ class TcpProxy:
             self.loop.later(SWEEP_S, self._sweep)
 
 
-class Call:
+class PendingClient:
     """One client that waits for a task. Tasks are tried in turn until one accepts."""
 
     __slots__ = ("client", "deadline", "gate", "target", "tried")
 
-    def __init__(self, gate: TcpProxy, client: socket.socket) -> None:
-        self.gate: TcpProxy = gate
+    def __init__(self, proxy: TcpProxy, client: socket.socket) -> None:
+        self.proxy: TcpProxy = proxy
         self.client: socket.socket = client
-        self.deadline: float = gate.loop.now + PATIENCE_S
+        self.deadline: float = proxy.loop.now + PATIENCE_S
         self.tried: dict[str, None] = {}
         self.target: Target | None = None
 
     def begin(self) -> None:
         """Try the next task; after all of them, pause and start over."""
-        gate = self.gate
-        target = self.target = gate.balancer.choose(self.tried, gate.loop.now)
+        proxy = self.proxy
+        target = self.target = proxy.balancer.choose(self.tried, proxy.loop.now)
         if target is None:
-            if gate.loop.now > self.deadline or gate.is_closed:
+            if proxy.loop.now > self.deadline or proxy.is_closed:
                 self.give_up()
             else:
                 self.tried.clear()
-                gate.loop.later(RETRY_S, self.begin)
-        elif not gate.around.is_here(target):
-            gate.around.ask(target, Question(target.task_id, target.port), self._answered)
-        elif (place := gate.places.get(target.task_id)) is not None:
-            connect(gate.loop, place, self._connected)
+                proxy.loop.later(RETRY_S, self.begin)
+        elif not proxy.around.is_here(target):
+            proxy.around.ask(target, StreamRequest(target.task_id, target.port), self._answered)
+        elif (place := proxy.places.get(target.task_id)) is not None:
+            connect(proxy.loop, place, self._connected)
         else:
-            gate.around.locate(Question(target.task_id, target.port), self._located)
+            proxy.around.locate(StreamRequest(target.task_id, target.port), self._located)
 
     def give_up(self) -> None:
         """Close the client's connection, since no task accepts it."""
-        self.gate.over(self)
+        self.proxy.over(self)
         self.client.close()
 
     # -- a task of this node
@@ -301,16 +301,16 @@ class Call:
         if place is None:
             self._refused()
             return
-        self.gate.places[self.target.task_id] = place
-        connect(self.gate.loop, place, self._connected)
+        self.proxy.places[self.target.task_id] = place
+        connect(self.proxy.loop, place, self._connected)
 
     def _connected(self, task: socket.socket | None) -> None:
         assert self.target is not None
         if task is None:
-            self.gate.places.pop(self.target.task_id, None)
+            self.proxy.places.pop(self.target.task_id, None)
             self._refused()
         else:
-            self._join(Side(self.gate.loop, task))
+            self._join(Side(self.proxy.loop, task))
 
     # -- a task of another node
 
@@ -326,20 +326,20 @@ class Call:
         """Join the client and its task."""
         target, self.target = self.target, None
         assert target is not None
-        self.gate.over(self)
+        self.proxy.over(self)
         send_at_once(self.client)
         header = b""
-        if self.gate.forward.proxy_protocol:
+        if self.proxy.forward.proxy_protocol:
             try:
                 header = proxy_header(self.client.getpeername(), self.client.getsockname())
             except OSError:
                 pass  # the client has gone already: the relay will notice
-        self.gate.join(Side(self.gate.loop, self.client), task, target.task_id, header)
+        self.proxy.join(Side(self.proxy.loop, self.client), task, target.task_id, header)
 
     def _refused(self, rest: float = REFUSED_S) -> None:
         target, self.target = self.target, None
         assert target is not None
-        self.gate.balancer.rest(target.task_id, self.gate.loop.now + rest)
-        self.gate.balancer.ended(target.task_id)
+        self.proxy.balancer.rest(target.task_id, self.proxy.loop.now + rest)
+        self.proxy.balancer.ended(target.task_id)
         self.tried[target.task_id] = None
         self.begin()

@@ -51,7 +51,7 @@ ANSWER_S = 3.0  # how long the other node may take to find its task
 
 
 @attrs.frozen
-class Question:
+class StreamRequest:
     """The task and port that a client wants."""
 
     task_id: str
@@ -63,7 +63,7 @@ class Question:
         return packed
 
     @classmethod
-    def from_bytes(cls, data: bytes) -> Question:
+    def from_bytes(cls, data: bytes) -> StreamRequest:
         """Decode a question. Raises ``ValueError`` if ``data`` is not one."""
         try:
             task_id, port, protocol = msgpack.unpackb(data)
@@ -110,13 +110,13 @@ class Tunnel:
         loop.watch(self._fd, IN, self._ready)
         loop.post(self._decipher)  # data that arrived with the end of the handshake
 
-    def ask(self, question: Question, answered: Callable[[bool], None]) -> Stream:
+    def ask(self, question: StreamRequest, answered: Callable[[bool], None]) -> Stream:
         """Open a stream. ``answered`` is called with whether the task accepts it, and never if the
         other end does not answer."""
         self._last += 1
         stream = self.streams[self._last] = Stream(self, self._last)
         stream.on_answer = answered
-        self.say(stream.number, ASK, question.to_bytes())
+        self.send_frame(stream.number, ASK, question.to_bytes())
         return stream
 
     def close(self) -> None:
@@ -131,7 +131,7 @@ class Tunnel:
 
     # -- to the other end
 
-    def say(self, number: int, kind: int, data: Bytes = b"", length: int = 0) -> None:
+    def send_frame(self, number: int, kind: int, data: Bytes = b"", length: int = 0) -> None:
         """Send a frame, in one batch with all others of this round of the loop."""
         if not self._queue:
             self.loop.at_end_of_turn(self._flush)
@@ -291,7 +291,7 @@ class Stream(Side):
     events: int
 
     def __init__(self, tunnel: Tunnel, number: int) -> None:
-        super().__init__(tunnel.loop, tunnel.sock, self._say)
+        super().__init__(tunnel.loop, tunnel.sock, self._send_data)
         self.tunnel: Tunnel = tunnel
         self.number: int = number
         self.on_answer: Callable[[bool], None] = _ignore
@@ -310,9 +310,9 @@ class Stream(Side):
             super().put(data)
         else:
             self.room -= len(data)
-            self.tunnel.say(self.number, DATA, data)
+            self.tunnel.send_frame(self.number, DATA, data)
 
-    def _say(self, data: Bytes) -> int:
+    def _send_data(self, data: Bytes) -> int:
         """Send as much of ``data`` as there is room for; return how many bytes."""
         tunnel = self.tunnel
         if tunnel.is_blocked:
@@ -321,15 +321,15 @@ class Stream(Side):
         size = min(len(data), self.room)
         if size:
             self.room -= size
-            tunnel.say(self.number, DATA, data[:size])
+            tunnel.send_frame(self.number, DATA, data[:size])
             if not self.room:
                 self.other.wait_for(self.other.events & ~IN)
         return size
 
-    def say_datagram(self, data: bytes) -> None:
+    def send_datagram(self, data: bytes) -> None:
         """Send a datagram, or drop it if the tunnel is blocked."""
         if data and not self.tunnel.is_blocked:
-            self.tunnel.say(self.number, DATA, data)
+            self.tunnel.send_frame(self.number, DATA, data)
 
     def gain(self, size: int) -> None:
         """Enlarge the window by ``size`` bytes, and send waiting data."""
@@ -364,7 +364,7 @@ class Stream(Side):
             more = self._window - self._allowed
             if more > 0:
                 self._allowed += more
-                self.tunnel.say(self.number, ROOM, length=more)
+                self.tunnel.send_frame(self.number, ROOM, length=more)
 
     @property
     def is_open(self) -> bool:
@@ -373,7 +373,7 @@ class Stream(Side):
 
     def answer(self, *, is_yes: bool) -> None:
         """Tell the other node whether the task accepts the client."""
-        self.tunnel.say(self.number, YES if is_yes else NO)
+        self.tunnel.send_frame(self.number, YES if is_yes else NO)
         if not is_yes:
             self._is_lost = True  # NO has ended the stream: no BREAK is needed
             self.drop()
@@ -393,7 +393,7 @@ class Stream(Side):
             self.tunnel.since = self.loop.now
             self.tunnel.waiting.pop(self, None)
             if not self._is_lost:
-                self.tunnel.say(self.number, BREAK)
+                self.tunnel.send_frame(self.number, BREAK)
 
     # -- as a side of a relay
 
@@ -404,8 +404,8 @@ class Stream(Side):
         self.events, self.is_joined = events, True
         self._allow()
 
-    def say_end(self) -> None:
-        self.tunnel.say(self.number, END)
+    def shut_down_sending(self) -> None:
+        self.tunnel.send_frame(self.number, END)
 
     def release(self, is_clean: bool) -> None:
         self._is_lost = self._is_lost or (is_clean and self.has_ended and self.is_finished)

@@ -10,7 +10,7 @@ from typing import Protocol
 from pyswarm.dataplane.mesh.loop import PollLoop
 from pyswarm.dataplane.mesh.relay import SWEEP_S, Relay, Side
 from pyswarm.dataplane.mesh.sockets import Place, connect
-from pyswarm.dataplane.mesh.tunnel import ANSWER_S, Answered, Question, Stream, Tunnel
+from pyswarm.dataplane.mesh.tunnel import ANSWER_S, Answered, Stream, StreamRequest, Tunnel
 from pyswarm.dataplane.mesh.udp_proxy import connect_datagrams
 from pyswarm.ioutil.channel import Channel
 from pyswarm.network import Target
@@ -20,14 +20,14 @@ FREE_S = 300.0  # how long a tunnel without clients is kept
 Found = Callable[[Place | None], None]
 
 
-class Node(Protocol):
+class TunnelCallbacks(Protocol):
     """The functions of the node that tunnels call. Calls and callbacks run in the loop's thread."""
 
     def dial(self, target: Target, opened: Callable[[Channel | None], None], /) -> None:
         """Open a connection to the task's node."""
         ...
 
-    def locate(self, wanted: Question, found: Found, /, *, peer: str = "") -> None:
+    def locate(self, wanted: StreamRequest, found: Found, /, *, peer: str = "") -> None:
         """Find a task of this node, for the node ``peer``."""
         ...
 
@@ -35,10 +35,10 @@ class Node(Protocol):
 class Tunnels:
     """All tunnels of this node, in both directions. Runs in the loop's thread."""
 
-    def __init__(self, loop: PollLoop, node: Node) -> None:
+    def __init__(self, loop: PollLoop, node: TunnelCallbacks) -> None:
         self.loop = loop
         self.relays: dict[Relay, str] = {}  # connections from other nodes → task of this node
-        self.places: dict[tuple[str, Question], Place] = {}
+        self.places: dict[tuple[str, StreamRequest], Place] = {}
         """Where those tasks listen, by the node that asks; cleared with every change of rules."""
         self._node = node
         self._to: dict[str, Tunnel] = {}  # the tunnel for new clients to each node
@@ -50,7 +50,7 @@ class Tunnels:
 
     # -- to other nodes
 
-    def ask(self, target: Target, question: Question, answered: Answered) -> None:
+    def ask(self, target: Target, question: StreamRequest, answered: Answered) -> None:
         """Ask the task's node for a stream to the task."""
 
         def got(tunnel: Tunnel | None) -> None:
@@ -84,7 +84,9 @@ class Tunnels:
         if self._to.get(node_id) is tunnel:
             del self._to[node_id]
 
-    def _ask(self, tunnel: Tunnel, target: Target, question: Question, answered: Answered) -> None:
+    def _ask(
+        self, tunnel: Tunnel, target: Target, question: StreamRequest, answered: Answered
+    ) -> None:
         waits = [True]
 
         def heard(is_yes: bool, *, is_reached: bool = True) -> None:
@@ -117,7 +119,7 @@ class Tunnels:
 
     def _asked(self, stream: Stream, peer: str, word: bytes) -> None:
         try:
-            question = Question.from_bytes(word)
+            question = StreamRequest.from_bytes(word)
         except ValueError:
             stream.tunnel.close()
             return
@@ -139,7 +141,7 @@ class Tunnels:
             self._node.locate(question, found, peer=peer)
 
     def _serve_datagrams(self, stream: Stream, place: Place) -> None:
-        way = connect_datagrams(self.loop, place, stream.say_datagram) if stream.is_open else None
+        way = connect_datagrams(self.loop, place, stream.send_datagram) if stream.is_open else None
         if way is None:
             stream.drop()
             return
@@ -147,7 +149,7 @@ class Tunnels:
         stream.answer(is_yes=True)
 
     def _answer(
-        self, stream: Stream, peer: str, question: Question, task: socket.socket | None
+        self, stream: Stream, peer: str, question: StreamRequest, task: socket.socket | None
     ) -> None:
         if task is None:
             self.places.pop((peer, question), None)

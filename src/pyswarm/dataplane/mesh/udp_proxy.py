@@ -15,7 +15,7 @@ from functools import partial
 from pyswarm.dataplane.mesh.loop import IN, PollLoop
 from pyswarm.dataplane.mesh.sockets import Place, open_port, open_socket
 from pyswarm.dataplane.mesh.tcp_proxy import FIRST_S, TAKEN_S, UNREACHED_S, ProxyCallbacks
-from pyswarm.dataplane.mesh.tunnel import Question, Stream
+from pyswarm.dataplane.mesh.tunnel import Stream, StreamRequest
 from pyswarm.env import Rng, system_entropy
 from pyswarm.network import Balancer, Forward, Port, Target
 from pyswarm.network.proxy_protocol import Address, proxy_header
@@ -61,7 +61,7 @@ class Flow:
             send(data)
 
 
-class DatagramGate:
+class UdpProxy:
     """Forwards the datagrams of one port. Runs in the loop's thread."""
 
     def __init__(
@@ -152,7 +152,7 @@ class DatagramGate:
         flow = self.flows[sock, client] = Flow(target, self.loop.now)
         if self.forward.proxy_protocol:
             flow.send(proxy_header(client, sock.getsockname(), datagram=True))
-        question = Question(target.task_id, target.port, "udp")
+        question = StreamRequest(target.task_id, target.port, "udp")
 
         def answer(data: bytes) -> None:
             flow.at = self.loop.now
@@ -169,7 +169,7 @@ class DatagramGate:
                 lost()
                 return
             stream.on_datagram, stream.on_lost = answer, lost
-            flow.found(stream.say_datagram, stream.drop)
+            flow.found(stream.send_datagram, stream.drop)
 
         if self.around.is_here(target):
             self.around.locate(question, lambda place: self._located(place, flow, answer, lost))

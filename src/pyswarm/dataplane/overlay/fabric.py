@@ -53,7 +53,7 @@ ISOLATED = "IFLA_BRPORT_ISOLATED"
 
 
 @attrs.frozen
-class Plug:
+class TaskInterface:
     """One interface of a task, with its bridge and addresses."""
 
     bridge: str
@@ -106,7 +106,7 @@ class Fabric:
         """Apply a difference between rules; see :func:`pyswarm.network.difference`. After an error
         the same call may be repeated."""
         balances = [[one for one in some if isinstance(one, Balance)] for some in (gone, new)]
-        filters.apply(filters.balanced(*balances))
+        filters.apply(filters.balancer_script(*balances))
         forget_flows(*balances)
         replaced = [one.network_id for one in new if isinstance(one, Segment)]
         for one in gone:
@@ -135,7 +135,7 @@ class Fabric:
         index = self._index(link)
         self.links.link("set", index=index, master=self._indexes[bridge], state="up")
 
-    def plug(self, namespace: int, plugs: Iterable[Plug]) -> list[int]:
+    def plug(self, namespace: int, plugs: Iterable[TaskInterface]) -> list[int]:
         """Add interfaces to a task's namespace; return the indexes of their other ends here."""
         plugs, ports = tuple(plugs), []
         for one in plugs:
@@ -206,7 +206,7 @@ class Fabric:
                 _ignoring(errno.ENODEV, self.links.link, "del", index=index)
         self._segments.pop(rule.network_id, None)
         if not keeps_bridge:
-            filters.apply(filters.forwarding(name, is_on=False))
+            filters.apply(filters.forwarding_script(name, is_on=False))
 
     def _add_segment(self, rule: Segment) -> None:
         is_long = ":" in rule.host
@@ -230,7 +230,7 @@ class Fabric:
         self.links.link("set", index=self._indexes[tunnel], mtu=mtu)
         master = self._indexes.get(bridge) or self.add_bridge(bridge, mtu)
         self.links.link("set", index=self._indexes[tunnel], master=master, state="up")
-        filters.apply(filters.forwarding(bridge, is_on=True))
+        filters.apply(filters.forwarding_script(bridge, is_on=True))
         self._segments[rule.network_id] = rule
 
     def _own(self, verb: str, rule: OwnAddress) -> None:
@@ -286,7 +286,7 @@ def _tunnel(segment: Segment) -> str:
     return f"x{segment.vxlan_id}"
 
 
-def _configure(links: IPRoute, plug: Plug) -> None:
+def _configure(links: IPRoute, plug: TaskInterface) -> None:
     """Configure the task's end of an interface, from within its namespace."""
     index = links.link_lookup(ifname=plug.name)[0]
     for address in plug.addresses:

@@ -50,7 +50,7 @@ table inet pyswarm {
 another: only connections to virtual IPs are forwarded, within their network."""
 
 
-def balanced(gone: Iterable[Balance], new: Iterable[Balance]) -> str:
+def balancer_script(gone: Iterable[Balance], new: Iterable[Balance]) -> str:
     """Return the script that removes the virtual IPs ``gone`` and adds or replaces ``new``."""
     lines: list[str] = []
     kept = {one.address for one in new}
@@ -76,7 +76,7 @@ def balanced(gone: Iterable[Balance], new: Iterable[Balance]) -> str:
     return "\n".join(lines)
 
 
-def forwarding(bridge: str, *, is_on: bool) -> str:
+def forwarding_script(bridge: str, *, is_on: bool) -> str:
     """Return the script that allows or forbids connections to virtual IPs within a network."""
     element = f'element inet pyswarm same {{ "{bridge}" . "{bridge}" }}'
     return f"add {element}" + ("" if is_on else f"\ndelete {element}")
@@ -85,8 +85,9 @@ def forwarding(bridge: str, *, is_on: bool) -> str:
 def gateway(name: str, subnet: str) -> str:
     """Return the table that lets a node's tasks reach the outside, but not each other.
 
-    VXLAN and WireGuard packets between hosts (:func:`untracked`) bypass connection tracking: each
-    connection inside has its own UDP source port, and would take an entry in the host's table."""
+    VXLAN and WireGuard packets between hosts (:func:`notrack_script`) bypass connection tracking:
+    each connection inside has its own UDP source port, and would take an entry in the host's table.
+    """
     return f"""
 table ip {name} {{
   set tunnels {{ type inet_service; }}
@@ -110,7 +111,7 @@ table ip {name} {{
 """
 
 
-def untracked(name: str, port: int) -> str:
+def notrack_script(name: str, port: int) -> str:
     """Return the script that exempts packets to this UDP port from connection tracking."""
     return f"add element ip {name} tunnels {{ {port} }}"
 

@@ -18,7 +18,7 @@ from zlib import crc32
 from pyroute2 import IPRoute
 
 from pyswarm.dataplane.overlay import filters, forwarding, namespaces
-from pyswarm.dataplane.overlay.fabric import Fabric, Plug, whole
+from pyswarm.dataplane.overlay.fabric import Fabric, TaskInterface, whole
 from pyswarm.ipam import Subnet
 from pyswarm.network.overlay import mac_of
 
@@ -48,11 +48,15 @@ class Gateway:
             forwarding.enable()
         fabric.adopt(UPLINK, BRIDGE)
 
-    def plug(self, name: str, address: str, *, leads_out: bool, more: Iterable[str] = ()) -> Plug:
+    def plug(
+        self, name: str, address: str, *, leads_out: bool, more: Iterable[str] = ()
+    ) -> TaskInterface:
         """Return a task's interface, with its leased ``address`` and ``more`` addresses."""
         gateway = self._subnet.gateway if leads_out else ""
         addresses = (f"{address}/{PREFIX}", *more)
-        return Plug(BRIDGE, name, mac_of(address), addresses, gateway=gateway, is_isolated=True)
+        return TaskInterface(
+            BRIDGE, name, mac_of(address), addresses, gateway=gateway, is_isolated=True
+        )
 
     def lease(self) -> str:
         """Return a free address, at which the host will reach a task."""
@@ -67,7 +71,7 @@ class Gateway:
         new = [one for one in dict.fromkeys(ports) if one not in self._left_out]
         if new:
             with namespaces.inside(self._fabric.host):
-                filters.apply("\n".join(filters.untracked(self.name, one) for one in new))
+                filters.apply("\n".join(filters.notrack_script(self.name, one) for one in new))
             self._left_out.update(dict.fromkeys(new))
 
     def close(self) -> None:

@@ -10,7 +10,7 @@ from typing import ParamSpec, TypeVar
 from pyroute2.netlink.exceptions import NetlinkError
 
 from pyswarm.dataplane.overlay import namespaces
-from pyswarm.dataplane.overlay.fabric import Fabric, Plug
+from pyswarm.dataplane.overlay.fabric import Fabric, TaskInterface
 from pyswarm.dataplane.overlay.gateway import Gateway
 from pyswarm.dataplane.overlay.pings import Pings
 from pyswarm.ioutil import fork
@@ -65,13 +65,20 @@ class Kernel:
             if isinstance(one, Tunnels) or (isinstance(one, Segment) and not one.is_encrypted)
         )
 
-    def plug_of(self, network_id: str, name: str, mac: str, addresses: tuple[str, ...]) -> Plug:
+    def plug_of(
+        self, network_id: str, name: str, mac: str, addresses: tuple[str, ...]
+    ) -> TaskInterface:
         """Return a task's interface on a network."""
-        return Plug(self._fabric.bridge_of(network_id), name, mac, addresses)
+        return TaskInterface(self._fabric.bridge_of(network_id), name, mac, addresses)
 
     @_refused
     def plug(
-        self, plugs: Iterable[Plug], other: Iterable[str], namespace: int | None, *, leads_out: bool
+        self,
+        plugs: Iterable[TaskInterface],
+        other: Iterable[str],
+        namespace: int | None,
+        *,
+        leads_out: bool,
     ) -> tuple[int, list[int], str]:
         """Add a task's interfaces and one to the host, which gets the ``other`` addresses too.
 

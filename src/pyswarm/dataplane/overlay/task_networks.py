@@ -27,11 +27,11 @@ from pyswarm.ioutil.thread import OwnThread
 from pyswarm.model import Network, Task
 from pyswarm.network import NetworksView, difference, overlay_rules
 from pyswarm.network.overlay import Rule, Segment, mac_of, with_prefix
-from pyswarm.network.reachability import Reach
+from pyswarm.network.reachability import ReachabilityTracker
 from pyswarm.network.topology import Subject
 
 if TYPE_CHECKING:
-    from pyswarm.dataplane.overlay.fabric import Plug
+    from pyswarm.dataplane.overlay.fabric import TaskInterface
     from pyswarm.dataplane.overlay.kernel import Kernel
 
 P = ParamSpec("P")
@@ -133,7 +133,7 @@ class TaskNetworks:
             await self._thread.run(filters.sweep)
         except OSError as error:
             self.is_on = False
-            self._say_failed(error)
+            self._report_failure(error)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._follow)
             nursery.start_soon(self._look)
@@ -219,7 +219,7 @@ class TaskNetworks:
             try:
                 await self._thread.run(kernel.close)
             except OSError as error:
-                self._say_failed(error)
+                self._report_failure(error)
         while self._attached:
             os.close(self._attached.popitem()[1].namespace)
         self._thread.stop()
@@ -240,7 +240,7 @@ class TaskNetworks:
                     kernel = await self._opened()
                     await self._thread.run(kernel.apply, gone, new)
                 except OSError as error:
-                    self._say_failed(error)
+                    self._report_failure(error)
                     if not self.is_on:
                         return
                     for one, rules in wanted.items():
@@ -260,7 +260,7 @@ class TaskNetworks:
     async def _look(self) -> None:
         """Ping the other nodes on this node's networks, over the same path as the networks'
         traffic."""
-        reach, asked = Reach(), dict[str, str]()
+        reach, asked = ReachabilityTracker(), dict[str, str]()
         while self.is_on:
             await trio.sleep(ASK_S)
             if (kernel := self._kernel) is None:
@@ -314,7 +314,7 @@ class TaskNetworks:
 
     def _plug(self, kernel: Kernel, task: Task, namespace: int | None) -> _Attached:
         """Add the interfaces of a task. Runs in the thread."""
-        plugs: list[Plug] = []
+        plugs: list[TaskInterface] = []
         networks: list[Network] = []
         other: list[str] = []
         for one in task.networks:
@@ -334,7 +334,7 @@ class TaskNetworks:
         kernel.unplug(known.ports, known.address)
         os.close(known.namespace)
 
-    def _say_failed(self, error: OSError) -> None:
+    def _report_failure(self, error: OSError) -> None:
         hint = "this kernel needs bridges, VXLAN and NAT by nftables, and the VXLAN port free"
         self._observe("networks.failed", "warning", {"error": str(error), "hint": hint})
 

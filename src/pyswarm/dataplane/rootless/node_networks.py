@@ -17,7 +17,7 @@ from pyswarm.agent import Agent, NetworksChanged
 from pyswarm.agent.abilities import EntersUserNamespaces
 from pyswarm.agent.executor import Attachment, TaskFailed, TemporaryFailure
 from pyswarm.dataplane import overlay
-from pyswarm.dataplane.hosts_files import DNS_PORT, INSIDE, opened
+from pyswarm.dataplane.hosts_files import DNS_PORT, INSIDE, open_dns_sockets
 from pyswarm.dataplane.overlay import filters
 from pyswarm.dataplane.overlay.task_networks import HOST_NETWORK, KNOWN_WITHIN_S, Observe, _Attached
 from pyswarm.dataplane.rootless.userns import HIDDEN_PORT, HIDE, UserNamespace, missing
@@ -29,7 +29,7 @@ from pyswarm.network import NetworksView
 if TYPE_CHECKING:
     from pyswarm.dataplane.overlay.kernel import Kernel
 
-YARD = "%yard"  # appended to an address of the router namespace (see ``userns``)
+ROUTER_ZONE = "%router"  # appended to an address of the router namespace (see ``userns``)
 
 
 def obstacle(executor: object) -> str:
@@ -122,19 +122,19 @@ class NodeNetworks(overlay.TaskNetworks):
                 except OSError as error:
                     raise TaskFailed(f"cannot join the task's networks: {error}") from error
         found, address = self._plugged[task.id]
-        return Attachment(found, address + YARD, space.owner)
+        return Attachment(found, address + ROUTER_ZONE, space.owner)
 
     async def open_resolver(self, task: Task) -> Sequence[socket.socket]:
         """Open the sockets of an attached task's DNS server. The task sends questions to port 53;
         if it may need that port itself, the server listens at another one."""
         if task.id in self._plugged and self.space is not None:
             make = partial(self.space.open_socket, namespace=self._plugged[task.id][0])
-            return await self._thread.run(opened, INSIDE, HIDDEN_PORT, make)
+            return await self._thread.run(open_dns_sockets, INSIDE, HIDDEN_PORT, make)
         ports = task.endpoint.ports if task.endpoint is not None else ()
         if all(one.target_port != DNS_PORT for one in ports):
-            return await self.run_within(task.id, opened, INSIDE)
+            return await self.run_within(task.id, open_dns_sockets, INSIDE)
         await self.run_within(task.id, _hide)
-        return await self.run_within(task.id, opened, INSIDE, HIDDEN_PORT)
+        return await self.run_within(task.id, open_dns_sockets, INSIDE, HIDDEN_PORT)
 
     async def detach(self, task_id: str) -> None:
         if self.space is None:

@@ -80,7 +80,7 @@ PACKET_BYTES_MAX = 4096
 
 KEEPER_GONE = "the process that keeps them was killed"
 
-YARD = """
+ROUTER_SCRIPT = """
 ip link set lo up
 ip address add {gateway}/32 dev lo
 echo 1 > /proc/sys/net/ipv4/ip_forward
@@ -314,7 +314,7 @@ class UserNamespace:
         self._lines = tuple([ours for ours, _ in pairs])
         for _, theirs in pairs:
             theirs.close()
-        self._ask(["run", YARD.format(gateway=self._reach.gateway)])
+        self._ask(["run", ROUTER_SCRIPT.format(gateway=self._reach.gateway)])
         self.owner = os.open(f"/proc/{keeper.pid}/ns/user", os.O_RDONLY | os.O_CLOEXEC)
 
     def _lead_out(self) -> None:

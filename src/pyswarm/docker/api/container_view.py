@@ -68,7 +68,7 @@ def endpoint_id(*parts: str) -> str:
 # -- in a list
 
 
-def listed(one: Container, networks: Names, now: float) -> dict[str, Any]:
+def container_row(one: Container, networks: Names, now: float) -> dict[str, Any]:
     """Return a row of ``docker ps``."""
     task, spec = one.task, one.task.spec.container or NO_CONTAINER
     return {
@@ -144,7 +144,7 @@ def _counted(count: int, unit: str) -> str:
 # -- in full
 
 
-def inspected(one: Container, networks: Names, volumes: Paths) -> dict[str, Any]:
+def container_details(one: Container, networks: Names, volumes: Paths) -> dict[str, Any]:
     """Return the answer for ``docker inspect``."""
     task, spec = one.task, one.task.spec.container or NO_CONTAINER
     argv = _argv(one, spec) or ("",)

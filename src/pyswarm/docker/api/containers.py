@@ -15,10 +15,10 @@ from typing import Any
 from pyswarm.docker.api.container_stats import shown_usage
 from pyswarm.docker.api.container_view import (
     Names,
+    container_details,
+    container_row,
     image_of,
-    inspected,
     labels_of,
-    listed,
     state_of,
 )
 from pyswarm.docker.api.errors import TASKS_ONLY, Refused
@@ -32,7 +32,7 @@ from pyswarm.docker.api.local import (
     Processes,
     Sample,
 )
-from pyswarm.docker.api.logs import attached, check_streams, log_options, streamed
+from pyswarm.docker.api.logs import attach_response, check_streams, log_options, log_response
 from pyswarm.docker.api.messages import Conversation, HttpRequest, Response, Route, Streamed
 from pyswarm.docker.api.operations import (
     AwaitEnd,
@@ -122,7 +122,7 @@ def list_containers(request: HttpRequest) -> Conversation:
     limit = request.param("limit")
     if limit.isascii() and limit.isdigit() and int(limit[:9]):
         chosen = chosen[: int(limit[:9])]
-    return answer([listed(one, networks, found.now) for one in chosen])
+    return answer([container_row(one, networks, found.now) for one in chosen])
 
 
 def _check_filters(request: HttpRequest, filters: Filters) -> None:
@@ -223,7 +223,9 @@ def inspect(request: HttpRequest, reference: str) -> Conversation:
     one = yield from find_container(reference)
     networks = yield from _networks()
     volumes: tuple[Volume, ...] = yield Local("volumes")
-    return answer(inspected(one, networks, {volume.name: volume.path for volume in volumes}))
+    return answer(
+        container_details(one, networks, {volume.name: volume.path for volume in volumes})
+    )
 
 
 def read_logs(request: HttpRequest, reference: str) -> Conversation:
@@ -232,7 +234,7 @@ def read_logs(request: HttpRequest, reference: str) -> Conversation:
     _check_log(one)
     container = one.task.spec.container
     source = ReadLocalLogs(one.task.id, log_options(request))
-    return streamed(request, source, tty=container is not None and container.tty)
+    return log_response(request, source, tty=container is not None and container.tty)
 
 
 def _check_log(one: Container) -> None:
@@ -253,7 +255,7 @@ def attach(request: HttpRequest, reference: str) -> Conversation:
     )
     container = one.task.spec.container
     tty = container is not None and container.tty
-    return attached(request, ReadLocalLogs(one.task.id, options), tty=tty)
+    return attach_response(request, ReadLocalLogs(one.task.id, options), tty=tty)
 
 
 def top(request: HttpRequest, reference: str) -> Conversation:

@@ -28,10 +28,10 @@ ID = "sha256:"
 def images() -> Generator[Any, Any, Mapping[str, Image]]:
     """Return the executor's images by full name: ``busybox:latest``."""
     found: Mapping[str, Image] = yield Local("images")
-    return {tagged(name): image for name, image in found.items()}
+    return {with_tag(name): image for name, image in found.items()}
 
 
-def tagged(name: str) -> str:
+def with_tag(name: str) -> str:
     """Normalise a name to Docker's short form with a tag. Raises ``InvalidArgument``."""
     return str(ImageReference.parse(name).tagged)
 
@@ -49,7 +49,7 @@ def _find(reference: str, problem: str = "") -> Generator[Any, Any, tuple[str, I
     except InvalidArgument as error:
         raise Refused(400, f"{problem}{error.message}") from None
     shown = str(wanted.tagged)
-    for name in (shown, tagged(wanted.familiar_name)):
+    for name in (shown, with_tag(wanted.familiar_name)):
         if name in found:
             return shown, found[name]
     raise Refused(404, f"{problem}No such image: {shown}")
@@ -64,14 +64,14 @@ def list_images(request: HttpRequest) -> Conversation:
         for name in sorted(found)
         if not wanted or any(_is_like(name, pattern) for pattern in wanted)
     ]
-    return answer([listed(name) for name in chosen])
+    return answer([image_row(name) for name in chosen])
 
 
 def _is_like(name: str, pattern: str) -> bool:
     return fnmatchcase(name, pattern) or fnmatchcase(name.rpartition(":")[0], pattern)
 
 
-def listed(name: str) -> dict[str, Any]:
+def image_row(name: str) -> dict[str, Any]:
     """Return a row of ``docker images``."""
     return {
         "Id": image_id(name),

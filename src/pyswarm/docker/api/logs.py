@@ -93,7 +93,7 @@ def _moment(request: HttpRequest, name: str) -> float:
 # -- encoding
 
 
-def streamed(request: HttpRequest, source: Any, *, tty: bool) -> Streamed:
+def log_response(request: HttpRequest, source: Any, *, tty: bool) -> Streamed:
     """Stream the lines of ``source``: in frames, or raw if they come from a terminal."""
     stamped = is_true(request.param("timestamps"))
     details = _from if is_true(request.param("details")) else None
@@ -105,7 +105,7 @@ def streamed(request: HttpRequest, source: Any, *, tty: bool) -> Streamed:
     )
 
 
-def attached(request: HttpRequest, source: Any, *, tty: bool) -> Streamed:
+def attach_response(request: HttpRequest, source: Any, *, tty: bool) -> Streamed:
     """Stream the lines to an attached client, for which the connection itself is the stream."""
     framed = not tty and request.version >= MULTIPLEXED_SINCE
     return Streamed(
@@ -188,7 +188,7 @@ def _of(
         task_id="" if kind == "service" else whose.id,
         options=log_options(request, may_end=False),
     )
-    return streamed(request, source, tty=spec.container is not None and spec.container.tty)
+    return log_response(request, source, tty=spec.container is not None and spec.container.tty)
 
 
 ROUTES: tuple[Route, ...] = (

@@ -24,7 +24,7 @@ _BY_STATE = {NodeState.READY: "reachable", NodeState.DOWN: "unreachable"}
 if the leader gets its agent's heartbeats."""
 
 
-def rendered(node: Node, live: Live) -> bytes:
+def render_node(node: Node, live: Live) -> bytes:
     """Return a node's JSON, with leadership and reachability."""
     reachability = ""
     if node.manager is not None:
@@ -41,7 +41,7 @@ def list_nodes(request: HttpRequest) -> Conversation:
         _check_words(filters, "role", Role)
         _check_words(filters, "membership", Membership)
         chosen = [node for node in in_order(reader.nodes()) if _is_wanted(node, filters)]
-        return array(rendered(node, live) for node in chosen)
+        return array(render_node(node, live) for node in chosen)
 
     return Response(200, (yield Read(question)))
 
@@ -73,7 +73,7 @@ def _role_of(node: Node) -> Role:
 def inspect(request: HttpRequest, reference: str) -> Conversation:
     """Describe one node."""
     body: bytes = yield Read(
-        lambda reader, live: rendered(find(reader, live, "node", reference), live)
+        lambda reader, live: render_node(find(reader, live, "node", reference), live)
     )
     return Response(200, body + b"\n")
 

@@ -154,7 +154,7 @@ class LogsMissing:
 # -- operations of this node, in a swarm or not
 
 
-LocalVerb: TypeAlias = Literal[
+LocalMethod: TypeAlias = Literal[
     "containers",
     "networks",
     "signal",
@@ -196,7 +196,7 @@ class Local:
     ============== ======================================= ===========================
     """
 
-    verb: LocalVerb
+    verb: LocalMethod
     arguments: tuple[Any, ...] = ()
 
 

@@ -34,7 +34,7 @@ from pyswarm.docker.api.messages import (
     Route,
 )
 from pyswarm.docker.api.operations import CheckDriver, Do, Live, OpenSealed, Read, Seal
-from pyswarm.docker.api.rendering import array, created, fragment
+from pyswarm.docker.api.rendering import array, created_response, fragment
 from pyswarm.errors import NotFound
 from pyswarm.model import Config, ConfigSpec, Driver, Sealed, Secret, SecretSpec
 from pyswarm.model.labels import NAMESPACE
@@ -191,9 +191,9 @@ def create(kind: Kind, request: HttpRequest) -> Conversation:
     known = yield from _version(spec, payload)
     if known is not None:
         yield Do(form.update(known.id, known.version, spec.labels, spec.name))
-        return created(known.id)
+        return created_response(known.id)
     made = yield Do(form.create(spec, payload))
-    return created(made.id)
+    return created_response(made.id)
 
 
 def update(kind: Kind, request: HttpRequest, reference: str) -> Conversation:

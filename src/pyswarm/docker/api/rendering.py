@@ -47,7 +47,7 @@ def answer(value: Any, status: int = 200) -> Response:
     return Response(status, document(value))
 
 
-def created(id: str) -> Response:
+def created_response(id: str) -> Response:
     """Return the response to the creation of an object. An id needs no escapes."""
     return Response(201, b'{"ID":"%b"}\n' % id.encode())
 

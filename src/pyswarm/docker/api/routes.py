@@ -41,7 +41,7 @@ from pyswarm.docker.api.messages import (
     Response,
     Route,
 )
-from pyswarm.docker.api.versions import MAX_VERSION, supported
+from pyswarm.docker.api.versions import MAX_VERSION, parse_supported_version
 
 TABLES: tuple[tuple[Route, ...], ...] = (
     system.ROUTES,
@@ -162,7 +162,7 @@ def _read_target(target: str) -> tuple[str, ApiVersion, Mapping[str, tuple[str, 
     found = _VERSIONED.fullmatch(path)
     version = MAX_VERSION
     if found is not None:
-        version, path = supported(found[1], found[2]), found[3] or "/"
+        version, path = parse_supported_version(found[1], found[2]), found[3] or "/"
     if "%" in path:
         path = unquote(path)
     return path, version, MappingProxyType(_query(text))

@@ -29,7 +29,7 @@ from pyswarm.docker.api.messages import DONE, Conversation, HttpRequest, Respons
 from pyswarm.docker.api.names import free_name
 from pyswarm.docker.api.networks import LOCAL_ONLY
 from pyswarm.docker.api.operations import Do, Live, Prepare, Read
-from pyswarm.docker.api.rendering import answer, array, created, fragment
+from pyswarm.docker.api.rendering import answer, array, created_response, fragment
 from pyswarm.docker.api.tasks import runtime_of
 from pyswarm.docker.api.versions import as_recorded
 from pyswarm.errors import AlreadyExists
@@ -65,7 +65,7 @@ def create(request: HttpRequest) -> Conversation:
     service: Service = yield from _created(spec)
     if warnings or not as_recorded(request.version):
         return answer({"ID": service.id, "Warnings": list(warnings) or None}, 201)
-    return created(service.id)
+    return created_response(service.id)
 
 
 def _created(spec: ServiceSpec) -> Generator[Any, Any, Service]:

@@ -22,7 +22,7 @@ RUNTIMES = ("container", "plugin")
 """The runtimes that are listed by default: all but network attachments."""
 
 
-def rendered(task: Task, reader: Reader, live: Live) -> bytes:
+def render_task(task: Task, reader: Reader, live: Live) -> bytes:
     """Return a task's JSON, with the current state of its networks."""
     start, end = live.rendered.of(task, show_task), live.rendered.of(task, show_task_end)
     attachments = []
@@ -58,7 +58,7 @@ def list_tasks(request: HttpRequest) -> Conversation:
             and (not nodes or task.node_id in nodes)
             and ("_up-to-date" not in filters or is_current(task))
         ]
-        return array(rendered(task, reader, live) for task in chosen)
+        return array(render_task(task, reader, live) for task in chosen)
 
     return Response(200, (yield Read(question)))
 
@@ -123,7 +123,7 @@ def _judge(reader: Reader, live: Live) -> Callable[[Task], bool]:
 def inspect(request: HttpRequest, reference: str) -> Conversation:
 
     def question(reader: Reader, live: Live) -> bytes:
-        return rendered(find(reader, live, "task", reference), reader, live)
+        return render_task(find(reader, live, "task", reference), reader, live)
 
     return Response(200, (yield Read(question)) + b"\n")
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 
-from pyswarm.docker.api.container_view import listed as show_container
-from pyswarm.docker.api.images import images, listed as show_image
+from pyswarm.docker.api.container_view import container_row as show_container
+from pyswarm.docker.api.images import image_row as show_image, images
 from pyswarm.docker.api.local import Containers
 from pyswarm.docker.api.messages import Conversation, HttpRequest, Route
 from pyswarm.docker.api.operations import Local

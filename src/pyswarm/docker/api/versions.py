@@ -17,7 +17,7 @@ def version_text(version: ApiVersion) -> str:
     return f"{version[0]}.{version[1]}"
 
 
-def supported(major: str, minor: str) -> ApiVersion:
+def parse_supported_version(major: str, minor: str) -> ApiVersion:
     """Parse the version in a path. Raises ``Refused`` if it is not supported."""
     version = (int(major), int(minor))
     if version < MIN_VERSION:

@@ -18,7 +18,7 @@ HEAD = struct.Struct(">BxxxL")
 STREAMS: dict[int, Stream] = {0: "stdout", 1: "stdout", 2: "stderr"}
 
 
-class Frames:
+class FrameSplitter:
     """Splits bytes into frames: a stream and its data."""
 
     def __init__(self, *, is_raw: bool = False) -> None:
@@ -53,7 +53,7 @@ class Lines:
 
     def resume(self) -> None:
         """Expect a new stream, which begins with the first frame of the time ``last``."""
-        self._frames = Frames(is_raw=self._is_raw)
+        self._frames = FrameSplitter(is_raw=self._is_raw)
         self._raw = b""
         self._repeated = self._count
 

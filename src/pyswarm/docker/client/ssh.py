@@ -16,7 +16,7 @@ import trio
 from pyswarm.errors import InvalidArgument
 
 CONNECT_TIMEOUT_S = 30  # for the connection to the host, as in the docker CLI
-SAID_BYTES_MAX = 4096  # of ssh's standard error
+MESSAGE_BYTES_MAX = 4096  # of ssh's standard error
 
 
 def ssh_command(parts: SplitResult) -> list[str]:
@@ -84,8 +84,8 @@ class _Piped(trio.abc.HalfCloseableStream):
         if self._has_answered or self._process.stderr is None:
             return
         said = b""
-        while part := await self._process.stderr.receive_some(SAID_BYTES_MAX):
-            said = (said + part)[-SAID_BYTES_MAX:]
+        while part := await self._process.stderr.receive_some(MESSAGE_BYTES_MAX):
+            said = (said + part)[-MESSAGE_BYTES_MAX:]
         reason = said.decode(errors="replace").strip() or f"status {await self._process.wait()}"
         raise trio.BrokenResourceError(f"ssh ended: {reason}")
 

@@ -154,7 +154,7 @@ class LocalNode:
     async def _processes(self, executor: Executor, task_id: str, arguments: str) -> local.Processes:
         if not isinstance(executor, ListsProcesses):
             raise Unimplemented("tasks of this node are not processes")
-        return await listed(await executor.processes(task_id), arguments)
+        return await list_processes(await executor.processes(task_id), arguments)
 
     # -- volumes
 
@@ -287,7 +287,7 @@ def _volumes_needed(executor: Executor) -> HasVolumes:
 PS_TIMEOUT_S = 10.0
 
 
-async def listed(pids: Sequence[int], arguments: str) -> Processes:
+async def list_processes(pids: Sequence[int], arguments: str) -> Processes:
     """Return a task's processes as ``ps`` of this host prints them.
 
     Raises ``Refused`` for unsuitable arguments of ``ps``.
@@ -309,14 +309,14 @@ async def listed(pids: Sequence[int], arguments: str) -> Processes:
         raise Unavailable("ps takes too long") from None
     if done.returncode != 0:
         raise Refused(500, f"ps: {_first_line(done.stderr)}")
-    return chosen(done.stdout.decode("utf-8", "replace"), pids)
+    return select_rows(done.stdout.decode("utf-8", "replace"), pids)
 
 
 def _first_line(said: bytes) -> str:
     return said.decode("utf-8", "replace").strip().partition("\n")[0]
 
 
-def chosen(table: str, pids: Sequence[int]) -> Processes:
+def select_rows(table: str, pids: Sequence[int]) -> Processes:
     """Return the rows of ``table`` about ``pids``."""
     head, *lines = table.splitlines() or [""]
     titles = tuple(head.split())

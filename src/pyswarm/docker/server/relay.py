@@ -47,7 +47,7 @@ def subject(target: str) -> list[str]:
     return parts[1:] if has_version else parts
 
 
-class Relay:
+class EngineRelay:
     """Divides requests between the engine and ``respond``, which answers for the swarm."""
 
     def __init__(
@@ -165,7 +165,7 @@ class Relay:
                     await merged.put(data)
 
         async def engine() -> None:
-            news = engine_news(self._client, dict(parse_qsl(urlsplit(target).query)))
+            news = engine_events(self._client, dict(parse_qsl(urlsplit(target).query)))
             async with aclosing(news):
                 async for event in news:
                     await merged.put(json.dumps(event).encode() + b"\n")
@@ -293,7 +293,7 @@ RETRY_S = 0.5
 KNOWN_MAX = 1000  # events remembered to skip repeated ones: more than engines send in a second
 
 
-async def engine_news(
+async def engine_events(
     client: EngineClient, query: Mapping[str, str]
 ) -> AsyncGenerator[Mapping[str, Any], None]:
     """Yield the events for ``query``, which is that of ``GET /events``, until its ``until``.

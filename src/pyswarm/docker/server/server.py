@@ -339,7 +339,7 @@ def standing_headers() -> Headers:
 NO_BROWSERS = "requests that a web page may have made are not answered over TCP"
 
 
-def may_be_a_page(headers: Mapping[str, str]) -> bool:
+def may_be_from_browser(headers: Mapping[str, str]) -> bool:
     """Return whether a web page may have sent this request."""
     return "origin" in headers or not names_loopback(headers.get("host", ""))
 
@@ -354,7 +354,7 @@ def without_browsers(respond: Respond) -> Respond:
     async def guarded(
         method: str, target: str, headers: Mapping[str, str], body: bytes
     ) -> Response | Streaming:
-        if may_be_a_page(headers):
+        if may_be_from_browser(headers):
             return failure(403, NO_BROWSERS)
         return await respond(method, target, headers, body)
 
@@ -382,11 +382,11 @@ async def serve(
     relay = remote_relay = None
     if beside:
         from pyswarm.docker.client import EngineClient, find_engine
-        from pyswarm.docker.server.relay import Relay
+        from pyswarm.docker.server.relay import EngineRelay
 
         client = EngineClient(find_engine(beside))
-        relay = Relay(client, respond)
-        remote_relay = Relay(client, respond, refuses=may_be_a_page)
+        relay = EngineRelay(client, respond)
+        remote_relay = EngineRelay(client, respond, refuses=may_be_from_browser)
         respond = relay.respond
         standing = (("Api-Version", await relay.api_version()), *standing[1:])
     local = HttpServer(respond, standing, clock=clock, relay=relay)

@@ -68,7 +68,7 @@ UNPINNED = (
 """The docker CLI's warning."""
 
 
-class EngineImages:
+class EngineImageResolver:
     """An :class:`~pyswarm.docker.registry.resolver.ImageResolver`."""
 
     def __init__(self, client: EngineClient) -> None:

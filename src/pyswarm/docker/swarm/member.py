@@ -31,7 +31,7 @@ from pyswarm.docker.api.client import (
 from pyswarm.docker.api.client.refusals import LEADERLESS
 from pyswarm.docker.api.convert.payloads import payload_of, unsealed
 from pyswarm.docker.registry.resolver import ImageResolver
-from pyswarm.docker.swarm.adapters import PLUGINS, SINCE, EngineImages, TaskLogs
+from pyswarm.docker.swarm.adapters import PLUGINS, SINCE, EngineImageResolver, TaskLogs
 from pyswarm.docker.swarm.engine import SwarmEngine
 from pyswarm.docker.swarm.watch import ChangeWatcher
 from pyswarm.env import Rng, system_entropy
@@ -93,7 +93,7 @@ class DockerMember(Member):
         self.nursery = nursery
         # The first answer reported the engine's version.
         self.images: ImageResolver | None = (
-            EngineImages(engine.client) if engine.client.api >= SINCE else None
+            EngineImageResolver(engine.client) if engine.client.api >= SINCE else None
         )
         self.log_broker: LogSource = TaskLogs(engine.client)
         self.mirror: Mirror = Mirror()

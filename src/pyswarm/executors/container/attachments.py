@@ -16,7 +16,7 @@ from pyswarm.agent import Exited, TaskFailed
 from pyswarm.backoff import backoffs
 from pyswarm.docker.client.engine import EngineClient, fields
 from pyswarm.docker.client.logs import is_running
-from pyswarm.docker.client.output import Frames
+from pyswarm.docker.client.output import FrameSplitter
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.executors.container.execs import LOOK_FIRST_S, LOOK_MAX_S, ContainerExecution
 from pyswarm.model.engine import Command
@@ -28,20 +28,20 @@ again, since Podman recreates an exited container for a client that attaches."""
 
 async def attach(
     client: EngineClient, found: Mapping[str, Any], wait: Callable[[], Awaitable[Exited]]
-) -> Attachment:
+) -> ContainerAttachment:
     """Connect to the container that the engine describes as ``found``; ``wait`` waits for its end.
     Raises :class:`TaskFailed` if it does not run."""
     state, config = fields(found, "State"), fields(found, "Config")
     if not state.get("Running"):
         raise TaskFailed("the task does not run")
     streams = Command(argv=(), tty=bool(config.get("Tty")), stdin=bool(config.get("OpenStdin")))
-    made = Attachment(client, f"/containers/{found['Id']}", streams, wait)
+    made = ContainerAttachment(client, f"/containers/{found['Id']}", streams, wait)
     made.pid = int(state.get("Pid") or 0)
     await made.begin()
     return made
 
 
-class Attachment(ContainerExecution):
+class ContainerAttachment(ContainerExecution):
     """Implements :class:`pyswarm.agent.abilities.Execution` for a container itself."""
 
     exit_code: int | None
@@ -64,7 +64,7 @@ class Attachment(ContainerExecution):
         if self._is_closed:  # closed while it connected
             await trio.aclose_forcefully(stream)
             return
-        self._stream, self._frames = stream, Frames(is_raw=self._command.tty)
+        self._stream, self._frames = stream, FrameSplitter(is_raw=self._command.tty)
         self._ready.extend(self._frames.feed(ahead) if ahead else ())
 
     async def _settle(self) -> bool:

@@ -20,17 +20,17 @@ from pyswarm.executors.container.healthchecks import (
     health_of,
     is_checked,
     keep_checked,
-    tell_failures,
+    report_failures,
     unhealthy,
 )
 from pyswarm.executors.container.states import (
     KILLED,
     engine_errors,
-    exited,
-    gone,
+    exit_status,
+    gone_error,
     has_ended,
     is_live,
-    started,
+    start_status,
 )
 from pyswarm.executors.container.watch import EngineWatch
 from pyswarm.ioutil.errorgroups import beside
@@ -70,7 +70,7 @@ class Container:
         mounts = [one for one in items(found.get("Mounts")) if one.get("Type") == "volume"]
         self.volumes = tuple(str(one.get("Name")) for one in mounts)
         if fields(found, "State").get("Status") != "created":
-            self.started = started(found)
+            self.started = start_status(found)
             self._check_health(found)
             self.began.set()
 
@@ -85,7 +85,7 @@ class Container:
             raise TaskFailed(refusal.message, exit_code=int(state.get("ExitCode") or 0)) from None
         mounted()
         found = await self.inspect()
-        self.started = started(found)
+        self.started = start_status(found)
         if lost := lost_limits(self.asked, found, self.client.lacks):
             self.warn(f"the engine sets none of its {', '.join(lost)}")
         self._check_health(found)
@@ -94,7 +94,7 @@ class Container:
 
     async def until_healthy(self, found: Mapping[str, Any]) -> None:
         """Wait until the container is healthy, and report failed checks."""
-        async with beside(partial(tell_failures, self.client, found, self.progress)):
+        async with beside(partial(report_failures, self.client, found, self.progress)):
             found = await self.until(lambda found: health_of(found) != "starting")
         state = fields(found, "State")
         if health_of(found) == "unhealthy":
@@ -102,7 +102,7 @@ class Container:
             ended = unhealthy(found)
             raise TaskFailed(exit_error(ended), exit_code=ended.code, note=ended.note)
         if has_ended(state) and health_of(found) and state.get("ExitCode"):
-            ended = exited(found, is_podman=self.client.is_podman)
+            ended = exit_status(found, is_podman=self.client.is_podman)
             raise TaskFailed(exit_error(ended), exit_code=ended.code)
 
     async def wait(self) -> Exited:
@@ -112,7 +112,7 @@ class Container:
         except TaskGone:  # by ``docker rm --force``, before its end was seen
             return Exited(KILLED, "its container was removed")
         if has_ended(fields(found, "State")):
-            return exited(found, is_podman=self.client.is_podman)
+            return exit_status(found, is_podman=self.client.is_podman)
         await self.end()
         return unhealthy(found)
 
@@ -155,7 +155,7 @@ class Container:
         try:
             found = await self.client.ask("GET", f"/containers/{self.container_id}/json")
         except NoSuchObject:
-            raise gone(self.task_id) from None
+            raise gone_error(self.task_id) from None
         assert isinstance(found, dict)
         return found
 
@@ -164,7 +164,7 @@ class Container:
     ) -> Mapping[str, Any]:
         """Return the engine's description once the container has exited or ``is_decided`` returns
         True for it. An unreachable engine is retried, because its containers may still run."""
-        with self.watch.of(self.container_id) as bell:
+        with self.watch.of(self.container_id) as notifier:
             while True:
                 pause = math.inf
                 await self.watch.opened()
@@ -175,4 +175,4 @@ class Container:
                 except Unavailable:
                     pause = LOOK_S
                 with trio.move_on_after(pause):
-                    await bell.rung()
+                    await notifier.rung()

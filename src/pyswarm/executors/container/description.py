@@ -35,30 +35,34 @@ class Overrides:
     generic: tuple[GenericResource, ...] = ()
 
 
-def described(client: EngineClient, wish: Overrides) -> NodeDescription:
+def describe_engine(client: EngineClient, wish: Overrides) -> NodeDescription:
     """Return the engine's description of the node. This blocks, since a node is described before
     its event loop runs.
 
     Raises ``Unavailable``.
     """
-    said: list[Any] = []
+    response: list[Any] = []
 
     async def ask() -> None:
-        said.append(await client.ask("GET", "/info", timeout_s=PATIENCE_S))
+        response.append(await client.ask("GET", "/info", timeout_s=PATIENCE_S))
 
     def run() -> None:
         try:
             trio.run(ask)
         except SwarmError as error:
-            said.append(error)
+            response.append(error)
 
     thread = threading.Thread(target=run, name="pyswarm engine info", daemon=True)
     thread.start()
     thread.join(PATIENCE_S + 1)
-    if not said or isinstance(said[0], SwarmError):
-        raise said[0] if said else Unavailable(f"the engine at {client.address} does not answer")
-    client.lacks = tuple(name for name, has in said[0].items() if has is False)
-    return from_info(said[0], wish)
+    if not response or isinstance(response[0], SwarmError):
+        raise (
+            response[0]
+            if response
+            else Unavailable(f"the engine at {client.address} does not answer")
+        )
+    client.lacks = tuple(name for name, has in response[0].items() if has is False)
+    return from_info(response[0], wish)
 
 
 def from_info(info: Mapping[str, Any], wish: Overrides) -> NodeDescription:

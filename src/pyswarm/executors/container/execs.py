@@ -17,7 +17,7 @@ import trio
 from pyswarm.agent import TaskFailed
 from pyswarm.backoff import backoffs
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal
-from pyswarm.docker.client.output import Frames
+from pyswarm.docker.client.output import FrameSplitter
 from pyswarm.errors import SwarmError
 from pyswarm.ioutil.httpclient import CHUNK_BYTES
 from pyswarm.model.engine import Command
@@ -59,7 +59,7 @@ class ContainerExecution:
         self._path = path
         self._command = command
         self._stream: trio.abc.HalfCloseableStream | None = None
-        self._frames = Frames(is_raw=command.tty)
+        self._frames = FrameSplitter(is_raw=command.tty)
         self._ready: deque[tuple[str, bytes]] = deque()
         self._ended = trio.Event()
 
@@ -90,11 +90,11 @@ class ContainerExecution:
         self.close()
 
     async def _inspect(self) -> None:
-        said = await self._client.ask("GET", f"{self._path}/json")
-        self.pid = int(said.get("Pid") or self.pid)
-        has_begun = said.get("Running") or self.pid or self._stream is None
-        if not said.get("Running") and said.get("ExitCode") is not None and has_begun:
-            self._end(int(said["ExitCode"]))
+        response = await self._client.ask("GET", f"{self._path}/json")
+        self.pid = int(response.get("Pid") or self.pid)
+        has_begun = response.get("Running") or self.pid or self._stream is None
+        if not response.get("Running") and response.get("ExitCode") is not None and has_begun:
+            self._end(int(response["ExitCode"]))
 
     def _end(self, exit_code: int) -> None:
         if self._ended.is_set():

@@ -34,21 +34,21 @@ from pyswarm.docker.client.addresses import EngineAddress, find_engine
 from pyswarm.docker.client.engine import EngineClient, NoSuchObject, fields, items
 from pyswarm.docker.client.logs import is_running, read_lines
 from pyswarm.errors import SwarmError
-from pyswarm.executors.container.attachments import Attachment, attach
+from pyswarm.executors.container.attachments import ContainerAttachment, attach
 from pyswarm.executors.container.container import Container
 from pyswarm.executors.container.copies import copy_in, copy_out
 from pyswarm.executors.container.creation import creation
-from pyswarm.executors.container.description import Overrides, described
+from pyswarm.executors.container.description import Overrides, describe_engine
 from pyswarm.executors.container.execs import ContainerExecution, execute
 from pyswarm.executors.container.field_support import check, honours
 from pyswarm.executors.container.healthchecks import health_of
 from pyswarm.executors.container.images import EngineImages
 from pyswarm.executors.container.leftovers import LATE_S, Leftovers
-from pyswarm.executors.container.mutations import create, delete, find, insisting
+from pyswarm.executors.container.mutations import create, delete, find, shield_request
 from pyswarm.executors.container.namespaces import TaskNamespaces, in_container
 from pyswarm.executors.container.ownership import PROCESS_LABEL, TASK_LABEL, this_process
 from pyswarm.executors.container.ports import place_of
-from pyswarm.executors.container.states import engine_errors, gone, is_live
+from pyswarm.executors.container.states import engine_errors, gone_error, is_live
 from pyswarm.executors.container.task_files import TaskFiles
 from pyswarm.executors.container.volumes import EngineVolumes, make_ready
 from pyswarm.executors.container.watch import EngineWatch
@@ -101,7 +101,7 @@ class ContainerExecutor:
     def describe(self) -> NodeDescription:
         """Return the engine's description. The first call waits for it, some milliseconds."""
         if self._description is None:
-            self._description = described(self.client, self._wish)
+            self._description = describe_engine(self.client, self._wish)
         return self._description
 
     @property
@@ -154,13 +154,13 @@ class ContainerExecutor:
                 if task.attach is not None:
                     task = in_container(task)
                     network, address = await self._namespaces.join(task, own)
-                with insisting():
+                with shield_request():
                     # its files were lost with the node process that created it
                     if found is not None:
                         await delete(self.client, found["Id"])
                     made = await self._create(task, name, image, own, network)
             except BaseException:
-                with suppress(SwarmError), insisting():
+                with suppress(SwarmError), shield_request():
                     await self._namespaces.leave(task.id)
                 raise
             made.address = address
@@ -219,7 +219,7 @@ class ContainerExecutor:
                 raise TaskFailed("the task was stopped before it was started")
             with engine_errors(TaskFailed):
                 try:
-                    with insisting():
+                    with shield_request():
                         found = await task.start(partial(self._files.forget, task_id))
                     self._files.leave_placeholders(task_id, found)
                     if health_of(found):
@@ -260,7 +260,7 @@ class ContainerExecutor:
             await self._namespaces.leave(task_id)
 
     async def remove(self, task_id: str, /) -> None:
-        with engine_errors(TaskFailed), insisting():
+        with engine_errors(TaskFailed), shield_request():
             try:
                 task = await self._get(task_id)
                 with suppress(TaskGone):
@@ -301,7 +301,7 @@ class ContainerExecutor:
             async for line in lines:
                 yield line
         except NoSuchObject:
-            raise gone(task_id) from None
+            raise gone_error(task_id) from None
         finally:
             with trio.CancelScope(shield=True):
                 await lines.aclose()
@@ -310,14 +310,14 @@ class ContainerExecutor:
         task = await self._get(task_id)
         with engine_errors(TaskFailed):
             query = {"stream": False, "one-shot": True}
-            said = await self.client.ask("GET", f"/containers/{task.container_id}/stats", query)
-        memory = fields(said, "memory_stats")
+            response = await self.client.ask("GET", f"/containers/{task.container_id}/stats", query)
+        memory = fields(response, "memory_stats")
         cache = fields(memory, "stats")
         unused = cache.get("total_inactive_file") or cache.get("inactive_file") or 0
         return Usage(
-            cpu_seconds=(fields(said, "cpu_stats", "cpu_usage").get("total_usage") or 0) / 1e9,
+            cpu_seconds=(fields(response, "cpu_stats", "cpu_usage").get("total_usage") or 0) / 1e9,
             memory_bytes=max((memory.get("usage") or 0) - unused, 0),
-            processes=fields(said, "pids_stats").get("current") or 0,
+            processes=fields(response, "pids_stats").get("current") or 0,
         )
 
     def images(self) -> Mapping[str, Image]:
@@ -345,8 +345,8 @@ class ContainerExecutor:
             await self.client.version()
             columns = "hpid" if self.client.is_podman else "-eo pid"
             path = f"/containers/{task.container_id}/top"
-            said = await self.client.ask("GET", path, {"ps_args": columns})
-        return [int(row[0]) for row in items(said.get("Processes"))]
+            response = await self.client.ask("GET", path, {"ps_args": columns})
+        return [int(row[0]) for row in items(response.get("Processes"))]
 
     async def reach(self, task_id: str, port: int, protocol: str, /) -> tuple[str, int] | None:
         """Return the address at which the routing mesh finds a port of the task."""
@@ -361,7 +361,7 @@ class ContainerExecutor:
         with engine_errors(TaskFailed):
             return await execute(self.client, task.container_id, command)
 
-    async def attach(self, task_id: str, /) -> Attachment:
+    async def attach(self, task_id: str, /) -> ContainerAttachment:
         """Return the streams of a running task's main process. Raises :class:`TaskFailed`."""
         task = await self._get(task_id)
         with engine_errors(TaskFailed):
@@ -419,7 +419,7 @@ class ContainerExecutor:
         if self._closed:
             return
         self._closed = True
-        with suppress(TemporaryFailure), insisting():
+        with suppress(TemporaryFailure), shield_request():
             async with trio.open_nursery() as nursery:
                 for task_id in tuple(self._tasks):
                     nursery.start_soon(self._close_one, task_id)
@@ -445,7 +445,7 @@ class ContainerExecutor:
             with engine_errors(TaskFailed):
                 found = await find(self.client, TASK_LABEL, task_id)
                 if found is None:
-                    raise gone(task_id)
+                    raise gone_error(task_id)
                 task = self._tasks[task_id] = await self._adopt(task_id, found["Id"])
         return task
 

@@ -33,7 +33,7 @@ WITHOUT_EFFECT = ("isolation", "mounts.consistency")
 UNKNOWN = ("privileges.credential_spec",)
 """Fields that engines on Linux do not know."""
 
-HONOURS: Mapping[str, Support] = {
+FIELD_SUPPORT: Mapping[str, Support] = {
     **dict.fromkeys(names(), Support.HONOURED),
     **dict.fromkeys(WITHOUT_EFFECT, Support.CARRIED),
     **dict.fromkeys(UNKNOWN, Support.REFUSED),
@@ -69,14 +69,14 @@ def lost_limits(
 
 def honours(api: Sequence[int]) -> Mapping[str, Support]:
     """Return the table for an engine with version ``api``."""
-    late = [name for name, since in SINCE.items() if tuple(api) < since and name in HONOURS]
-    return {**HONOURS, **dict.fromkeys(late, Support.REFUSED)}
+    late = [name for name, since in SINCE.items() if tuple(api) < since and name in FIELD_SUPPORT]
+    return {**FIELD_SUPPORT, **dict.fromkeys(late, Support.REFUSED)}
 
 
 def check(container: ContainerSpec, api: Sequence[int]) -> None:
     """Raise :class:`TaskRejected`, with the field's name, for the first field that is set and that
     an engine with this API version does not know."""
-    refuse(container, HONOURS)
+    refuse(container, FIELD_SUPPORT)
     for name, since in SINCE.items():
         if tuple(api) < since and _has(container, name.split(".")):
             raise TaskRejected(

@@ -62,7 +62,7 @@ def unhealthy(found: Mapping[str, Any]) -> Exited:
     return Exited(UNHEALTHY_CODE, UNHEALTHY_REASON, note_of(found))
 
 
-async def tell_failures(
+async def report_failures(
     client: EngineClient, found: Mapping[str, Any], tell: Callable[[str], None]
 ) -> None:
     """Report how many checks of a starting container have failed. This polls, since Docker's events

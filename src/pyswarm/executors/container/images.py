@@ -45,7 +45,7 @@ class EngineImages:
 
         Raises :class:`TaskRejected` if the image does not exist.
         """
-        reference = parsed(name)
+        reference = parse_image(name)
         found = await self._find(reference)
         problem = ""
         is_own = self._client.is_podman and reference.domain == LOCAL
@@ -59,17 +59,17 @@ class EngineImages:
         if problem and name not in self.known:
             logger.warning("%s could not be pulled, so the local image is used: %s", name, problem)
         self.known[name] = found
-        return called(reference), found
+        return api_name(reference), found
 
     async def _find(self, reference: ImageReference) -> Image | None:
         try:
-            said = await self._client.ask("GET", f"/images/{called(reference)}/json")
+            response = await self._client.ask("GET", f"/images/{api_name(reference)}/json")
         except NoSuchObject:
             return None
-        return image_of(str(reference), fields(said, "Config"))
+        return image_of(str(reference), fields(response, "Config"))
 
 
-def parsed(name: str) -> ImageReference:
+def parse_image(name: str) -> ImageReference:
     """Parse an image's name. Raises :class:`TaskRejected`."""
     try:
         return ImageReference.parse(name).tagged
@@ -77,7 +77,7 @@ def parsed(name: str) -> ImageReference:
         raise TaskRejected(f"{error}: {name}") from None
 
 
-def called(reference: ImageReference) -> str:
+def api_name(reference: ImageReference) -> str:
     """Return the name for an engine's API. Podman takes a tag or a digest, never both."""
     return str(attrs.evolve(reference, tag="") if reference.digest else reference)
 
@@ -97,14 +97,14 @@ def image_of(name: str, config: Mapping[str, Any]) -> Image:
     )
 
 
-def _check(said: Mapping[str, Any]) -> Healthcheck | None:
-    if not items(said.get("Test")):
+def _check(response: Mapping[str, Any]) -> Healthcheck | None:
+    if not items(response.get("Test")):
         return None
     return Healthcheck(
-        test=tuple(said["Test"]),
-        interval=said.get("Interval", 0) / NANO,
-        timeout=said.get("Timeout", 0) / NANO,
-        retries=said.get("Retries", 0),
-        start_period=said.get("StartPeriod", 0) / NANO,
-        start_interval=said.get("StartInterval", 0) / NANO,
+        test=tuple(response["Test"]),
+        interval=response.get("Interval", 0) / NANO,
+        timeout=response.get("Timeout", 0) / NANO,
+        retries=response.get("Retries", 0),
+        start_period=response.get("StartPeriod", 0) / NANO,
+        start_interval=response.get("StartInterval", 0) / NANO,
     )

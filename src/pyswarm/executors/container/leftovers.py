@@ -14,7 +14,7 @@ import trio
 from pyswarm.docker.client.engine import EngineClient, items
 from pyswarm.errors import SwarmError
 from pyswarm.executors.container.mutations import delete
-from pyswarm.executors.container.ownership import NODE_LABEL, abandoned, is_abandoned
+from pyswarm.executors.container.ownership import NODE_LABEL, abandoned_containers, is_abandoned
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
@@ -43,8 +43,8 @@ class Leftovers:
         """Remove all abandoned containers. An engine that does not answer now may do so later."""
         query = {"all": True, "filters": {"label": [NODE_LABEL]}}
         try:
-            said = await self._client.ask("GET", "/containers/json", query, timeout_s=LATE_S)
-            for container_id in abandoned(items(said), self._node_id, self.tasks):
+            response = await self._client.ask("GET", "/containers/json", query, timeout_s=LATE_S)
+            for container_id in abandoned_containers(items(response), self._node_id, self.tasks):
                 await delete(self._client, container_id)
         except SwarmError as error:
             logger.warning(

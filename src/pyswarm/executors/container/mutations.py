@@ -23,7 +23,7 @@ INSIST_S = 60.0  # how long the answer to a change is awaited, even after cancel
 
 
 @contextmanager
-def insisting() -> Iterator[None]:
+def shield_request() -> Iterator[None]:
     """Run the block to its end despite cancellation, within :data:`INSIST_S`: an engine that still
     handles a request would otherwise start what has just been stopped."""
     with trio.move_on_after(INSIST_S, shield=True) as scope:

@@ -27,7 +27,7 @@ from pyswarm.agent.executor import Attachment
 from pyswarm.dataplane.host_ports import in_namespace
 from pyswarm.dataplane.hosts_files import HOSTS, INSIDE
 from pyswarm.docker.client.engine import EngineClient, NoSuchObject, fields
-from pyswarm.executors.container.mutations import create, delete, insisting
+from pyswarm.executors.container.mutations import create, delete, shield_request
 from pyswarm.executors.container.ownership import HOLDER_LABEL, NODE_LABEL
 from pyswarm.executors.process.sandbox_plan import hosts_file, resolver_file
 
@@ -77,7 +77,7 @@ class TaskNamespaces:
         if self._client.is_podman:
             attachment: Attachment = await task.attach()
             return f"ns:/proc/{os.getpid()}/fd/{attachment.namespace}", attachment.address
-        with insisting():
+        with shield_request():
             holder = await self._hold(task, labels)
             pid = await self._process(holder)
         return f"container:{holder}", await self.complete(task, pid)

@@ -65,7 +65,7 @@ def is_abandoned(labels: Mapping[str, str], node_id: str, tasks: Collection[str]
     return is_left or has_ended(labels.get(PROCESS_LABEL, ""))
 
 
-def abandoned(
+def abandoned_containers(
     found: Iterable[Mapping[str, Any]], node_id: str, tasks: Collection[str]
 ) -> Iterable[str]:
     """Yield the ids of the containers, as the engine lists them, that the node ``node_id`` has to

@@ -20,7 +20,7 @@ from pyswarm.model.states import Protocol, PublishMode
 LOOPBACK = "127.0.0.1"
 
 
-def named(port: PortConfig) -> str:
+def port_key(port: PortConfig) -> str:
     """Return a container's port as engines write it: ``80/tcp``."""
     return f"{port.target_port}/{port.protocol}"
 
@@ -34,7 +34,7 @@ def bindings(task: TaskContext) -> dict[str, list[dict[str, str]]]:
             place = {"HostIp": LOOPBACK, "HostPort": ""}
         else:
             place = {"HostPort": str(one.published_port or "")}
-        found.setdefault(named(one), []).append(place)
+        found.setdefault(port_key(one), []).append(place)
     return found
 
 

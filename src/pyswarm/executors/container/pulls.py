@@ -19,7 +19,7 @@ from pyswarm.docker.client.engine import EngineClient, EngineRefusal, fields
 from pyswarm.ioutil.errorgroups import beside
 from pyswarm.model.images import ImageReference
 
-TELL_S = 2.0
+PROGRESS_INTERVAL_S = 2.0
 """The time between two progress messages of a pull. A shorter pull sends none, which saves the
 swarm a write."""
 
@@ -30,7 +30,7 @@ DOWNLOADED = ("Download complete", "Extracting", "Pull complete")
 LAYER = ("Pulling fs layer", "Waiting", "Downloading", "Verifying Checksum", *DOWNLOADED)
 
 
-class Progress:
+class PullProgress:
     """The progress of a pull, from the engine's messages about each layer."""
 
     def __init__(self, name: str) -> None:
@@ -43,13 +43,13 @@ class Progress:
         status, layer = str(news.get("status")), str(news.get("id"))
         if status not in LAYER:
             return
-        said = fields(news, "progressDetail")
+        response = fields(news, "progressDetail")
         known = self._bytes.setdefault(layer, 0)
         if status == "Downloading":
-            self._bytes[layer] = max(known, int(said.get("current") or 0))
+            self._bytes[layer] = max(known, int(response.get("current") or 0))
         if status in DOWNLOADED:
             self._here.add(layer)
-            self._bytes[layer] = max(known, int(said.get("total") or 0))
+            self._bytes[layer] = max(known, int(response.get("total") or 0))
 
     def __str__(self) -> str:
         if not self._bytes:
@@ -64,7 +64,7 @@ class _Pull:
     """One pull, with the tasks that wait for it."""
 
     auth: str = attrs.field(repr=False)
-    progress: Progress
+    progress: PullProgress
     ended: trio.Event = attrs.field(factory=trio.Event)
     is_over: bool = False
     problem: str = ""
@@ -87,13 +87,13 @@ class Pulls:
         """
         name = str(image)
         while (other := self._under_way.get(name)) is not None:
-            async with _telling(tell, other.progress):
+            async with _reporting(tell, other.progress):
                 await other.ended.wait()
             if other.is_over and other.auth == auth:
                 return other.problem
-        pull = self._under_way[name] = _Pull(auth, Progress(name))
+        pull = self._under_way[name] = _Pull(auth, PullProgress(name))
         try:
-            async with _telling(tell, pull.progress):
+            async with _reporting(tell, pull.progress):
                 pull.problem = await self._pull(image, pull, HEARD_S if is_here else inf)
             pull.is_over = True
         finally:
@@ -122,13 +122,15 @@ class Pulls:
         return f"the registry did not respond for {patience_s:g} s"
 
 
-def _telling(tell: Callable[[str], None], progress: Progress) -> AbstractAsyncContextManager[None]:
+def _reporting(
+    tell: Callable[[str], None], progress: PullProgress
+) -> AbstractAsyncContextManager[None]:
     """Report the progress to ``tell`` for the duration of the block."""
 
     async def repeat() -> None:
         last = ""
         while True:
-            await trio.sleep(TELL_S)
+            await trio.sleep(PROGRESS_INTERVAL_S)
             if last != (last := str(progress)):
                 tell(last)
 

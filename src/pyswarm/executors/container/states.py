@@ -27,7 +27,7 @@ def has_ended(state: Mapping[str, Any]) -> bool:
     return state.get("Status") in ("exited", "dead", "stopped", "removing", "created")
 
 
-def exited(found: Mapping[str, Any], *, is_podman: bool = False) -> Exited:
+def exit_status(found: Mapping[str, Any], *, is_podman: bool = False) -> Exited:
     """Return how a container has ended."""
     state = fields(found, "State")
     if state.get("Status") == "created":
@@ -39,13 +39,13 @@ def exited(found: Mapping[str, Any], *, is_podman: bool = False) -> Exited:
     return Exited(code, reason)
 
 
-def started(found: Mapping[str, Any]) -> Started:
+def start_status(found: Mapping[str, Any]) -> Started:
     """Return how a container has started."""
     pid = int(fields(found, "State").get("Pid") or 0)
     return Started(str(found["Id"]), pid, host_ports(found))
 
 
-def gone(task_id: str) -> TaskGone:
+def gone_error(task_id: str) -> TaskGone:
     """Return the error for a task without a container."""
     return TaskGone(f"No such container: {task_id}")
 

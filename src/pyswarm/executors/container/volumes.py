@@ -23,7 +23,7 @@ class EngineVolumes:
 
     async def list(self) -> list[Volume]:
         """Return the volumes by name."""
-        said = await self._client.ask("GET", "/volumes")
+        response = await self._client.ask("GET", "/volumes")
         found = [
             Volume(
                 name=str(one["Name"]),
@@ -33,7 +33,7 @@ class EngineVolumes:
                 created_at=seconds(str(one.get("CreatedAt") or "")),
                 options=dict(fields(one, "Options")),
             )
-            for one in items(fields(said).get("Volumes"))
+            for one in items(fields(response).get("Volumes"))
         ]
         return sorted(found, key=lambda one: one.name)
 

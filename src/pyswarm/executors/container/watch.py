@@ -30,7 +30,7 @@ SUBSCRIBING_S = (1.0, 2.0, 4.0, 8.0, 16.0)
 """Pauses after which all tasks ask again once the stream is open. An engine answers the request
 before it subscribes, and what happens in between has no event."""
 
-TELLING = ("start", "die", "died", "oom", "destroy", "remove", "cleanup", "health_status")
+STATE_EVENTS = ("start", "die", "died", "oom", "destroy", "remove", "cleanup", "health_status")
 """Events that may change a container's state. Engines send many others, such as each health
 check."""
 
@@ -61,7 +61,7 @@ class EngineWatch:
     def __init__(self, client: EngineClient, leftovers: Leftovers) -> None:
         self._client = client
         self._leftovers = leftovers
-        self._bells: dict[str, list[Notifier]] = {}
+        self._notifiers: dict[str, list[Notifier]] = {}
         self._scope: trio.CancelScope | None = None
         self._is_open = trio.Event()
         self._is_lost = False
@@ -69,15 +69,15 @@ class EngineWatch:
     @contextmanager
     def of(self, container_id: str) -> Iterator[Notifier]:
         """Return a notifier for the duration of the block."""
-        bell = Notifier()
-        bells = self._bells.setdefault(container_id, [])
-        bells.append(bell)
+        notifier = Notifier()
+        notifiers = self._notifiers.setdefault(container_id, [])
+        notifiers.append(notifier)
         try:
-            yield bell
+            yield notifier
         finally:
-            bells.remove(bell)
-            if not bells:
-                self._bells.pop(container_id, None)
+            notifiers.remove(notifier)
+            if not notifiers:
+                self._notifiers.pop(container_id, None)
 
     def begin(self) -> None:
         """Open the stream, and reopen it whenever it breaks."""
@@ -96,13 +96,13 @@ class EngineWatch:
 
     def ring(self, container_id: str) -> None:
         """Wake tasks for a change that no event reports."""
-        for bell in self._bells.get(container_id, ()):
-            bell.ring()
+        for notifier in self._notifiers.get(container_id, ()):
+            notifier.ring()
 
     def _ring_all(self) -> None:
-        for bells in self._bells.values():
-            for bell in bells:
-                bell.ring()
+        for notifiers in self._notifiers.values():
+            for notifier in notifiers:
+                notifier.ring()
 
     async def _run(self, scope: trio.CancelScope) -> None:
         pauses = backoffs(RETRY_FIRST_S, RETRY_MAX_S)
@@ -155,5 +155,5 @@ class EngineWatch:
                 container_id = str(fields(event, "Actor").get("ID") or event.get("id"))
                 if action == "create":
                     self._leftovers.look_at(container_id, fields(event, "Actor", "Attributes"))
-                elif action.partition(":")[0] in TELLING:
+                elif action.partition(":")[0] in STATE_EVENTS:
                     self.ring(container_id)

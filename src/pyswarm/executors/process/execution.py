@@ -28,7 +28,7 @@ from pyswarm.model.engine import Command
 CHUNK_BYTES = 65536  # a pipe holds as much
 # the most to read after its exit, since processes that it left behind may write forever
 LAST_BYTES_MAX = 1 << 20
-SAID_BYTES_MAX = 4096
+MESSAGE_BYTES_MAX = 4096
 KILLED = 128 + signal.SIGKILL
 CANNOT_RUN, NOT_FOUND = 126, 127
 """Exit codes of a command that could not start, as in shells and Docker."""
@@ -42,7 +42,7 @@ class CommandFailed(TaskFailed):
 
 
 @attrs.frozen
-class Start:
+class CommandSpec:
     """Everything that the new process needs, with names resolved."""
 
     argv: tuple[str, ...]
@@ -63,10 +63,10 @@ class Start:
             *self.argv,
             *(f"{name}={value}" for name, value in self.env.items()),
         ]
-        return framed(fields)
+        return encode_frame(fields)
 
 
-def framed(fields: Sequence[str]) -> bytes:
+def encode_frame(fields: Sequence[str]) -> bytes:
     """Encode one message to a supervisor. Raises :class:`TaskRejected` for a NUL byte."""
     if any("\0" in field for field in fields):
         raise TaskRejected("a command, variable or directory of the task contains a NUL byte")
@@ -144,8 +144,8 @@ class Execution:
         async with stream:
             with suppress(trio.BrokenResourceError):
                 await stream.send_all(frame)
-                while len(said) < SAID_BYTES_MAX:
-                    chunk = await stream.receive_some(SAID_BYTES_MAX)
+                while len(said) < MESSAGE_BYTES_MAX:
+                    chunk = await stream.receive_some(MESSAGE_BYTES_MAX)
                     if not chunk:
                         break
                     said += chunk
@@ -251,7 +251,7 @@ def _close(fd: int) -> None:
     os.close(fd)
 
 
-def failed(why: str, number: int = 0) -> CommandFailed:
+def command_error(why: str, number: int = 0) -> CommandFailed:
     """Return the error for a reason and its ``errno``, in the words of Docker's runtime."""
     return CommandFailed(
         f"OCI runtime exec failed: exec failed: unable to start container process: {why}: unknown",

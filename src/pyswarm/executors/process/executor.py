@@ -48,14 +48,19 @@ from pyswarm.executors.field_support import (
 )
 from pyswarm.executors.images import HOST_IMAGES, command_line, find_image
 from pyswarm.executors.process.cgroups import Cgroups
-from pyswarm.executors.process.execution import CommandFailed, Execution, Start, failed
-from pyswarm.executors.process.isolation import Method, find_method, is_above_private_path, isolated
+from pyswarm.executors.process.execution import CommandFailed, CommandSpec, Execution, command_error
+from pyswarm.executors.process.isolation import (
+    Method,
+    find_method,
+    is_above_private_path,
+    with_isolation,
+)
 from pyswarm.executors.process.launcher import Launcher
 from pyswarm.executors.process.limits import address_limits, host_resources, limits_of
 from pyswarm.executors.process.logfiles import LogReader, log_limits
 from pyswarm.executors.process.sandbox_plan import WORK, SandboxPlan, TaskDirectories, surround
 from pyswarm.executors.process.supervised import MARK, Launch, Supervised, exhaustion_is_temporary
-from pyswarm.executors.process.volume_mounts import Hold, VolumeMounts, VolumeUse
+from pyswarm.executors.process.volume_mounts import Hold, VolumeMount, VolumeMounts
 from pyswarm.executors.volume_options import needs_mount, problem_of
 from pyswarm.exports import exported_by
 from pyswarm.ioutil import private_paths
@@ -75,7 +80,7 @@ CLOSE_SECONDS = 5.0
 INHERITED = ("PATH", "LANG", "LC_ALL", "LC_CTYPE", "TZ")
 """The variables that a task inherits from the host's environment. Others may hold secrets."""
 
-HONOURS = PROCESSES if sys.platform == "linux" else {**PROCESSES, **WITHOUT_LINUX}
+FIELD_SUPPORT = PROCESSES if sys.platform == "linux" else {**PROCESSES, **WITHOUT_LINUX}
 
 PLUGINS = (
     *(Plugin("Log", name) for name in ("json-file", "local", "none")),
@@ -95,7 +100,7 @@ class _Task:
     launch: Launch
     stop_signal: int
     volumes: tuple[str, ...] = ()
-    uses: tuple[VolumeUse, ...] = ()
+    uses: tuple[VolumeMount, ...] = ()
     paths: tuple[str, ...] = ()  # host paths that the task must see
     process: Supervised | None = None
     address: str = ""  # where the host reaches a task with a network namespace of its own
@@ -152,7 +157,7 @@ class ProcessExecutor:
     @property
     def honours(self) -> Mapping[str, Support]:
         """How this executor treats each field of a spec."""
-        return HONOURS if self._confined else as_ordinary_user(HONOURS)
+        return FIELD_SUPPORT if self._confined else as_ordinary_user(FIELD_SUPPORT)
 
     @property
     def joins_networks(self) -> bool:
@@ -180,7 +185,7 @@ class ProcessExecutor:
             task = task.on_host() if task.attach is None else in_namespace(task)
             image = find_image(self._images, task.container.image)
             argv = command_line(image, task)
-            refuse(task.container, HONOURS, confined=self._confined)
+            refuse(task.container, FIELD_SUPPORT, confined=self._confined)
             check_directory(task.container.dir)
             try:
                 self._tasks[task.id] = await self._files.run(self._make, task, image, argv)
@@ -280,7 +285,7 @@ class ProcessExecutor:
                         yield line
                 if ended:
                     return
-                await task.process.tell_beyond(reader.position).wait()
+                await task.process.notify_beyond(reader.position).wait()
         finally:
             reader.close()
 
@@ -508,16 +513,16 @@ class ProcessExecutor:
             hidden += self._directories.data_roots()
         own = [*task.paths, *filter(None, [context.env.get("PYSWARM_HOSTS")])]
         may_trace = numbers(["SYS_PTRACE"]) <= numbers(context.container.capability_add, "CapAdd")
-        plan = isolated(task.launch.plan, method, hidden, own, may_trace=may_trace)
+        plan = with_isolation(task.launch.plan, method, hidden, own, may_trace=may_trace)
         return attrs.evolve(task.launch, plan=plan)
 
-    def _resolve(self, task: _Task, command: Command) -> Start:
+    def _resolve(self, task: _Task, command: Command) -> CommandSpec:
         """Resolve the user and environment of a command beside a task. Runs in the files thread."""
         launch, env = task.launch, dict(task.launch.env)
         directory = command.directory or launch.directory
         uid, gid, groups = launch.uid, launch.gid, launch.groups
         if command.directory and not command.directory.startswith("/"):
-            raise failed("Cwd must be an absolute path")
+            raise command_error("Cwd must be an absolute path")
         if command.user:
             try:
                 user = find_user(command.user, task.context.container.groups)
@@ -535,7 +540,7 @@ class ProcessExecutor:
             env.pop(name, None)
             if is_value:
                 env[name] = value
-        return Start(command.argv, env, directory, uid, gid, groups)
+        return CommandSpec(command.argv, env, directory, uid, gid, groups)
 
     def _is_own(self, task: _Task, directory: str) -> bool:
         """Return whether the path is the task's own directory."""

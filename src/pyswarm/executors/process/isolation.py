@@ -102,7 +102,7 @@ def _works(python: str, method: Method) -> bool:
     return done.stdout == b"yes\n"
 
 
-def isolated(
+def with_isolation(
     plan: str, method: Method, hidden: Iterable[Path], own: Sequence[str], *, may_trace: bool
 ) -> str:
     """Return the plan with the paths to hide: ``hidden``, and those of this process's nodes.

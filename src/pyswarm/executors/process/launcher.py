@@ -17,7 +17,7 @@ from functools import cache
 from importlib.resources import files
 
 from pyswarm.agent.executor import TaskFailed
-from pyswarm.executors.process.execution import framed
+from pyswarm.executors.process.execution import encode_frame
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.open_files import restore_limit
 from pyswarm.ioutil.thread import OwnThread
@@ -68,7 +68,7 @@ class Zygote:
         self._line = ours
         restore_limit(self._process.pid)
         with suppress(OSError):  # it ended at once: the first request will fail
-            ours.sendall(framed([source(module) for module in PROGRAMS]))
+            ours.sendall(encode_frame([source(module) for module in PROGRAMS]))
 
     def start(self, frame: bytes, given: Sequence[int] = ()) -> tuple[int, socket.socket]:
         """Start a supervisor; return its process id and our end of its socket.

@@ -19,10 +19,10 @@ import attrs
 from pyswarm.agent.executor import TaskContext, TaskRejected
 from pyswarm.executors.directories import native_path
 from pyswarm.executors.field_support import NEEDS_ROOT, UNKNOWN_MOUNTS
-from pyswarm.executors.process.volume_mounts import VolumeUse
+from pyswarm.executors.process.volume_mounts import VolumeMount
 from pyswarm.executors.volume_options import needs_mount
 from pyswarm.executors.volumes import Volumes, anonymous
-from pyswarm.ioutil.capabilities import dropped, numbers
+from pyswarm.ioutil.capabilities import capabilities_to_drop, numbers
 from pyswarm.ioutil.paths import make_directory
 from pyswarm.model.parse import tmpfs_options
 from pyswarm.model.specs import ContainerSpec, DNSConfig, Mount
@@ -73,7 +73,7 @@ class SandboxPlan:
     env: Mapping[str, str] = attrs.field(factory=dict)
     volumes: tuple[str, ...] = ()
     """Names of the volumes in use."""
-    uses: tuple[VolumeUse, ...] = ()
+    uses: tuple[VolumeMount, ...] = ()
     """The volumes to mount when the task starts; the plan refers to them by number."""
 
 
@@ -92,7 +92,7 @@ def surround(task: TaskContext, place: TaskDirectories, *, confined: bool) -> Sa
         numbers(container.capability_drop)  # checks the names: an ordinary user has none to drop
         joined = _joined(_etc(task, place), place) if task.attach is not None else ""
         return SandboxPlan(joined, _mapped(mounts, place), names)
-    drop = dropped(container.capability_add, container.capability_drop)
+    drop = capabilities_to_drop(container.capability_add, container.capability_drop)
     has_network = task.attach is not None
     own = IPC_SYSCTLS + (NET_SYSCTLS if has_network else ())
     sysctls = {name: value for name, value in container.sysctls.items() if _is_own(name, own)}
@@ -141,16 +141,16 @@ def _joined(files: list[Planned], place: TaskDirectories) -> str:
     return json.dumps(plan)
 
 
-def _uses(mounts: list[Planned], volumes: Volumes) -> tuple[VolumeUse, ...]:
+def _uses(mounts: list[Planned], volumes: Volumes) -> tuple[VolumeMount, ...]:
     """Return the volumes that need a mounted file system. Others are checked now."""
-    uses: list[VolumeUse] = []
+    uses: list[VolumeMount] = []
     for one in mounts:
         if not one["volume"]:
             continue
         volume, subpath = volumes.get(str(one["volume"])), str(one["subpath"])
         if needs_mount(volume.options):
             one["given"] = len(uses)
-            uses.append(VolumeUse(volume.name, volume.path, volume.options, subpath))
+            uses.append(VolumeMount(volume.name, volume.path, volume.options, subpath))
         else:
             volumes.below(volume, subpath)
     if len(uses) > MOUNTED_MAX:

@@ -22,10 +22,10 @@ from pyswarm.executors.process.execution import (
     KILLED as KILLED_CODE,
     NOT_FOUND,
     CommandFailed,
+    CommandSpec,
     Execution,
-    Start,
-    failed,
-    framed,
+    command_error,
+    encode_frame,
 )
 from pyswarm.executors.process.launcher import Launcher, Zygote
 from pyswarm.ioutil.process_table import kill_rest
@@ -105,7 +105,7 @@ class Launch:
             *self.check,
             *(f"{name}={value}" for name, value in self.env.items()),
         ]
-        return framed(fields)
+        return encode_frame(fields)
 
 
 class _Probe:
@@ -201,7 +201,7 @@ class Supervised:
         self.probe_output = probe.output
         return probe.code
 
-    async def execute(self, command: Command, start: Start) -> Execution:
+    async def execute(self, command: Command, start: CommandSpec) -> Execution:
         """Run a command beside the task; return once it has started. Raises ``CommandFailed``."""
         frame = start.frame()
         execution = Execution(command)
@@ -241,7 +241,7 @@ class Supervised:
         """Kill a supervisor that does not answer, as a last resort."""
         await launcher.thread.run(self._zygote.kill, self.supervisor_pid)
 
-    def tell_beyond(self, position: tuple[int, int]) -> trio.Event:
+    def notify_beyond(self, position: tuple[int, int]) -> trio.Event:
         """Return an event that is set when the log grows beyond ``position``, or ends."""
         if self._news.is_set():
             self._news = trio.Event()
@@ -337,18 +337,18 @@ def probe_words(code: int, said: str, program: str, directory: str) -> str:
     return said
 
 
-def _failed(said: str, start: Start) -> CommandFailed:
+def _failed(said: str, start: CommandSpec) -> CommandFailed:
     """Return the error of a command that could not start, as :func:`start_error` does for a
     task."""
     step, text, *rest = said.split()
     number = int(text)
     if step == "chdir":
         what = os.strerror(number).lower()
-        return failed(
+        return command_error(
             f'chdir to cwd ("{start.directory}") set in config.json failed: {what}', number
         )
     why = reason(step, number, start.argv[0], start.directory, " ".join(rest))
-    return failed(why, number if step == "exec" else 0)
+    return command_error(why, number if step == "exec" else 0)
 
 
 def reason(step: str, number: int, program: str, directory: str, said: str) -> str:

@@ -109,7 +109,7 @@ class Supervisor:
             (err_r, err_w), (bad_r, bad_w) = os.pipe(), os.pipe()
             self.main = os.fork()
         except OSError as error:
-            self.say(f"error fork {error.errno or 0}")
+            self.send(f"error fork {error.errno or 0}")
             return False
         if self.main == 0:
             self.become_task(self.argv, out_w, err_w, bad_w, self.confine)
@@ -120,12 +120,12 @@ class Supervisor:
             os.close(fd)
         if bad:
             os.waitpid(self.main, 0)
-            self.say("error " + bad.decode())
+            self.send("error " + bad.decode())
             return False
         for stream, fd in ((1, out_r), (2, err_r)):
             os.set_blocking(fd, False)
             self.outputs[fd] = stream
-        self.say(f"pid {self.main}")
+        self.send(f"pid {self.main}")
         return True
 
     def open_output(self) -> "tuple[int, int]":
@@ -141,7 +141,7 @@ class Supervisor:
         except OSError:
             for fd in pipe:
                 os.close(fd)
-            self.say(f"probed {number} 1")
+            self.send(f"probed {number} 1")
             return
         if pid == 0:
             self.become_task(self.check, into, into, into, self.join)
@@ -154,7 +154,7 @@ class Supervisor:
         number, out, said = self.probes.pop(pid)
         if out in self.outputs:
             self.take_output(out)  # all of it: one read empties a pipe
-        self.say(f"probed {number} {exit_code(status)} {said.hex()}")
+        self.send(f"probed {number} {exit_code(status)} {said.hex()}")
 
     def end_probe(self, number: str) -> None:
         for pid in [pid for pid in self.probes if self.probes[pid][0] == number]:
@@ -177,10 +177,10 @@ class Supervisor:
         for fd in own:
             os.close(fd)
         if pid < 0:
-            self.say(f"executed {number} {CANNOT_RUN}")
+            self.send(f"executed {number} {CANNOT_RUN}")
             return
         self.beside[pid] = number
-        self.say(f"executing {number} {pid}")
+        self.send(f"executing {number} {pid}")
 
     def become_command(self, request: int, given: int, out: int, err: int) -> None:
         """Become a command beside the task, in the child; never returns.
@@ -321,7 +321,7 @@ class Supervisor:
         code = self.code()
         reason = " oom" if code == 137 and self.was_out_of_memory() else ""
         self.remove_cgroups()
-        self.say(f"exit {code}{reason}")
+        self.send(f"exit {code}{reason}")
 
     def on_terminate(self, *_: object) -> None:
         self.dying = True
@@ -355,7 +355,7 @@ class Supervisor:
         elif words[0] == "tell":
             self.telling = (int(words[1]), int(words[2])) == (self.log.generation, self.log.size)
             if not self.telling:
-                self.say("news")
+                self.send("news")
 
     def signal_task(self, number: int) -> None:
         if self.status is None:  # not reaped, so the number is still its own
@@ -379,7 +379,7 @@ class Supervisor:
             del stream[:-PROBE_BYTES_MAX]
         elif self.log.write(stream, data) and self.telling:
             self.telling = False
-            self.say("news")
+            self.send("news")
         return True
 
     def reap(self) -> None:
@@ -391,7 +391,7 @@ class Supervisor:
                 if pid in self.probes:
                     self.probed(pid, status)
                 if pid in self.beside:
-                    self.say(f"executed {self.beside.pop(pid)} {exit_code(status)}")
+                    self.send(f"executed {self.beside.pop(pid)} {exit_code(status)}")
                 if pid == 0:
                     return
         except ChildProcessError:
@@ -428,7 +428,7 @@ class Supervisor:
     def code(self) -> int:
         return 137 if self.status is None else exit_code(self.status)
 
-    def say(self, line: str) -> None:
+    def send(self, line: str) -> None:
         try:
             os.write(CONTROL, line.encode() + b"\n")
         except OSError:

@@ -25,8 +25,8 @@ from pyswarm.executors.volume_options import (
     MS_REMOUNT,
     MS_SILENT,
     PROPAGATIONS,
-    masked,
-    parsed,
+    mask_passwords,
+    parse_options,
     value_of,
 )
 from pyswarm.ioutil.thread import OwnThread
@@ -36,7 +36,7 @@ NETWORKED = ("nfs", "cifs")
 
 
 @attrs.frozen
-class VolumeUse:
+class VolumeMount:
     """A volume and the way in which a task mounts it."""
 
     name: str
@@ -55,12 +55,12 @@ class _Mounted:
         self.users = 0
         self._is_made = False
 
-    async def copy(self, use: VolumeUse) -> int:
+    async def copy(self, use: VolumeMount) -> int:
         """Return a descriptor of the mount. A file server may be slow, so this can be cancelled."""
         await self.thread.run_or_leave(self._make, use)
         return await self.thread.run(_copied, use)
 
-    def _make(self, use: VolumeUse) -> None:
+    def _make(self, use: VolumeMount) -> None:
         if not self._is_made:
             sandbox.call("unshare", sandbox.libc.unshare(sandbox.CLONE_NEWNS))
             sandbox.mount("", "/", "", sandbox.MS_REC | sandbox.MS_SLAVE)
@@ -75,7 +75,7 @@ class _Mounted:
             self.thread.leave()
 
 
-def _copied(use: VolumeUse) -> int:
+def _copied(use: VolumeMount) -> int:
     try:
         return sandbox.clone(use.path, use.subpath)
     except OSError as error:
@@ -92,7 +92,7 @@ class Hold:
         self._held: list[tuple[str, _Mounted]] = []
         self.descriptors: list[int] = []
 
-    async def add(self, use: VolumeUse) -> None:
+    async def add(self, use: VolumeMount) -> None:
         one = self._live.setdefault(use.name, _Mounted())
         one.users += 1
         self._held.append((use.name, one))
@@ -119,7 +119,7 @@ class VolumeMounts:
     def __init__(self) -> None:
         self._live: dict[str, _Mounted] = {}
 
-    async def hold(self, uses: Sequence[VolumeUse]) -> Hold:
+    async def hold(self, uses: Sequence[VolumeMount]) -> Hold:
         """Mount what a starting task needs. Raises :class:`TaskFailed`."""
         hold = Hold(self._live)
         try:
@@ -132,17 +132,17 @@ class VolumeMounts:
         return hold
 
 
-def mount(use: VolumeUse) -> None:
+def mount(use: VolumeMount) -> None:
     """Mount a volume's file system in this thread's namespace. May block on the network."""
     kind, device, words = (use.options.get(key, "") for key in ("type", "device", "o"))
     try:
         if not device:
             raise TaskFailed("missing device in volume options")
-        device, words = resolved(kind, device, words)
-        flags, data = parsed(words)
+        device, words = resolve_server(kind, device, words)
+        flags, data = parse_options(words)
         _called(device, use.path, kind, flags, data)
     except TaskFailed as error:
-        text = masked(f"error while mounting volume '{use.path}': {error.message}", words)
+        text = mask_passwords(f"error while mounting volume '{use.path}': {error.message}", words)
         raise TaskFailed(f"starting container failed: {text}") from None
 
 
@@ -167,7 +167,7 @@ def _call(device: str, path: str, kind: str, flags: int, data: str, verb: str = 
         raise TaskFailed(f"failed to mount local volume: {text}: {_reason(error)}") from None
 
 
-def resolved(kind: str, device: str, words: str) -> tuple[str, str]:
+def resolve_server(kind: str, device: str, words: str) -> tuple[str, str]:
     """Return device and options with a file server's address in place of its name."""
     if kind not in NETWORKED:
         return device, words

@@ -45,7 +45,7 @@ CERTIFICATE, NEXT_CERTIFICATE = "swarm-node.crt", ".swarm-node.crt"
 KEY, NEXT_KEY = "swarm-node.key", ".swarm-node.key"
 PUBLIC_MODE = 0o644
 WHAT = "the node's certificate"
-LAID_OPEN = "laid-open: yes"
+WAS_UNENCRYPTED = "laid-open: yes"
 """The line above a key that was on the disk in clear before it was encrypted, so that the key must
 be replaced."""
 
@@ -54,7 +54,7 @@ class CertificateStore(Protocol):
     """Stores a node's credentials for its next start."""
 
     @property
-    def was_laid_open(self) -> bool:
+    def was_unencrypted(self) -> bool:
         """Whether the key, now encrypted, was once on the disk in clear."""
         ...
 
@@ -91,7 +91,7 @@ def certificate_store(directory: StateDirectory) -> CertificateStore:
 class CertificateRecord:
     """Stores credentials in the state of a directory in memory."""
 
-    was_laid_open = False
+    was_unencrypted = False
 
     def __init__(self, directory: StateDirectory) -> None:
         self._state = directory.state
@@ -118,7 +118,7 @@ class CertificateFiles:
 
     def __init__(self, directory: FileDirectory) -> None:
         self.path: Path = directory.path / DIRECTORY
-        self.was_laid_open: bool = False
+        self.was_unencrypted: bool = False
         self._ring = directory.ring
         self._state = directory.state
         self._files = SystemFiles()
@@ -191,10 +191,10 @@ class CertificateFiles:
         if name == NEXT_KEY:
             self._rename(NEXT_KEY, KEY)
         elif kek is not None and b"ENCRYPTED" not in text:
-            self.was_laid_open = True
+            self.was_unencrypted = True
             self._write_key(key, kek, KEY)
         remove_file(self._files, self.path / NEXT_KEY)
-        self.was_laid_open |= LAID_OPEN.encode() in text
+        self.was_unencrypted |= WAS_UNENCRYPTED.encode() in text
 
     def _fitting(self, key: bytes) -> bytes:
         for name in (CERTIFICATE, NEXT_CERTIFICATE):
@@ -219,7 +219,7 @@ class CertificateFiles:
                 remove_file(self._files, self.path / COMING)
             self._write(NEXT_CERTIFICATE, credentials.chain_pem)
             if credentials.key_pem != self._key_pem:
-                self.was_laid_open = False
+                self.was_unencrypted = False
                 self._write_key(credentials.key_pem, self._ring.kek, KEY)
             self._rename(NEXT_CERTIFICATE, CERTIFICATE)
         self._key_pem = credentials.key_pem
@@ -241,7 +241,7 @@ class CertificateFiles:
                 return await rewrap()
             finally:
                 follows = self._ring.kek == kek
-                self.was_laid_open |= follows and is_first
+                self.was_unencrypted |= follows and is_first
                 with trio.CancelScope(shield=True):
                     await trio.to_thread.run_sync(self._settle, follows)
 
@@ -262,8 +262,8 @@ class CertificateFiles:
         text = key
         if kek is not None:
             head = f"kek-version: {self._ring.kek_version}\n"
-            if laid_open or self.was_laid_open:
-                head += f"{LAID_OPEN}\n"
+            if laid_open or self.was_unencrypted:
+                head += f"{WAS_UNENCRYPTED}\n"
             text = head.encode() + lock_key(key, kek.text.encode())
         replace_file(self._files, self.path / name, text)
 
@@ -282,7 +282,7 @@ class CertificateFiles:
             for name in self._files.list(self.path):
                 remove_file(self._files, self.path / name)
         self._key_pem = b""
-        self.was_laid_open = False
+        self.was_unencrypted = False
 
 
 def _opened(text: bytes, kek: UnlockKey | None) -> bytes | None:

@@ -281,7 +281,7 @@ class Renewer:
         node = own_node(self._node.machine)
         if node is None:
             return False
-        if self._store.was_laid_open and self._node.machine.manager is not None:
+        if self._store.was_unencrypted and self._node.machine.manager is not None:
             return True
         return needs_another(node, self._endpoint.identity.role, is_outdated=self._is_outdated)
 

@@ -195,13 +195,13 @@ class MemberWorkload(Workload):
             self._world.request(
                 host, LeaveNode(host.node_id, True), lambda value, error: self._stay(host, error)
             )
-            self._wait_for_seat(host, host.life, self._world.now + ASK_AGAIN_S)
+            self._wait_for_demotion(host, host.life, self._world.now + ASK_AGAIN_S)
 
     def _stay(self, host: SimulatedHost, error: SwarmError | None) -> None:
         if isinstance(error, FailedPrecondition):
             self._leaving.pop(host.name, None)  # it is the last manager
 
-    def _wait_for_seat(self, host: SimulatedHost, life: int, until: float) -> None:
+    def _wait_for_demotion(self, host: SimulatedHost, life: int, until: float) -> None:
         machine = host.machine
         is_done = host.life != life or machine is None or machine.manager is None
         if host.name not in self._leaving:
@@ -209,7 +209,7 @@ class MemberWorkload(Workload):
         if is_done or self._world.now >= until:
             self._go(host)
         else:
-            self._world.at(LOOK_S, lambda: self._wait_for_seat(host, life, until))
+            self._world.at(LOOK_S, lambda: self._wait_for_demotion(host, life, until))
 
     def _flap(self, store: Store) -> Any:
         """Stop a node and start it again, perhaps before its absence was noticed."""

@@ -28,7 +28,7 @@ from pyswarm.model import (
     UpdateConfig,
 )
 from pyswarm.model.requests import CreateConfig, CreateNetwork, CreateSecret, Step, Together
-from pyswarm.node.stacks import Chosen, referring, steps_to
+from pyswarm.node.stacks import Chosen, steps_to, with_chosen_versions
 from pyswarm.secretstore import Kind
 from pyswarm.sim.workloads.services import Workload, activations, changed, changed_node, forced
 from pyswarm.sim.world import SimulatedHost
@@ -81,7 +81,7 @@ class ProductionWorkload(Workload):
         for name in stack.configs:
             chosen["config", name] = Chosen(name, is_new=True, sealed=PAYLOAD)
         services = {
-            name: referring(store, _simulated(spec), chosen)
+            name: with_chosen_versions(store, _simulated(spec), chosen)
             for name, spec in stack.services.items()
         }
         at_once = attrs.evolve(stack, after={})

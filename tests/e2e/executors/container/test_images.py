@@ -79,7 +79,7 @@ async def gated(directory: Path) -> AsyncIterator[tuple[Gate, str]]:
 async def test_an_image_is_pulled_once_with_credentials_and_kept(
     an_engine: EngineProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pulls, "TELL_S", 0.05)
+    monkeypatch.setattr(pulls, "PROGRESS_INTERVAL_S", 0.05)
     told: list[str] = []
     async with ContainerExecutor(an_engine.address) as executor:
         async with gated(tmp_path) as (gate, image):

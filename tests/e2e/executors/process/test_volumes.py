@@ -212,7 +212,7 @@ async def test_a_task_that_was_stopped_while_it_waited_does_not_start(
     asked, answer = threading.Event(), threading.Event()
     real = volume_mounts.mount
 
-    def slow(use: volume_mounts.VolumeUse) -> None:
+    def slow(use: volume_mounts.VolumeMount) -> None:
         asked.set()
         answer.wait()
         real(use)

@@ -15,7 +15,7 @@ from pyswarm.docker.api.convert.objects import (
     secret_of as secret,
     service_of as service,
 )
-from pyswarm.docker.api.convert.task_objects import TaskReader
+from pyswarm.docker.api.convert.task_objects import TaskConverter
 from pyswarm.model import Task
 
 __all__ = ["attached", "config", "network", "node", "recorded", "secret", "service", "task"]
@@ -30,4 +30,4 @@ def recorded(name: str) -> Any:
 
 
 def task(data: Any) -> Task:
-    return TaskReader().read(data, None)
+    return TaskConverter().read(data, None)

@@ -19,7 +19,7 @@ from pyswarm.docker.api.client import (
     refusal,
     uncovered,
 )
-from pyswarm.docker.api.client.patch import patched
+from pyswarm.docker.api.client.patch import merge_change
 from pyswarm.env import Rng
 from pyswarm.errors import (
     FailedPrecondition,
@@ -217,7 +217,7 @@ def test_patches() -> None:
     said = {"a": 1, "more": 2, "items": [{"Name": "x", "v": 1, "more": 3}, {"Name": "y", "v": 2}]}
     old = {"a": 1, "gone": 5, "items": [{"Name": "x", "v": 1}, {"Name": "y", "v": 2}]}
     new = {"b": 4, "items": [{"Name": "y", "v": 2}, {"Name": "x", "v": 9}]}
-    assert patched(said, old, new) == {
+    assert merge_change(said, old, new) == {
         "b": 4,
         "more": 2,
         "items": [{"Name": "y", "v": 2}, {"Name": "x", "v": 9, "more": 3}],

@@ -8,7 +8,7 @@ import pytest
 
 from api_talks import talk, told
 from pyswarm.docker.api import filters
-from pyswarm.docker.api.errors import Refused, status_and_text as told_of
+from pyswarm.docker.api.errors import Refused, status_and_text as diagnosis_of
 from pyswarm.docker.api.host_operations import NoManager, NotLocked
 from pyswarm.docker.api.messages import HttpRequest, Response, Route
 from pyswarm.docker.api.routes import Router, request_of
@@ -208,4 +208,4 @@ def test_a_version_that_is_none(kind: str, text: str, message: str) -> None:
 def test_errors_as_docker_says_them(
     error: SwarmError, relayed: bool, status: int, text: str
 ) -> None:
-    assert told_of(error, relayed=relayed) == (status, text)
+    assert diagnosis_of(error, relayed=relayed) == (status, text)

@@ -11,7 +11,7 @@ from trio.testing import MockClock
 
 from pyswarm.agent import Exited, Operation, Started
 from pyswarm.agent.vocabulary import Perform
-from pyswarm.docker.api.container_view import listed, status_text
+from pyswarm.docker.api.container_view import container_row, status_text
 from pyswarm.docker.server.local import LocalNode
 from pyswarm.executors.bridge import ExecutorBridge
 from pyswarm.model import ContainerSpec, NodeDescription, TaskState
@@ -99,4 +99,4 @@ async def test_a_container_says_what_it_runs(container: ContainerSpec, command: 
         agent.tasks = lambda: [("t1", TaskStatus(TaskState.RUNNING))]
         agent.task = {"t1": make_task(container=container)}.get
         [one] = local.containers()
-        assert listed(one, {}, 0.0)["Command"] == command
+        assert container_row(one, {}, 0.0)["Command"] == command

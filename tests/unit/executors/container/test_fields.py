@@ -10,7 +10,7 @@ import pytest
 from pyswarm.agent import TaskContext, TaskRejected
 from pyswarm.executors.container.creation import creation
 from pyswarm.executors.container.field_support import (
-    HONOURS,
+    FIELD_SUPPORT,
     RELEASES,
     SINCE,
     check,
@@ -28,11 +28,13 @@ TERMS = {Support.HONOURED: "supported", Support.CARRIED: "ignored", Support.REFU
 
 def table() -> str:
     lines = ["| Field | Docker | Podman |", "| --- | --- | --- |"]
-    for name in [*names(), *(name for name in SINCE if name not in HONOURS)]:
+    for name in [*names(), *(name for name in SINCE if name not in FIELD_SUPPORT)]:
         if since := SINCE.get(name):
             lines.append(f"| `{name}` | supported since {RELEASES[since]} | rejected |")
         else:
-            lines.append(f"| `{name}` | {TERMS[HONOURS[name]]} | {TERMS[HONOURS[name]]} |")
+            lines.append(
+                f"| `{name}` | {TERMS[FIELD_SUPPORT[name]]} | {TERMS[FIELD_SUPPORT[name]]} |"
+            )
     return "\n".join(lines)
 
 

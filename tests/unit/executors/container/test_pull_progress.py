@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from pyswarm.executors.container.pulls import Progress
+from pyswarm.executors.container.pulls import PullProgress
 
 
 def line(status: str, layer: str, current: int = 0, total: int = 0) -> dict[str, Any]:
@@ -13,7 +13,7 @@ def line(status: str, layer: str, current: int = 0, total: int = 0) -> dict[str,
 
 
 def test_layers_and_bytes_are_counted_once() -> None:
-    progress = Progress("big:1")
+    progress = PullProgress("big:1")
     assert str(progress) == "pulling big:1"
     for news in (
         {"status": "Pulling from big", "id": "1"},

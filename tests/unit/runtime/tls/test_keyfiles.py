@@ -83,17 +83,17 @@ async def test_locked_rotated_and_unlocked(tmp_path: Path) -> None:
     await disk.wrap_keys(FIRST, 5)
     assert b"BEGIN ENCRYPTED PRIVATE KEY" in place.read_bytes()
     assert mode(place) == 0o600
-    assert disk.certificates.was_laid_open, "the disk may still hold it in clear somewhere"
+    assert disk.certificates.was_unencrypted, "the disk may still hold it in clear somewhere"
     await disk.aclose()
     with pytest.raises(StorageLocked):
         opened(tmp_path)
     disk = opened(tmp_path, FIRST)
     assert disk.certificates.load() == ONE
-    assert disk.certificates.was_laid_open, "also after a restart"
+    assert disk.certificates.was_unencrypted, "also after a restart"
     await disk.certificates.save(OTHER)
-    assert not disk.certificates.was_laid_open
+    assert not disk.certificates.was_unencrypted
     await disk.wrap_keys(SECOND, 6)
-    assert not disk.certificates.was_laid_open
+    assert not disk.certificates.was_unencrypted
     await disk.wrap_keys(FIRST, 4)  # old news
     await disk.aclose()
     disk = opened(tmp_path, SECOND)
@@ -137,7 +137,7 @@ async def test_a_crash_between_the_key_and_the_data_keys(tmp_path: Path) -> None
     (place / KEY).write_bytes(ONE.key_pem)  # still in clear, though the data keys are not
     assert disk.certificates.load() == ONE
     assert ONE.key_pem not in (place / KEY).read_bytes()
-    assert disk.certificates.was_laid_open
+    assert disk.certificates.was_unencrypted
     await disk.aclose()
 
 

@@ -13,7 +13,7 @@ from typing import Any
 import attrs
 
 from pyswarm.docker.api.client.mirror import Mirror
-from pyswarm.docker.api.client.patch import patched
+from pyswarm.docker.api.client.patch import merge_change
 from pyswarm.docker.api.client.secret_digests import MARK, mark_of
 from pyswarm.docker.api.convert import show_config, show_secret, show_service_spec
 from pyswarm.docker.api.convert.networks import show_network_request
@@ -103,7 +103,7 @@ def _update_service(request: requests.UpdateService, mirror: Mirror) -> Call:
     return Call(
         *("POST", path, "service", request.service_id),
         query=query,
-        body=patched(said["Spec"], old, new),
+        body=merge_change(said["Spec"], old, new),
         headers=_auth(request.spec),
     )
 
@@ -193,7 +193,7 @@ def _update_node(request: requests.UpdateNode, mirror: Mirror) -> Call:
     return Call(
         *("POST", f"/nodes/{request.node_id}/update", "node", request.node_id),
         query={"version": request.version},
-        body=patched(said["Spec"], show_node_spec(node.spec), show_node_spec(request.spec)),
+        body=merge_change(said["Spec"], show_node_spec(node.spec), show_node_spec(request.spec)),
     )
 
 
@@ -219,7 +219,7 @@ def _update_swarm(request: requests.UpdateSwarm, mirror: Mirror) -> Call:
     return Call(
         *("POST", "/swarm/update", "swarm", swarm.id),
         query=query,
-        body=patched(said["Spec"], spec_json(swarm.spec), spec_json(request.spec)),
+        body=merge_change(said["Spec"], spec_json(swarm.spec), spec_json(request.spec)),
     )
 
 

@@ -26,7 +26,7 @@ from pyswarm.docker.api.convert.objects import (
     service_of,
     swarm_of,
 )
-from pyswarm.docker.api.convert.task_objects import TaskReader
+from pyswarm.docker.api.convert.task_objects import TaskConverter
 from pyswarm.errors import SwarmError
 from pyswarm.machine import Reason
 from pyswarm.model import MountType, Secret
@@ -70,7 +70,7 @@ class Mirror:
         self._told: dict[tuple[str, str], int] = {}
         """The number of the latest query that returned an object, kept while older queries are
         open: answers overtake each other."""
-        self._tasks = TaskReader()
+        self._tasks = TaskConverter()
 
     def said(self, kind: str, id: str) -> Json | None:
         """Return the JSON of an object, as it was last read."""
@@ -119,17 +119,17 @@ class Mirror:
         for data in items:
             id = data["Id"] if kind == "network" else data["ID"]
             found[id] = None
-            if self._is_news(kind, id, asked) and said.get(id) != data:
+            if self._is_latest(kind, id, asked) and said.get(id) != data:
                 said[id] = data
                 self._read(kind, id, draft)
         for id in [id for id in self._known(look) if id not in found]:
-            if not self._is_news(kind, id, asked):
+            if not self._is_latest(kind, id, asked):
                 continue
             said.pop(id, None)
             self.unread.pop(f"{kind} {id}", None)
             draft[kind][id] = None
 
-    def _is_news(self, kind: str, id: str, asked: int) -> bool:
+    def _is_latest(self, kind: str, id: str, asked: int) -> bool:
         """Whether no later query has returned this object already."""
         if self._told.get((kind, id), 0) > asked:
             return False

@@ -13,7 +13,7 @@ IDENTITIES = ("Target", "SecretID", "ConfigID", "TargetPort", "Subnet", "Name", 
 """Fields that identify an item in a list; the first one that an item has counts."""
 
 
-def patched(said: Any, old: Any, new: Any) -> Any:
+def merge_change(said: Any, old: Any, new: Any) -> Any:
     """Return ``said`` with the changes from ``old`` to ``new``, which both have its form."""
     if old == new:
         return said
@@ -21,7 +21,7 @@ def patched(said: Any, old: Any, new: Any) -> Any:
         result = {key: value for key, value in said.items() if key in new or key not in old}
         for key, value in new.items():
             if key not in old or old[key] != value:
-                result[key] = patched(said.get(key), old.get(key), value)
+                result[key] = merge_change(said.get(key), old.get(key), value)
         return result
     if isinstance(said, list) and isinstance(old, list) and isinstance(new, list):
         return [_item(said, old, one) for one in new]
@@ -37,7 +37,7 @@ def _item(said: list[Any], old: list[Any], new: Any) -> Any:
             return known
     for known, before in zip(said, old, strict=True):
         if _identity(before) == _identity(new) is not None:
-            return patched(known, before, new)
+            return merge_change(known, before, new)
     return new
 
 

@@ -13,8 +13,8 @@ from typing import Any, NoReturn
 
 from pyswarm.docker.api.convert.mounts import mount_of, show_mount
 from pyswarm.docker.api.convert.parts import (
-    Alike,
     GoStruct,
+    StructMapping,
     duration_or_none,
     nonnull,
     omitempty,
@@ -60,7 +60,7 @@ PLAIN = {
 }
 """Fields that need no conversion."""
 
-HEALTH = Alike(
+HEALTH = StructMapping(
     Healthcheck,
     durations=("interval", "timeout", "start_period", "start_interval"),
     Test="test",
@@ -70,11 +70,11 @@ HEALTH = Alike(
     StartInterval="start_interval",
     Retries="retries",
 )
-DNS = Alike(DNSConfig, Nameservers="nameservers", Search="search", Options="options")
-SELINUX = Alike(
+DNS = StructMapping(DNSConfig, Nameservers="nameservers", Search="search", Options="options")
+SELINUX = StructMapping(
     SELinuxContext, Disable="disable", User="user", Role="role", Type="type", Level="level"
 )
-ULIMIT = Alike(Ulimit, Name="name", Hard="hard", Soft="soft")
+ULIMIT = StructMapping(Ulimit, Name="name", Hard="hard", Soft="soft")
 
 
 def container_of(data: GoStruct, pids: int) -> ContainerSpec:

@@ -8,13 +8,20 @@ from typing import Any
 
 import attrs
 
-from pyswarm.docker.api.convert.parts import Alike, GoStruct, driver, nonnull, omitempty, quoted
+from pyswarm.docker.api.convert.parts import (
+    GoStruct,
+    StructMapping,
+    driver,
+    nonnull,
+    omitempty,
+    quoted,
+)
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import BindOptions, Mount, MountType, TmpfsOptions, VolumeOptions
 from pyswarm.model.parse import tmpfs_options
 from pyswarm.model.specs import EMPTY_DRIVER, PROPAGATIONS
 
-BIND = Alike(
+BIND = StructMapping(
     BindOptions,
     Propagation="propagation",
     NonRecursive="non_recursive",

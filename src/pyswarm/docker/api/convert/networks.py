@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from pyswarm.docker.api.convert.parts import (
-    Alike,
     GoStruct,
+    StructMapping,
     driver,
     head,
-    labelled,
+    name_and_labels,
     omitempty,
     text_map,
 )
@@ -26,10 +26,10 @@ SWARMS_OWN = NetworkSpec(name="ingress", ingress=True)
 WITH_IPV4: ApiVersion = (1, 48)  # the first version that shows whether a network has IPv4
 
 
-RANGE = Alike(
+RANGE = StructMapping(
     IPAMConfig, Subnet="subnet", IPRange="range", Gateway="gateway", AuxiliaryAddresses="reserved"
 )
-SWARMS_RANGE = Alike(IPAMConfig, Subnet="subnet", Range="range", Gateway="gateway")
+SWARMS_RANGE = StructMapping(IPAMConfig, Subnet="subnet", Range="range", Gateway="gateway")
 """The same range in a task's attachment."""
 
 
@@ -102,26 +102,26 @@ def show_network(network: Network, version: ApiVersion) -> dict[str, Any]:
     )
 
 
-def network_resource(version: ApiVersion, **said: Any) -> dict[str, Any]:
+def network_resource(version: ApiVersion, **raw: Any) -> dict[str, Any]:
     """Return all fields of a network, in Docker's order; missing ones have Go's zero values."""
     ipv4 = {"EnableIPv4": True} if version >= WITH_IPV4 else {}
     return {
-        "Name": said["Name"],
-        "Id": said["Id"],
-        "Created": said["Created"],
-        "Scope": said["Scope"],
-        "Driver": said["Driver"],
+        "Name": raw["Name"],
+        "Id": raw["Id"],
+        "Created": raw["Created"],
+        "Scope": raw["Scope"],
+        "Driver": raw["Driver"],
         **ipv4,
-        "EnableIPv6": said.get("EnableIPv6", False),
-        "IPAM": said["IPAM"],
-        "Internal": said.get("Internal", False),
-        "Attachable": said.get("Attachable", False),
-        "Ingress": said.get("Ingress", False),
-        "ConfigFrom": said.get("ConfigFrom", {"Network": ""}),
+        "EnableIPv6": raw.get("EnableIPv6", False),
+        "IPAM": raw["IPAM"],
+        "Internal": raw.get("Internal", False),
+        "Attachable": raw.get("Attachable", False),
+        "Ingress": raw.get("Ingress", False),
+        "ConfigFrom": raw.get("ConfigFrom", {"Network": ""}),
         "ConfigOnly": False,
-        "Containers": said.get("Containers"),
-        "Options": said["Options"],
-        "Labels": said["Labels"],
+        "Containers": raw.get("Containers"),
+        "Options": raw["Options"],
+        "Labels": raw["Labels"],
     }
 
 
@@ -139,7 +139,7 @@ def show_attached_network(network: Network) -> dict[str, Any]:
     shown = {
         **head(network),
         "Spec": {
-            **labelled(spec.name, spec.labels),
+            **name_and_labels(spec.name, spec.labels),
             "DriverConfiguration": {}
             if spec == SWARMS_OWN
             else driver(spec.driver, spec.driver_options),

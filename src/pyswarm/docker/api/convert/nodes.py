@@ -10,7 +10,7 @@ from pyswarm.docker.api.convert.parts import (
     GoStruct,
     head,
     host_of,
-    labelled,
+    name_and_labels,
     nonnull,
     omitempty,
     quoted,
@@ -55,7 +55,7 @@ def _word(kind: type[E], what: str, word: str) -> E:
 
 def show_node_spec(spec: NodeSpec) -> dict[str, Any]:
     return {
-        **labelled(spec.name, spec.labels),
+        **name_and_labels(spec.name, spec.labels),
         "Role": str(spec.desired_role),
         "Availability": str(spec.availability),
     }

@@ -76,7 +76,7 @@ def time_of(text: str | None) -> float:
     return datetime.fromisoformat(text).timestamp()
 
 
-def taken(shape: Struct, data: Any) -> GoStruct:
+def decode_part(shape: Struct, data: Any) -> GoStruct:
     """Return a part of an answer in the form that converters of requests read.
 
     Raises ``InvalidArgument`` for what no engine sends.
@@ -111,7 +111,7 @@ def node_of(data: Json) -> Node:
     status, manager = data.get("Status") or {}, data.get("ManagerStatus")
     return Node(
         **_head(data),
-        spec=node_spec_of(taken(shapes.NODE_SPEC, data.get("Spec")), Membership.ACCEPTED),
+        spec=node_spec_of(decode_part(shapes.NODE_SPEC, data.get("Spec")), Membership.ACCEPTED),
         role=Role.WORKER if manager is None else Role.MANAGER,
         description=_description_of(data.get("Description") or {}),
         state=member(NodeState, status.get("State") or "", NodeState.UNKNOWN),
@@ -124,7 +124,7 @@ def node_of(data: Json) -> Node:
 def _description_of(data: Json) -> NodeDescription:
     engine, resources = data.get("Engine") or {}, data.get("Resources") or {}
     platform, tls = data.get("Platform") or {}, data.get("TLSInfo") or {}
-    offered = taken(shapes.RESOURCES, {"Reservations": resources}).struct("Reservations")
+    offered = decode_part(shapes.RESOURCES, {"Reservations": resources}).struct("Reservations")
     return NodeDescription(
         hostname=data.get("Hostname", ""),
         platform=Platform(platform.get("OS", ""), platform.get("Architecture", "")),
@@ -155,7 +155,7 @@ def tls_of(data: Json) -> TLSInfo:
 def network_of(data: Json) -> Network:
     """Convert a network from a list or an inspection."""
     ipam = data.get("IPAM") or {}
-    spec = network_spec_of(taken(shapes.NETWORK_CREATE, data))
+    spec = network_spec_of(decode_part(shapes.NETWORK_CREATE, data))
     options = dict(spec.driver_options)
     state = {VXLAN_OPTION: options.pop(VXLAN_OPTION)} if VXLAN_OPTION in options else {}
     return Network(
@@ -172,14 +172,14 @@ def attached_network_of(data: Json) -> Network:
     """Convert a network from a task's attachment, which also has those that no list has."""
     spec, state = data.get("Spec") or {}, data.get("DriverState") or {}
     wanted, given = spec.get("IPAMOptions") or {}, data.get("IPAMOptions") or {}
-    said = spec.get("DriverConfiguration") or {}
+    raw = spec.get("DriverConfiguration") or {}
     return Network(
         **_head(data),
         spec=NetworkSpec(
             name=spec.get("Name", ""),
             labels=spec.get("Labels") or {},
-            driver=state.get("Name") or said.get("Name") or "overlay",
-            driver_options=said.get("Options") or {},
+            driver=state.get("Name") or raw.get("Name") or "overlay",
+            driver_options=raw.get("Options") or {},
             ipv6=spec.get("IPv6Enabled", False),
             internal=spec.get("Internal", False),
             attachable=spec.get("Attachable", False),
@@ -202,12 +202,14 @@ def _ranges_of(configs: Any) -> tuple[IPAMConfig, ...]:
 
 def secret_of(data: Json) -> Secret:
     """Convert a secret, without its payload, which no engine reveals."""
-    return Secret(**_head(data), spec=secret_spec_of(taken(shapes.SECRET_SPEC, data.get("Spec"))))
+    return Secret(
+        **_head(data), spec=secret_spec_of(decode_part(shapes.SECRET_SPEC, data.get("Spec")))
+    )
 
 
 def config_of(data: Json) -> Config:
     """Convert a config with its payload, which is not a secret."""
-    spec = taken(shapes.CONFIG_SPEC, data.get("Spec"))
+    spec = decode_part(shapes.CONFIG_SPEC, data.get("Spec"))
     return Config(**_head(data), spec=config_spec_of(spec), payload=unsealed(spec.data("Data")))
 
 
@@ -236,14 +238,14 @@ def swarm_of(data: Json) -> Swarm:
 def service_of(data: Json, before: Service | None = None) -> Service:
     """Convert a service. ``before`` is the service as it was last read: an equal spec keeps its
     version, and after a rollback the spec has the version of the one that was restored."""
-    spec = service_spec_of(taken(shapes.SERVICE_SPEC, data.get("Spec")))
+    spec = service_spec_of(decode_part(shapes.SERVICE_SPEC, data.get("Spec")))
     previous = data.get("PreviousSpec")
     service = Service(
         **_head(data),
         spec=spec,
         previous_spec=None
         if previous is None
-        else service_spec_of(taken(shapes.SERVICE_SPEC, previous)),
+        else service_spec_of(decode_part(shapes.SERVICE_SPEC, previous)),
         endpoint=_endpoint_of(data.get("Endpoint") or {}),
         update_status=_update_status_of(data.get("UpdateStatus")),
         job_status=_job_status_of(data.get("JobStatus")),
@@ -274,12 +276,15 @@ def _spec_versions(service: Service, before: Service | None) -> tuple[int, int]:
 
 
 def _endpoint_of(data: Json) -> Endpoint | None:
-    spec, given = data.get("Spec") or {}, taken(shapes.ENDPOINT_SPEC, {"Ports": data.get("Ports")})
+    spec, given = (
+        data.get("Spec") or {},
+        decode_part(shapes.ENDPOINT_SPEC, {"Ports": data.get("Ports")}),
+    )
     vips = data.get("VirtualIPs") or ()
     if not spec and not vips:
         return None
     return Endpoint(
-        spec=endpoint_spec_of(taken(shapes.ENDPOINT_SPEC, spec)) or EndpointSpec(),
+        spec=endpoint_spec_of(decode_part(shapes.ENDPOINT_SPEC, spec)) or EndpointSpec(),
         ports=tuple(port_of(one) for one in given.each("Ports")),
         virtual_ips=tuple(VirtualIP(one["NetworkID"], one.get("Addr", "")) for one in vips),
     )

@@ -67,7 +67,7 @@ def member(kind: type[E], word: str, default: E) -> E:
     return next((one for one in kind if str(one) == lowered), default)
 
 
-def labelled(name: str, labels: Labels) -> dict[str, Any]:
+def name_and_labels(name: str, labels: Labels) -> dict[str, Any]:
     """Return the name, if there is one, and the labels, which are always included."""
     return {**omitempty(Name=name), "Labels": dict(labels)}
 
@@ -168,7 +168,7 @@ class GoStruct:
         return self._fields.get(key)
 
 
-class Alike(Generic[T]):
+class StructMapping(Generic[T]):
     """A Go struct and the class of the model with the same fields, under other names: the keywords,
     in Go's order. ``durations`` are the model's names of fields that Go has in nanoseconds."""
 

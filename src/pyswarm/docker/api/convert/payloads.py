@@ -5,7 +5,14 @@ from __future__ import annotations
 import base64
 from typing import Any
 
-from pyswarm.docker.api.convert.parts import GoStruct, driver, head, labelled, nonnull, omitempty
+from pyswarm.docker.api.convert.parts import (
+    GoStruct,
+    driver,
+    head,
+    name_and_labels,
+    nonnull,
+    omitempty,
+)
 from pyswarm.model import Config, ConfigSpec, Driver, Sealed, Secret, SecretSpec
 
 
@@ -49,7 +56,7 @@ def show_secret(secret: Secret) -> dict[str, Any]:
     return {
         **head(secret),
         "Spec": {
-            **labelled(spec.name, spec.labels),
+            **name_and_labels(spec.name, spec.labels),
             **nonnull(Driver=spec.driver and driver(spec.driver.name, spec.driver.options)),
             **_show_templating(spec),
         },
@@ -62,7 +69,7 @@ def show_config(config: Config, data: bytes) -> dict[str, Any]:
     return {
         **head(config),
         "Spec": {
-            **labelled(spec.name, spec.labels),
+            **name_and_labels(spec.name, spec.labels),
             **omitempty(Data=base64.b64encode(data).decode()),
             **_show_templating(spec),
         },

@@ -11,8 +11,8 @@ from pyswarm.docker.api.convert.parts import (
     GoStruct,
     duration,
     head,
-    labelled,
     member,
+    name_and_labels,
     nonnull,
     number,
     omitempty,
@@ -73,7 +73,7 @@ def service_spec_of(data: GoStruct) -> ServiceSpec:
 
 def show_service_spec(spec: ServiceSpec) -> dict[str, Any]:
     return {
-        **labelled(spec.name, spec.labels),
+        **name_and_labels(spec.name, spec.labels),
         "TaskTemplate": show_task_spec(spec.task),
         "Mode": _show_mode(spec.mode),
         **nonnull(
@@ -144,18 +144,18 @@ def _mode_of(data: GoStruct) -> ServiceMode:
     given = data.present(_MODES)
     if len(given) > 1:
         raise InvalidArgument("must specify only one service mode")
-    said = data.struct(given[0]) if given else GoStruct({})
+    raw = data.struct(given[0]) if given else GoStruct({})
     match given[0] if given else "Replicated":
         case "Global":
             return Global()
         case "GlobalJob":
             return GlobalJob()
         case "ReplicatedJob":
-            concurrent = said.given("MaxConcurrent")
+            concurrent = raw.given("MaxConcurrent")
             concurrent = 1 if concurrent is None else concurrent
-            total = said.given("TotalCompletions")
+            total = raw.given("TotalCompletions")
             return ReplicatedJob(concurrent, concurrent if total is None else total)
-    replicas = said.given("Replicas")
+    replicas = raw.given("Replicas")
     return Replicated(1 if replicas is None else replicas)
 
 

@@ -29,7 +29,7 @@ from pyswarm.docker.api.bodies import (
 
 
 @attrs.frozen
-class Named(JsonType):
+class NamedType(JsonType):
     """A shape whose Go type has its own name: ``swarm.NodeRole`` is a string."""
 
     go: str
@@ -47,8 +47,8 @@ class Named(JsonType):
         return self.shape.named(value)
 
 
-FLOAT32 = Named("float32", FLOAT)
-FILE_MODE = Named("fs.FileMode", UINT32)
+FLOAT32 = NamedType("float32", FLOAT)
+FILE_MODE = NamedType("fs.FileMode", UINT32)
 STRINGS = List(STRING)
 STRING_MAP = Map(STRING)
 ANNOTATIONS: dict[str, JsonType] = {"Name": STRING, "Labels": STRING_MAP}
@@ -57,7 +57,7 @@ DRIVER = Struct("swarm.Driver", Name=STRING, Options=STRING_MAP)
 
 def _word(go: str) -> JsonType:
     """Return the shape of a string with a named Go type."""
-    return Named(go, STRING)
+    return NamedType(go, STRING)
 
 
 # -- containers

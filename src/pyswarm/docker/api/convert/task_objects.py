@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from pyswarm.docker.api.convert import shapes
-from pyswarm.docker.api.convert.objects import Json, taken, time_of, version_of
+from pyswarm.docker.api.convert.objects import Json, decode_part, time_of, version_of
 from pyswarm.docker.api.convert.services import port_of
 from pyswarm.docker.api.convert.tasks import PLUGIN, generic_of, task_spec_of
 from pyswarm.model import (
@@ -34,7 +34,7 @@ SPECS_KEPT = 8  # specs that are cached for one service: few tasks have older on
 STATES = {str(state): state for state in TaskState}
 
 
-class TaskReader:
+class TaskConverter:
     """Converts tasks, and caches the specs that they share."""
 
     def __init__(self) -> None:
@@ -84,27 +84,27 @@ class TaskReader:
         )
 
     def _spec(self, data: Json, service: Service | None) -> TaskSpec:
-        said = data.get("Spec") or {}
+        raw = data.get("Spec") or {}
         known = self._specs.setdefault(data.get("ServiceID", ""), deque(maxlen=SPECS_KEPT))
         for other, spec in known:
-            if other == said:
+            if other == raw:
                 return spec
-        spec = _task_spec_of(said)
+        spec = _task_spec_of(raw)
         if service is not None:  # one object for equal specs: they are compared often
             for one in (service.spec, service.previous_spec):
                 if one is not None and one.task == spec:
                     spec = one.task
-        known.appendleft((said, spec))
+        known.appendleft((raw, spec))
         return spec
 
 
-def _task_spec_of(said: Json) -> TaskSpec:
+def _task_spec_of(raw: Json) -> TaskSpec:
     """Convert a task's own spec, which does not name its runtime."""
-    if (attachment := said.get("NetworkAttachmentSpec")) is not None:
+    if (attachment := raw.get("NetworkAttachmentSpec")) is not None:
         return TaskSpec(attachment=AttachmentSpec(attachment.get("ContainerID", "")))
-    if said.get("PluginSpec") is not None:
-        said = {**said, "Runtime": PLUGIN}
-    return task_spec_of(taken(shapes.TASK_SPEC, said), [])
+    if raw.get("PluginSpec") is not None:
+        raw = {**raw, "Runtime": PLUGIN}
+    return task_spec_of(decode_part(shapes.TASK_SPEC, raw), [])
 
 
 def _spec_version(spec: TaskSpec, service: Service | None) -> int:
@@ -149,11 +149,11 @@ def _attachment_of(data: Json) -> NetworkAttachment:
 def _ports_of(data: Json) -> tuple[PortConfig, ...]:
     if not data.get("Ports"):
         return ()
-    return tuple(port_of(one) for one in taken(shapes.ENDPOINT_SPEC, data).each("Ports"))
+    return tuple(port_of(one) for one in decode_part(shapes.ENDPOINT_SPEC, data).each("Ports"))
 
 
 def _generic_of(given: Any) -> tuple[GenericResource, ...]:
     if not given:
         return ()
-    found = taken(shapes.RESOURCES, {"Reservations": {"GenericResources": given}})
+    found = decode_part(shapes.RESOURCES, {"Reservations": {"GenericResources": given}})
     return generic_of(found.struct("Reservations").each("GenericResources"))

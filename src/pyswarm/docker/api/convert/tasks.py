@@ -12,8 +12,8 @@ from typing import Any
 from pyswarm.docker.api.convert.containers import container_of, show_container
 from pyswarm.docker.api.convert.mounts import empty_driver
 from pyswarm.docker.api.convert.parts import (
-    Alike,
     GoStruct,
+    StructMapping,
     driver,
     duration,
     duration_or_none,
@@ -60,7 +60,7 @@ NO_RESOURCES = _EMPTY.resources
 NO_PLACEMENT = _EMPTY.placement
 """The default objects themselves: identical objects compare quickly."""
 
-ATTACHMENT = Alike(
+ATTACHMENT = StructMapping(
     NetworkAttachmentConfig, Target="target", Aliases="aliases", DriverOpts="driver_options"
 )
 MISMATCHED = "mismatched Runtime and *Spec fields"
@@ -72,11 +72,11 @@ def task_spec_of(data: GoStruct, networks: list[GoStruct]) -> TaskSpec:
 
     Raises ``InvalidArgument`` where Docker's conversion fails.
     """
-    said, placing = data.pointer("Resources"), data.pointer("Placement")
-    resources = _resources_of(said) if said is not None else NO_RESOURCES
+    raw, placing = data.pointer("Resources"), data.pointer("Placement")
+    resources = _resources_of(raw) if raw is not None else NO_RESOURCES
     placement = _placement_of(placing) if placing is not None else NO_PLACEMENT
     restart = data.pointer("RestartPolicy")
-    given = _empty_resources(said, resources) if said is not None else []
+    given = _empty_resources(raw, resources) if raw is not None else []
     given += [PLACEMENT] if placing is not None and placement == NO_PLACEMENT else []
     given += [WINDOW] if restart is not None and restart.given("Window") == 0 else []
     given += filter(None, map(empty_driver, data.struct("ContainerSpec").each("Mounts")))
@@ -115,12 +115,12 @@ def show_task_spec(spec: TaskSpec, *, runtime: bool = True) -> dict[str, Any]:
     }
 
 
-def _empty_resources(said: GoStruct, resources: ResourceRequirements) -> list[str]:
+def _empty_resources(raw: GoStruct, resources: ResourceRequirements) -> list[str]:
     """Return the parts of the resources that the request has without content."""
     found = []
-    if said.pointer("Limits") is not None and resources.limits == NO_RESOURCES.limits:
+    if raw.pointer("Limits") is not None and resources.limits == NO_RESOURCES.limits:
         found.append(LIMITS)
-    if said.pointer("Reservations") is not None and (
+    if raw.pointer("Reservations") is not None and (
         resources.reservations == NO_RESOURCES.reservations
     ):
         found.append(RESERVATIONS)

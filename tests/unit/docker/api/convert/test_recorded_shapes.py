@@ -22,7 +22,7 @@ from pyswarm.docker.api.convert import (
     show_service_with_defaults,
 )
 from pyswarm.docker.api.operations import Live
-from pyswarm.docker.api.tasks import rendered as rendered_task
+from pyswarm.docker.api.tasks import render_task as rendered_task
 from pyswarm.store import Store
 from unit.docker.api import golden_objects as made
 
