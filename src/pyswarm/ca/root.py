@@ -9,13 +9,17 @@ A root without a key can verify but not sign.
 
 from __future__ import annotations
 
+import re
+from collections.abc import Sequence
+from ipaddress import ip_address
+
 import attrs
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID, SignatureAlgorithmOID as Signature
 
 from pyswarm.env import Entropy, system_entropy
-from pyswarm.errors import FailedPrecondition
+from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.exports import exported_by
 from pyswarm.model.identity import Identity
 
@@ -91,6 +95,21 @@ def _swarm_name(common_name: str, unit: str = "", organization: str = "") -> x50
         (NameOID.COMMON_NAME, common_name),
     )
     return x509.Name([x509.NameAttribute(oid, value) for oid, value in pairs if value])
+
+
+_DNS_NAME = re.compile(r"(\*\.)?([\w-]{1,63}\.)*(?!\d+$)[\w-]{1,63}", re.ASCII)
+
+
+def _alternative_name(host: str) -> x509.GeneralName:
+    text = str(host).strip()
+    try:
+        return x509.IPAddress(ip_address(text))
+    except ValueError:
+        if _DNS_NAME.fullmatch(text):
+            return x509.DNSName(text)
+    raise InvalidArgument(
+        f"invalid host {host!r}: expected an IP address or an ASCII DNS name, without a port"
+    )
 
 
 def check_ca_certificate(certificate: x509.Certificate) -> None:
@@ -196,6 +215,7 @@ class RootCA:
         now: float,
         expiry_s: float = NODE_EXPIRY_S,
         *,
+        hosts: str | Sequence[str] = (),
         entropy: Entropy = system_entropy,
     ) -> bytes:
         """Sign a certificate for the request's key and this identity. Returns PEM with
@@ -203,8 +223,10 @@ class RootCA:
 
         Only the public key of the request is used. The certificate is valid from an hour before
         ``now`` until ``now + expiry_s``; an expiry under an hour means the default of 90 days.
+        ``hosts`` are further IP addresses and DNS names for which the certificate is valid.
 
         Raises:
+            InvalidArgument: a host is neither an IP address nor a DNS name.
             InvalidCertificate: the request is malformed or not signed with its key.
             FailedPrecondition: this root has no key.
         """
@@ -216,7 +238,8 @@ class RootCA:
         unit = identity.role.organizational_unit
         subject = _swarm_name(identity.node_id, unit, identity.swarm_id)
         usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-        names = [x509.DNSName(name) for name in names_of(identity)]
+        names: list[x509.GeneralName] = [x509.DNSName(name) for name in names_of(identity)]
+        names += map(_alternative_name, [hosts] if isinstance(hosts, str) else hosts)
         certificate = (
             _builder(signer.subject, subject, public, entropy)
             .not_valid_before(at(now - BACKDATE_S))

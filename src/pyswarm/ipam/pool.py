@@ -20,6 +20,7 @@ from collections.abc import Iterable, Iterator
 
 from pyswarm.errors import InvalidArgument
 
+from . import saved
 from .cidr import IPV4_BITS, IPV6_BITS, format_cidr, parse_cidr
 from .errors import InvalidPool, NotLeased, PoolExhausted, PoolOverlap
 from .journal import Journal
@@ -212,6 +213,20 @@ class AddressPool:
             raise NotLeased(f"subnet {subnet} is not leased")
         space.give_back(first, prefix)
         self.journal.note(space.take, first, prefix)
+
+    def dump(self) -> bytes:
+        """Return the pools and the leases, as JSON."""
+        size = self.subnet_size
+        return saved.encode("AddressPool", pools=self.pools, subnet_size=size, leased=list(self))
+
+    @classmethod
+    def load(cls, data: bytes, *, journal: Journal | None = None) -> AddressPool:
+        """Restore what :meth:`dump` saved. Raises ``InvalidArgument`` for other data."""
+        with saved.decoding("AddressPool", data) as fields:
+            self = cls(tuple(fields["pools"]), fields["subnet_size"], journal=journal)
+            for subnet in fields["leased"]:
+                self._take_given(subnet)
+        return self
 
     def free_count(self) -> int:
         """Return the number of subnets that :meth:`allocate` can still choose."""

@@ -13,6 +13,7 @@ import attrs
 
 from pyswarm.errors import InvalidArgument
 
+from . import saved
 from .errors import NotLeased, PortInUse, PortsExhausted
 from .journal import Journal
 from .serial import Serial
@@ -101,6 +102,24 @@ class PortAllocator:
             if lease.dynamic:
                 self._leases[lease.protocol, lease.port] = lease
                 self.search_after(lease.protocol, lease.port)
+
+    def dump(self) -> bytes:
+        """Return the leases and the positions of the search, as JSON."""
+        leased = [attrs.asdict(lease) for lease in self]
+        next_from = {protocol: serial.cursor for protocol, serial in self._serials.items()}
+        return saved.encode("PortAllocator", leased=leased, next_from=next_from)
+
+    @classmethod
+    def load(cls, data: bytes, *, journal: Journal | None = None) -> PortAllocator:
+        """Restore what :meth:`dump` saved. Raises ``InvalidArgument`` for other data."""
+        with saved.decoding("PortAllocator", data) as fields:
+            self = cls(journal=journal)
+            self.restore(
+                PortLease(**(one | {"holder": Holder(**one["holder"])})) for one in fields["leased"]
+            )
+            for protocol, port in fields["next_from"].items():
+                self._serial(protocol).cursor = port
+        return self
 
     def search_after(self, protocol: str, port: int) -> None:
         """Continue the search for a dynamic port after this one."""

@@ -13,6 +13,8 @@ particular number does not move the position of the search.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from .journal import Journal
 from .ranges import Ranges
 
@@ -80,6 +82,14 @@ class Serial:
 
     def __contains__(self, number: int) -> bool:
         return bool(self._taken.get(number // CHUNK, 0) >> number % CHUNK & 1)
+
+    def __iter__(self) -> Iterator[int]:
+        """Yield the allocated numbers in ascending order."""
+        for chunk, bits in sorted(self._taken.items()):
+            while bits:
+                lowest = bits & -bits
+                yield chunk * CHUNK + lowest.bit_length() - 1
+                bits ^= lowest
 
     def __len__(self) -> int:
         return self._count

@@ -6,14 +6,15 @@ IPv4's broadcast address are reserved, except in subnets that are too small to h
 /127, /128; RFC 3021, RFC 6164). A range limits serial allocation; a requested address may lie
 outside it.
 
-The position of the search is not stored. To rebuild a subnet, lease its addresses again in the
-order in which their holders were created; the search continues after the last one.
+``dump`` saves the leases with the position of the search. A swarm stores only the addresses, and
+leases them again in the order in which their holders were created, which restores the position.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
+from . import saved
 from .cidr import IPV4_BITS, check_ipam_config, format_address, parse_address, parse_cidr
 from .errors import AddressesExhausted, AddressInUse, AddressOutOfRange, NotLeased
 from .journal import Journal
@@ -114,6 +115,20 @@ class Subnet:
             self.allocate(address)
             self.search_after(address)
 
+    def dump(self) -> bytes:
+        """Return the settings, the leases and the position of the search, as JSON."""
+        settings = {"cidr": self.cidr, "gateway": self.gateway, "range": self._range}
+        return saved.encode("Subnet", **settings, leased=list(self), next_from=self.next_from)
+
+    @classmethod
+    def load(cls, data: bytes, *, journal: Journal | None = None) -> Subnet:
+        """Restore what :meth:`dump` saved. Raises ``InvalidArgument`` for other data."""
+        with saved.decoding("Subnet", data) as fields:
+            self = cls(fields["cidr"], fields["gateway"], fields["range"], journal=journal)
+            self.restore(fields["leased"])
+            self._serial.cursor = self._offset(fields["next_from"])
+        return self
+
     def search_after(self, address: str) -> None:
         """Continue the search after this address."""
         self._serial.cursor = self._offset(address) + 1
@@ -145,6 +160,12 @@ class Subnet:
     def __contains__(self, address: str) -> bool:
         """Return whether the address is leased or reserved."""
         return self._offset(address) in self._serial
+
+    def __iter__(self) -> Iterator[str]:
+        """Yield the leased addresses in ascending order, without the gateway."""
+        for offset in self._serial:
+            if offset not in self._fixed:
+                yield format_address(self._bits, self._base + offset)
 
     def __repr__(self) -> str:
         return f"<Subnet {self.cidr} gateway {self.gateway}: {self.used} of {self.usable} leased>"

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 
 from pyswarm.errors import InvalidArgument
 
+from . import saved
 from .errors import NotLeased, VxlanIdsExhausted
 from .journal import Journal
 from .serial import Serial
@@ -58,6 +59,19 @@ class VxlanIds:
         for vxlan_id in vxlan_ids:
             self.allocate(vxlan_id)
             self.search_after(vxlan_id)
+
+    def dump(self) -> bytes:
+        """Return the leases and the position of the search, as JSON."""
+        return saved.encode("VxlanIds", leased=list(self._serial), next_from=self._serial.cursor)
+
+    @classmethod
+    def load(cls, data: bytes, *, journal: Journal | None = None) -> VxlanIds:
+        """Restore what :meth:`dump` saved. Raises ``InvalidArgument`` for other data."""
+        with saved.decoding("VxlanIds", data) as fields:
+            self = cls(journal=journal)
+            self.restore(fields["leased"])
+            self._serial.cursor = fields["next_from"]
+        return self
 
     def search_after(self, vxlan_id: int) -> None:
         """Continue the search after this id."""
