@@ -443,7 +443,7 @@ def reopen(settings: Settings, how: Resuming) -> Prepare:
         check_not_backup(settings.state_dir)
         if isinstance(settings.state_dir, (str, os.PathLike)):  # open_disk would create it
             check_node(settings.state_dir, not FileDirectory.is_blank(settings.state_dir))
-        disk, remembered = await _reopen_disk(settings.state_dir, how)
+        disk, remembered = await reopen_disk(settings.state_dir, how)
         async with _closing(disk) as closing:
             check_node(settings.state_dir, remembered.record is not None)
             assert remembered.record is not None
@@ -459,7 +459,7 @@ def reopen(settings: Settings, how: Resuming) -> Prepare:
     return prepare
 
 
-async def _reopen_disk(state_dir: StateDir | None, how: Resuming) -> tuple[Disk, RecoveredState]:
+async def reopen_disk(state_dir: StateDir | None, how: Resuming) -> tuple[Disk, RecoveredState]:
     """Open the disk. A directory is read in a thread, because a large one takes seconds."""
     read = partial(open_disk, state_dir, unlock_key=how.unlock_key)
     if isinstance(state_dir, MemoryDirectory | None):
@@ -481,17 +481,23 @@ def reopen_or_found(settings: Settings, swarm: Swarm, how: Resuming) -> Prepare:
 
     async def prepare() -> Prepared:
         check_not_backup(settings.state_dir)
-        disk, remembered = await _reopen_disk(settings.state_dir, how)
+        disk, remembered = await reopen_disk(settings.state_dir, how)
         if remembered.record is None or remembered.is_unfounded:
             await disk.aclose()
             return await init_swarm(settings, swarm)()
-        async with _closing(disk) as closing:
-            restored = _with_former_addresses(settings, disk, remembered.record)
-            place = closing.place = _place(restored, _preferred(restored, remembered.record))
-            place.prove_again(disk, remembered.record.identity)
-            return await _reopened(restored, disk, remembered, place)
+        return await resume(settings, disk, remembered)
 
     return prepare
+
+
+async def resume(settings: Settings, disk: Disk, remembered: RecoveredState) -> Prepared:
+    """Restart the node of an open disk. The disk is closed if that fails."""
+    assert remembered.record is not None
+    async with _closing(disk) as closing:
+        restored = _with_former_addresses(settings, disk, remembered.record)
+        place = closing.place = _place(restored, _preferred(restored, remembered.record))
+        place.prove_again(disk, remembered.record.identity)
+        return await _reopened(restored, disk, remembered, place)
 
 
 def _with_former_addresses(settings: Settings, disk: Disk, record: NodeRecord) -> Settings:

@@ -53,6 +53,7 @@ class Connection:
         self.identity: Identity | None = None
         self.valid_until: float = float("inf")
         self.leaf: bytes = b""  # the peer's certificate, DER
+        self.own_chain: bytes = b""  # the certificate that this side presented to a caller, PEM
         self.hello: Hello = Hello()
         self.queue: SendQueue = SendQueue()
         self.addr = ""  # the sender's address for messages that arrive here

@@ -37,7 +37,15 @@ from pyswarm.runtime.network import OnBroken, Receive
 from pyswarm.runtime.tls import wire
 from pyswarm.runtime.tls.connection import Broken, Connection, Refused
 from pyswarm.runtime.tls.credentials import Credentials
-from pyswarm.runtime.tls.exchange import Hello, Ping, RootRequest, RootResponse
+from pyswarm.runtime.tls.exchange import (
+    FormChallenge,
+    FormOpen,
+    FormQuestion,
+    Hello,
+    Ping,
+    RootRequest,
+    RootResponse,
+)
 from pyswarm.runtime.tls.external import ExternalCA
 from pyswarm.runtime.tls.frames import FRAGMENT_BYTES_MAX, SendQueue
 
@@ -67,6 +75,9 @@ ABOUT_TRUST = ("CERTIFICATE", "UNKNOWN_CA", "UNKNOWN CA")
 (``CERTIFICATE_VERIFY_FAILED``) or the peer, by an alert."""
 
 REMOVED = "Permission denied: node {} was removed from swarm"
+
+
+OnFormation = Callable[[Connection, FormOpen | FormQuestion, trio.Nursery], None]
 
 
 class PeerLink:
@@ -106,6 +117,8 @@ class TlsEndpoint:
         self.on_tunnel: Callable[[Channel, str], None] = lambda channel, _: channel.close()
         """Called with each connection that carries traffic to tasks of this node, and the id of the
         node that opened it; it takes over the connection."""
+        self.on_formation: OnFormation | None = None
+        """Answers the peers of a node that ``Cluster.form`` started."""
         self._listener = listener
         self._addr = addr
         self._receive = receive
@@ -407,6 +420,7 @@ class TlsEndpoint:
             self._refuse("handshake", error=str(problem))
             tcp.socket.close()
             return
+        connection.own_chain = self.credentials.chain_pem
         scope = trio.CancelScope()
         if len(self._handshakes) >= HANDSHAKES_MAX:
             self._refuse("crowd")
@@ -497,8 +511,12 @@ class TlsEndpoint:
         if isinstance(message, RootRequest):
             at = time.time() if message.with_time else 0.0
             connection.put(RootResponse(self.present_root(), at))
-            return
-        self._receive(peer, connection.addr, message)
+        elif not isinstance(message, FormOpen | FormQuestion):
+            self._receive(peer, connection.addr, message)
+        elif self.on_formation is None or self._nursery is None or not connection.own_chain:
+            connection.put(FormChallenge(is_member=True))
+        else:
+            self.on_formation(connection, message, self._nursery)
 
     def _may_say(self, connection: Connection, kind: wire.Kind, content: Any) -> bool:
         """Return whether this peer may send this kind of message."""

@@ -74,6 +74,41 @@ class CertificateResponse:
     as_of: tuple[float, int] = (0.0, 0)
 
 
+@value
+@attrs.frozen(weakref_slot=False)
+class FormOpen:
+    """Begins the exchange of :mod:`.forming`."""
+
+    nonce: bytes
+
+
+@value
+@attrs.frozen(weakref_slot=False)
+class FormChallenge:
+    """The peer's nonce, which is empty if its node was not started with ``Cluster.form``."""
+
+    nonce: bytes = b""
+    is_member: bool = False
+
+
+@value
+@attrs.frozen(weakref_slot=False)
+class FormQuestion:
+    """A question, with one proof for each secret that the caller has."""
+
+    body: bytes
+    proofs: bytes = attrs.field(repr=False)
+
+
+@value
+@attrs.frozen(weakref_slot=False)
+class FormAnswer:
+    """The answer with its proof. Both are empty if the caller proved no secret."""
+
+    body: bytes = attrs.field(default=b"", repr=False)
+    proof: bytes = attrs.field(default=b"", repr=False)
+
+
 def _encode_reply(reply: JoinReply) -> Any:
     if reply.error is not None:
         reply = attrs.evolve(reply, error=pack_error(reply.error))
@@ -96,3 +131,7 @@ register(5, JoinRequest, Sender.ANYONE)
 register(6, JoinReply, Sender.MANAGER, encode=_encode_reply, decode=_decode_reply)
 register(7, CertificateRequest, Sender.MEMBER)
 register(8, CertificateResponse, Sender.MANAGER)
+register(50, FormOpen, Sender.ANYONE)
+register(51, FormChallenge, Sender.ANYONE)
+register(52, FormQuestion, Sender.ANYONE)
+register(53, FormAnswer, Sender.ANYONE)

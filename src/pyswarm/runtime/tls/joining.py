@@ -27,6 +27,7 @@ from pyswarm.runtime.tls import wire
 from pyswarm.runtime.tls.clocks import ClockRefused, check_clock
 from pyswarm.runtime.tls.connection import Broken, Connection, Refused
 from pyswarm.runtime.tls.credentials import Credentials, blind_context, trusting_context
+from pyswarm.runtime.tls.endpoint import why_broken
 from pyswarm.runtime.tls.exchange import Hello, RootRequest, RootResponse
 
 T = TypeVar("T")
@@ -84,7 +85,14 @@ async def contact(remote: str, context: ssl.SSLContext) -> AsyncIterator[Contact
                 connection.close()
                 raise
     except (*Broken, trio.TooSlowError, Refused, InvalidArgument) as problem:
-        raise Unavailable(f"no manager answers at {remote}: {problem}") from None
+        cause = (
+            "timed out"
+            if isinstance(problem, trio.TooSlowError)
+            else why_broken(remote, problem).reason
+        )
+        raise Unavailable(
+            f"no manager answers at {remote}: {problem}", details={"cause": cause}
+        ) from None
 
     async def run() -> None:
         async with send:

@@ -18,7 +18,7 @@ from pyswarm.ioutil import addresses, fork
 from pyswarm.model import Identity
 from pyswarm.runtime.network import Receive
 from pyswarm.runtime.tls.credentials import Credentials
-from pyswarm.runtime.tls.endpoint import TlsEndpoint
+from pyswarm.runtime.tls.endpoint import OnFormation, TlsEndpoint
 from pyswarm.runtime.tls.external import ExternalCA
 
 BACKLOG = 512  # connections that the kernel queues, enough for many nodes that reconnect at once
@@ -102,6 +102,7 @@ class NodeNetwork:
         self.advertised: str = str(advertised)
         self.credentials: Credentials | None = None
         self.endpoint: TlsEndpoint | None = None
+        self.on_formation: OnFormation | None = None
         self._listener = listener
 
     def attach(
@@ -111,6 +112,7 @@ class NodeNetwork:
         assert self.credentials is not None, "a node needs a certificate first"
         self.endpoint = TlsEndpoint(self._listener, self.advertised, self.credentials, receive)
         self.endpoint.external_ca = self.external_ca
+        self.endpoint.on_formation = self.on_formation
         return self.endpoint
 
     def close(self) -> None:

@@ -40,6 +40,10 @@ from pyswarm.runtime.tls.credentials import blind_context
 from pyswarm.runtime.tls.exchange import (
     CertificateRequest,
     CertificateResponse,
+    FormAnswer,
+    FormChallenge,
+    FormOpen,
+    FormQuestion,
     Hello,
     Ping,
     RootRequest,
@@ -59,6 +63,10 @@ ANYONE: list[Any] = [
     RootRequest(),
     RootResponse(b"root"),
     JoinRequest("id", "token", "x:1", DESCRIPTION, b"csr"),
+    FormOpen(b"nonce"),
+    FormChallenge(b"nonce"),
+    FormQuestion(b"{}", b"proof"),
+    FormAnswer(b"{}", b"proof"),
 ]
 """What may be said without a certificate."""
 
@@ -91,7 +99,7 @@ MANAGERS: list[Any] = [
 ]
 
 EVERYTHING = [*ANYONE, *MEMBERS, *MANAGERS]
-INSIDE = (Ping, RootRequest)
+INSIDE = (Ping, RootRequest, FormOpen, FormQuestion)
 """Answered by the connection; nobody behind it hears of them."""
 
 
@@ -115,7 +123,8 @@ async def test_what_a_member_may_say(role: Role, heard: list[Any]) -> None:
             assert member.say(a, message)
         assert member.say(a, Heartbeat("last"))
         expected = [type(one) for one in heard if not isinstance(one, INSIDE)] + [Heartbeat]
-        await until(lambda: len(a.heard) + a.door.refused["role"] == len(EVERYTHING) - 1)
+        sent = len(EVERYTHING) + 1
+        await until(lambda: len(a.heard) + a.door.refused["role"] == sent - len(INSIDE))
         assert sorted(map(_name, a.messages)) == sorted(one.__name__ for one in expected)
         assert a.door.refused["role"] == len(EVERYTHING) - len(heard)
         assert {sender for sender, _, _ in a.heard} == {"w"}
