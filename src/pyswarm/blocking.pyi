@@ -138,7 +138,7 @@ class HostVerbs(SyncProxy):
         force_new_cluster: bool = False,
         spec: SwarmSpec | None = None,
     ) -> str:
-        """Found a swarm with the daemon as its first manager; return the node's id.
+        """Create a swarm with the daemon as its first manager; return the node's id.
 
         ``force_new_cluster`` restarts a swarm that lost its quorum, with this manager alone. Raises
         ``AlreadyInSwarm``, ``InvalidArgument``, ``AlreadyExists``.
@@ -164,12 +164,10 @@ class HostVerbs(SyncProxy):
         """Leave the swarm; a manager needs ``force``. Raises ``NotInSwarm``, ``LeaveRefused``."""
 
 class Rotation(SyncProxy):
-    """A rotation under way: :meth:`wait` for its end, or iterate over its steps."""
+    """A rotation in progress: :meth:`wait` for its end, or iterate over its steps."""
     cert: bytes
     def progress(self) -> RotationProgress:
-        """Return the present progress. Raises ``FailedPrecondition`` after a newer rotation
-        began.
-        """
+        """Return the current progress. Raises ``FailedPrecondition`` if a newer rotation began."""
     def wait(self, *, timeout: float | None = None) -> RotationProgress:
         """Wait until every node has a certificate of the new root and trusts only that root.
 
@@ -184,11 +182,11 @@ class Rotation(SyncProxy):
         """Return the next progress that differs from ``known``."""
 
 class Autoscaler(SyncProxy):
-    """A service that is scaled by a rule. ``last`` says what happened last, or what is wrong."""
+    """A service that is scaled by a rule. ``last`` describes the latest decision or error."""
     service: ServiceHandle
     last: str
     def run(self) -> None:
-        """Ask the rule again and again, until the service is removed."""
+        """Ask the rule repeatedly, until the service is removed."""
     def measure(self) -> Load:
         """Measure the load for the rule. CPU use is known from the second time on."""
 
@@ -726,7 +724,7 @@ class ServiceHandle(Handle[Service]):
         service is global (one task on each node).
 
         ``because`` is for programs that scale by themselves: the events give it as the reason, an
-        update under way or paused stays as it is, and a rollback does not undo the change.
+        update in progress or paused stays as it is, and a rollback does not undo the change.
         """
     def update(self, spec: ServiceSpec | None = None, **changes: Unpack[ServiceChanges]) -> None:
         """Give the service a new spec, or change keywords of the one it has.
@@ -769,8 +767,8 @@ class ServiceHandle(Handle[Service]):
     def progress(self) -> Progress:
         """Return the service's progress: slots wanted and done, and what the others wait for."""
     def update_progress(self) -> Stream[UpdateStep]:
-        """Yield the steps of the update (or rollback, or scaling) that is under way, as they come:
-        ``async for step in service.update_progress(): print(step)``.
+        """Yield the steps of the update (or rollback, or scaling) that is in progress, as they
+        come: ``async for step in service.update_progress(): print(step)``.
 
         Ends when the last monitor period is over too, or when the update failed or is blocked: the
         last step has the ``outcome``. Raises ``NotFound`` if the service is removed.
@@ -850,7 +848,7 @@ class StackHandle(Handle[DeployedStack]):
         ``print(outcome)`` says what failed, and why. A task must have run for a second, since
         misconfigured programs often exit immediately; with ``monitored``, for the monitor period of
         its service's updates. Raises ``DeadlineExceeded`` after ``timeout`` seconds with the
-        services that are still under way, ``NotFound`` if the stack is gone.
+        services that are still in progress, ``NotFound`` if the stack is gone.
         """
     def rollback(self) -> None:
         """Restore the stack to its state before the last deployment, in one request. Services that
@@ -890,7 +888,7 @@ class Stacks(Collection[StackHandle]):
         the files use, by default those of this process. ``prune`` removes the stack's objects that
         are no longer in the files. ``with_registry_auth`` gives the services the credentials that
         the docker CLI keeps for this user; without it they keep theirs. ``resolve_image`` says when
-        to ask registries for the present digests: ``always``, for a ``changed`` image, or
+        to ask registries for the current digests: ``always``, for a ``changed`` image, or
         ``never``. ``dialect="compose"`` reads env files, ``.env`` and variables as ``docker
         compose`` does. ``profiles`` are the active ones, by default those in ``COMPOSE_PROFILES``.
 

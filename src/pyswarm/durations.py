@@ -57,6 +57,6 @@ class Durations:
         self.buckets[bucket if bucket < len(self.buckets) else -1] += 1
 
     def histogram(self) -> Histogram:
-        """Return the present counts."""
+        """Return the current counts."""
         bounds = (*(2**i / 16_000 for i in range(len(self.buckets) - 1)), inf)
         return Histogram(bounds, tuple(self.buckets), self.seconds)

@@ -3,8 +3,8 @@
 The first check (*probe*) comes ``interval`` seconds after the start, each further one ``interval``
 after the last result. During the start period ``start_interval`` applies instead, until a probe
 succeeds. Exit code 0 is a success. A task is STARTING until the first success, then HEALTHY. After
-``retries`` failures in a row it is UNHEALTHY for good, and is replaced. Failures within the start
-period do not count, unless a probe has succeeded before.
+``retries`` failures in a row it is UNHEALTHY permanently, and is replaced. Failures within the
+start period do not count, unless a probe has succeeded before.
 
 Values that a spec leaves at zero default to Docker's: 30 s interval and timeout, 3 retries, no
 start period, 5 s start interval. ``test`` is ``("CMD", argv…)``, ``("CMD-SHELL", text)``,

@@ -119,7 +119,8 @@ def after_stop(status: TaskStatus, step: Step, result: Started | Exited | None) 
 
 
 def after_failure(status: TaskStatus, err: str, exit_code: int = 0, note: str = "") -> TaskStatus:
-    """Return the status of a task whose step failed for good; ``exit_code`` is as from a shell."""
+    """Return the status of a task whose step failed permanently; ``exit_code`` is as from a
+    shell."""
     state = TaskState.REJECTED if status.state < TaskState.STARTING else TaskState.FAILED
     is_preparing = status.state is TaskState.PREPARING  # whose message may have its progress
     message = STEPS[TaskState.ACCEPTED].message if is_preparing else with_note(status.message, note)

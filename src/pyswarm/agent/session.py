@@ -68,7 +68,7 @@ OPEN = Phase.OPEN  # checked in every step, and enum members are slow to look up
 
 
 class Session:
-    """The agent's sessions, one after the other. Methods return the messages to send."""
+    """The agent's sessions, one after another. Methods return the messages to send."""
 
     def __init__(self, description: NodeDescription, rng: Rng) -> None:
         self.description: NodeDescription = description
@@ -131,7 +131,7 @@ class Session:
 
     def describe(self, now: float, description: NodeDescription) -> list[Effect]:
         """Change the node's description, which a leader learns through a new session. It is
-        requested at once during a session, otherwise after the requests under way."""
+        requested at once during a session, otherwise after the requests in progress."""
         self.description = description
         return self.reopen(now, "the node's description changed")
 
@@ -283,7 +283,7 @@ class Session:
         return [ToManager(manager, OpenSession(self.id, introduced(self.description)))]
 
     def _fail(self, now: float, reason: str) -> list[Effect]:
-        """Record a manager's failure to open or keep a session, and go on."""
+        """Record a manager's failure to open or keep a session, and continue."""
         if self.manager is not None:
             self.outage.failed(self.manager.addr, reason)
         return self._try_next(now, reason)

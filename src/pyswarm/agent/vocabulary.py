@@ -86,7 +86,8 @@ class OperationDone:
 
 @attrs.frozen
 class TaskUnhealthy:
-    """The task failed its health check for good and is being ended; WAIT returns how it ended."""
+    """The task failed its health check permanently and is being ended; WAIT returns how it
+    ended."""
 
     task_id: str
 

@@ -278,7 +278,7 @@ class Worker:
     def _request(
         self, now: float, work: LocalTask, operation: Operation, out: list[Effect]
     ) -> None:
-        """Request ``operation``, unless it or a more forceful one is under way or scheduled."""
+        """Request ``operation``, unless it or a more forceful one is in progress or scheduled."""
         if operation is Operation.SHUTDOWN:
             if work.doing in (Operation.SHUTDOWN, Operation.TERMINATE):
                 return

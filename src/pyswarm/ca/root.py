@@ -365,7 +365,7 @@ def _check_dates(certificate: x509.Certificate, now: float) -> None:
 @exported_by("pyswarm.ca")
 @attrs.frozen
 class Rotation:
-    """A rotation under way: the old root, the new one, and its cross-signed certificate."""
+    """A rotation in progress: the old root, the new one, and its cross-signed certificate."""
 
     current: RootCA
     target: RootCA

@@ -50,7 +50,7 @@ def decide_rotation(
     now: float,
     entropy: Entropy = system_entropy,
 ) -> tuple[RootCA, Rotation | None]:
-    """Return the swarm's root, and the rotation under way, after an operator's request.
+    """Return the swarm's root, and the rotation in progress, after an operator's request.
 
     ``cert_pem`` and ``key_pem`` are the root that the operator wants. If that is the current root,
     a running rotation ends; if it is the rotation's target, the target gets the key; any other root

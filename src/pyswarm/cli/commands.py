@@ -1,7 +1,7 @@
-"""The commands: each reads its arguments, makes one call, and prints what came back.
+"""The CLI commands. Each parses its arguments, makes one call, and prints the result.
 
-Each command imports what it needs when it runs, so that ``pyswarm --help`` stays quick.
-Exit codes: 0 done, 1 the answer is no (a broken invariant, a refused request), 2 wrong usage.
+Each command imports what it needs when it runs, so that ``pyswarm --help`` stays quick. Exit codes:
+0 done, 1 failure (a violated invariant, a rejected request), 2 wrong usage.
 """
 
 from __future__ import annotations

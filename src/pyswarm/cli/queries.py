@@ -144,7 +144,7 @@ def ls(control: str, as_json: bool) -> None:
 
 
 def _said(trouble: Diagnosis | None, as_json: bool) -> str:
-    """Return the error in plain words for people, and in Docker's for programs."""
+    """Return the error as a plain description, or in Docker's wording for programs."""
     if trouble is None:
         return ""
     return trouble.error if as_json else str(trouble)

@@ -105,7 +105,7 @@ async def _events(cluster: Any) -> AsyncIterator[Any]:
 
 
 def _sentence(event: Any, names: dict[str, str]) -> str:
-    """Return an event as a line for people, or ""."""
+    """Return an event as a line for display, or ""."""
     line = describe_change(event.old, event.new, event.because, names)
     new = event.new
     if line and event.kind == "task" and new.pid and new.state is TaskState.RUNNING:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from pyswarm.sim.workloads import Production
 
 STDIN = "-"
-LINE_MAX = 1_000_000  # a long text stays on its line
+LINE_MAX = 1_000_000  # a long string is not wrapped
 
 
 FILES = click.option(
@@ -175,7 +175,7 @@ def _read(path: str) -> bytes:
 
 
 def yaml_of(data: Mapping[str, Any]) -> str:
-    """Return plain data as YAML. Texts that a reader could take for another type are quoted."""
+    """Return plain data as YAML. Strings that a parser could read as another type are quoted."""
     import yaml
 
     class Dumper(yaml.SafeDumper):

@@ -200,7 +200,7 @@ def _waited(
 
 @contextmanager
 def print_task_errors(deployed: Any) -> Iterator[None]:
-    """Print new errors of the stack's tasks to stderr meanwhile, since a swarm retries for ever."""
+    """Print new errors of the stack's tasks to stderr meanwhile, since a swarm retries forever."""
     told: set[tuple[str, str]] = set()
     is_over = threading.Event()
 

@@ -140,7 +140,7 @@ class Entry(Place):
         if text != node:
             self.value = ScalarNode(text)
             self.value.file, self.value.line, self.value.column = node.file, node.line, node.column
-            self.value.plain = False  # a text, even if it looks like a number
+            self.value.plain = False  # a string, even if it looks like a number
 
     def _below(self, step: str, value: Any) -> Entry:
         path = f"{self.path}{step}" if self.path else step.lstrip(".")

@@ -415,7 +415,7 @@ def _variable(text: str) -> tuple[str, str | None]:
 
 
 def _text(content: bytes) -> str | None:
-    """Return the content as a text that YAML can hold, or None."""
+    """Return the content as a string that YAML can hold, or None."""
     try:
         text = content.decode()
     except UnicodeDecodeError:

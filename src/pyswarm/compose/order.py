@@ -20,7 +20,7 @@ def waits(services: Mapping[str, Mapping[str, Any]]) -> dict[str, dict[str, Cond
     those.
 
     Impossible conditions are omitted with a warning: only jobs are ever completed, and services in
-    a cycle would wait for ever.
+    a cycle would wait forever.
     """
     uses = {
         key: {

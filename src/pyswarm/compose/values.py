@@ -75,7 +75,7 @@ def _scalar(entry: Entry) -> ScalarNode:
 
 
 def name(entry: Entry) -> str:
-    """Return a text that is not empty."""
+    """Return a string that is not empty."""
     if not text(entry).strip():
         raise entry.refuse("the value must not be empty")
     return str(entry.value)
@@ -129,22 +129,22 @@ def pairs(entry: Entry) -> dict[str, str | None]:
 
 
 def labels(entry: Entry) -> dict[str, str]:
-    """Read the same forms as :func:`pairs`, with empty texts for missing values."""
+    """Read the same forms as :func:`pairs`, with empty strings for missing values."""
     return {key: value or "" for key, value in pairs(entry).items()}
 
 
 def texts(entry: Entry) -> tuple[str, ...]:
-    """Read a list of texts."""
+    """Read a list of strings."""
     return tuple(text(item) for item in entry.entries())
 
 
 def one_or_more(entry: Entry) -> tuple[str, ...]:
-    """Read a text, or a list of them."""
+    """Read a string, or a list of them."""
     return (text(entry),) if entry.value.__class__ is ScalarNode else texts(entry)
 
 
 def command(entry: Entry) -> tuple[str, ...]:
-    """Read a list of words, or a text that is split into them."""
+    """Read a list of words, or a string that is split into them."""
     return split_words(text(entry)) if entry.value.__class__ is ScalarNode else texts(entry)
 
 

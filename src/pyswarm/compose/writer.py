@@ -85,7 +85,7 @@ def _plain(value: Any, found: ProjectFiles) -> Any:
 
 
 def _text(text: str) -> str:
-    """Return a text in which no ``$`` begins a variable."""
+    """Return a string in which no ``$`` begins a variable."""
     return text.replace("$", "$$")
 
 

@@ -110,7 +110,7 @@ class Frames:
     async def aclose(self) -> None:
         """Close the connection."""
         with trio.CancelScope() as scope:
-            scope.cancel()  # at once, whatever is under way
+            scope.cancel()  # at once, whatever is in progress
             await self._stream.aclose()
 
     async def _take(self, size: int) -> bytes:

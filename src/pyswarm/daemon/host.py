@@ -120,7 +120,7 @@ class Host:
     # -- queries
 
     def state(self) -> HostStatus:
-        """Return the host's present state, without waiting."""
+        """Return the host's current state, without waiting."""
         member = self._life.member if self._life is not None else None
         if member is None:
             host, _, _ = self._addresses.node.rpartition(":")
@@ -364,7 +364,7 @@ class Host:
         """
         member = self._manager()
         found = self._checked(wish)
-        if wish.listen_addr == addresses.DEFAULT_LISTEN:  # none requested: keep the present ones
+        if wish.listen_addr == addresses.DEFAULT_LISTEN:  # none requested: keep the current ones
             found = attrs.evolve(found, listen=self._addresses.listen)
             found = attrs.evolve(found, advertise=found.advertise or self._addresses.advertise)
         settings = self._settings(found, wish.availability)

@@ -1,4 +1,5 @@
-"""Gives tasks that share their host's network a place to listen, and finds where they listen.
+"""Assigns addresses and ports to tasks that share their host's network, and finds where they
+listen.
 
 Each task gets an address of its own (127.x.y.z, where the host has the whole 127.0.0.0/8, as Linux
 does) and, for each published port, a port that is free on the host. A program may use either: the
@@ -30,7 +31,7 @@ FIRST_PORT, LAST_PORT = 20_000, 29_999
 and those that the kernel gives to outgoing connections (from 32768)."""
 
 OWN_NETWORK = int(IPv4Address("127.64.0.0"))
-OWN_BITS = 22  # addresses of tasks are 127.64.0.0/10: away from those that people give to nodes
+OWN_BITS = 22  # addresses of tasks are 127.64.0.0/10: apart from those that users give to nodes
 ADDRESS = "PYSWARM_LISTEN_ADDR"
 DNS = "PYSWARM_DNS"  # the variable with the address and port of the task's DNS server
 
@@ -72,7 +73,7 @@ class HostPorts:
         self._used: dict[int, None] = {}
 
     def env(self, task: Task) -> dict[str, str]:
-        """Return where a task shall listen, unless the service sets these variables."""
+        """Return the variables that tell a task where to listen, unless the service sets them."""
         if task.id not in self._given:
             ports = task.endpoint.ports if task.endpoint is not None else ()
             meshed = [one for one in ports if _is_forwarded(one)]

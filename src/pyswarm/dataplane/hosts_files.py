@@ -1,4 +1,4 @@
-"""Lets the tasks of this host find each other by name, with these variables:
+"""Service discovery for the tasks of this host, through these variables:
 
 ======================= ============================================================================
 ``PYSWARM_DNS``          ``address:port`` of a DNS server for this task alone, at the task's own
@@ -202,7 +202,7 @@ class TaskNames:
         self._changed = trio.Event()
 
     def update(self, touched: Iterable[Subject]) -> None:
-        """Take in a change of the view at ``touched``."""
+        """Apply a change of the view at ``touched``."""
         touched = tuple(touched)
         self._hosts.invalidate(touched)  # the names that go away
         self.names.update(touched)

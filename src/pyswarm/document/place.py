@@ -111,7 +111,7 @@ class Place:
         return str(value)
 
     def texts(self) -> tuple[str, ...]:
-        """Return a list of texts."""
+        """Return a list of strings."""
         return tuple(place.text() for place in self.items())
 
     def labels(self) -> dict[str, str]:

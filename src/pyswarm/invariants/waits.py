@@ -1,4 +1,4 @@
-"""The rules for services that wait for room: users learn why, and updates go on if they can."""
+"""The rules for services that wait for room: users learn why, and updates continue if they can."""
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@
 A manager's store holds hundreds of thousands of objects, and every full collection visits all of
 them, at some 0.25 µs each. With a few 100,000 tasks, followers may take that pause for a lost
 leader. The objects have no cycles, so reference counts free them and the visits are useless. So
-objects that survived a full collection are frozen (:func:`gc.freeze`), which costs next to nothing,
+objects that survived a full collection are frozen (:func:`gc.freeze`), which costs almost nothing,
 and the next collection visits only newer ones. Rarely, and never while the node leads, everything
 is thawed, collected in full and frozen again, since some cycles may have been frozen while they
 were in use.

@@ -50,7 +50,7 @@ IDLE_TIMEOUT_S = 600.0  # between two requests of a connection
 IDLE_SLACK_S = 1.0
 """How much sooner an idle connection may be closed: its deadline is not reset for every request."""
 
-LINGER_S = 1.0  # how long a refused client may go on sending; the data is discarded
+LINGER_S = 1.0  # how long a refused client may continue sending; the data is discarded
 CONNECTIONS_MAX = 1024  # open connections; further ones wait to be accepted
 GONE_LOOK_S = 1.0  # between checks that a client which has finished sending is still there
 CHUNK_BYTES = 64 * 1024
@@ -151,7 +151,7 @@ class HttpServer:
 
     def repeated(self, data: bytes) -> tuple[RequestHead, bytes] | None:
         """Return the request in ``data`` if it is whole and h11 has parsed the same head before.
-        Clients send the same few heads again and again."""
+        Clients send the same few heads repeatedly."""
         start, blank, body = data.partition(b"\r\n\r\n")
         head = self._requests.get(bytes(start)) if blank else None
         if head is None or len(body) != head.body_bytes:
@@ -258,7 +258,7 @@ class _Connection:
                 self._release()
 
     def _within(self, seconds: float) -> None:
-        """Close the connection unless the next step is finished within so many seconds."""
+        """Close the connection unless the next step is finished within this many seconds."""
         self._scope.deadline = trio.current_time() + seconds
         self._is_timed = True
 

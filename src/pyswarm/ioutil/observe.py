@@ -47,7 +47,7 @@ class Observer(Protocol):
 
 class SafeObserver:
     """Protects the node from errors of the program's observer: they are logged, the first one with
-    its traceback, and the node goes on."""
+    its traceback, and the node continues."""
 
     def __init__(self, observer: Observer, node: str) -> None:
         self._observer = observer

@@ -2,7 +2,7 @@
 
 Two reasons not to use trio's worker threads: they end after ten idle seconds, and a process with a
 parent-death signal dies when the *thread* that started it ends; and a closed executor must leave no
-thread behind. Calls run one after the other, in their order.
+thread behind. Calls run one after another, in their order.
 """
 
 from __future__ import annotations

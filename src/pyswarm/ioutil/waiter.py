@@ -59,7 +59,7 @@ class Waiter:
 
 
 class Wakeup:
-    """Wakes one task, again and again. Lighter than a new event for every time."""
+    """Wakes one task, repeatedly. Lighter than a new event for every time."""
 
     __slots__ = ("is_pending", "task")
 
@@ -122,7 +122,7 @@ class IdleHook(trio.abc.Instrument):
 
 
 class RepeatingEvent:
-    """An event that the driver may set, and a task may await, again and again."""
+    """An event that the driver may set, and a task may await, repeatedly."""
 
     def __init__(self) -> None:
         self._event = trio.Event()

@@ -142,7 +142,7 @@ class AddressSpace:
 
 
 class AddressPool:
-    """Leases subnets from pools. Subnets are CIDR texts.
+    """Leases subnets from pools. Subnets are CIDR strings.
 
     ``pools`` are used in the given order (default: Docker's 10.0.0.0/8) and may overlap.
     ``subnet_size`` is the prefix length of the subnets chosen here, between that of the smallest

@@ -22,7 +22,7 @@ from .serial import Serial
 
 
 class Subnet:
-    """Leases the addresses of one subnet. Addresses are texts, with or without the prefix length.
+    """Leases the addresses of one subnet. Addresses are strings, with or without the prefix length.
 
     Only leased addresses take memory, whatever the size of the subnet.
 

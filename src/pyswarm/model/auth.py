@@ -13,7 +13,7 @@ import msgpack
 
 from pyswarm.model.objects import Sealed
 
-MARK = "sealed:1:"  # prefix with a version. Docker's own texts are base64, which has no colon.
+MARK = "sealed:1:"  # prefix with a version. Docker's own strings are base64, which has no colon.
 
 
 def auth_text(sealed: Sealed) -> str:

@@ -1,4 +1,4 @@
-"""The restart back-off: a task that fails again and again waits longer each time.
+"""The restart back-off: a task that fails repeatedly waits longer each time.
 
 Swarm waits 5 s, however often a task has failed. Here the first delay is the same, and each next
 one is longer, up to five minutes. Each task records how many tasks before it failed in a row

@@ -1,7 +1,7 @@
 """Fixed host ports, which can block an update that starts new tasks first.
 
 Only one task on a node can publish a given host port. So its successor cannot be placed beside it,
-and an update with the order start-first waits for ever unless another node is available.
+and an update with the order start-first waits forever unless another node is available.
 """
 
 from __future__ import annotations

@@ -123,7 +123,7 @@ _parsed = lru_cache(maxsize=256)(ImageReference.parse)
 
 
 def is_image_reference(text: str) -> bool:
-    """Return whether a text is a valid image reference."""
+    """Return whether a string is a valid image reference."""
     try:
         _parsed(text)
     except InvalidArgument:

@@ -1,4 +1,4 @@
-"""Parsers for short texts that users write: ``10m30s``, ``512M``, ``8080:80/tcp@host``.
+"""Parsers for short strings that users write: ``10m30s``, ``512M``, ``8080:80/tcp@host``.
 
 The grammars are Docker's (for durations, Go's). Arguments that are already numbers or spec objects
 are accepted too. Errors are :class:`~pyswarm.errors.InvalidArgument` with the text in the message.

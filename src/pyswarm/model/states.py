@@ -17,7 +17,7 @@ class Grade(IntEnum):
 
 
 class Choice(Enum):
-    """A choice that is stored and written as a text."""
+    """A choice that is stored and written as a string."""
 
     def __str__(self) -> str:
         return str(self.value)

@@ -54,7 +54,7 @@ class RootRotation:
 @attrs.frozen(weakref_slot=False)
 class RootCAState:
     """The swarm's root certificate, its key (empty if an external CA has it), the join tokens, and
-    the rotation under way, if any. The issuer is given as subject and public key, in DER."""
+    the rotation in progress, if any. The issuer is given as subject and public key, in DER."""
 
     cert: bytes = b""
     key: bytes = attrs.field(default=b"", repr=False)

@@ -1,4 +1,4 @@
-"""DNS answers for the names of a swarm, as a pure function of what the leader told the node.
+"""DNS answers for the names of a swarm, as a pure function of the leader's updates.
 
 ``answer(names, asker, "db", "A")`` gives a service's virtual IP, or its tasks' addresses with the
 endpoint mode ``dnsrr``. ``tasks.db`` names its tasks in both modes, ``_http._tcp.db`` a published
@@ -121,7 +121,7 @@ def _port(names: Names, asker: Asker, name: str) -> Answer | None:
 
 
 def _targets(service: NameOwner, name: str) -> Sequence[tuple[str, NameOwner]]:
-    """Return the names that answer for a service, each with its holder."""
+    """Return the names that answer for a service, each with its owner."""
     assert isinstance(service.who, NetworkService)
     if service.who.address and not name.startswith(TASKS):
         return [(name, service)]

@@ -28,17 +28,17 @@ class NameOwner:
 
     @property
     def name(self) -> str:
-        """The holder's main name, with the network's name appended."""
+        """The owner's main name, with the network's name appended."""
         return f"{self.who.name}.{self.network.network.spec.name}".lower()
 
     @property
     def is_service(self) -> bool:
-        """Whether the holder is a service."""
+        """Whether the owner is a service."""
         return isinstance(self.who, NetworkService)
 
     @property
     def has_virtual_ip(self) -> bool:
-        """Whether the holder is a service with a virtual IP, which lasts as long as the service."""
+        """Whether the owner is a service with a virtual IP, which lasts as long as the service."""
         return isinstance(self.who, NetworkService) and bool(self.who.address)
 
     @property
@@ -73,8 +73,8 @@ class Names:
             self._put(subject, _names_of(holder) if holder is not None else ())
 
     def find(self, networks: Sequence[str], name: str) -> list[NameOwner]:
-        """Return the holders of ``name`` (in lower case) on the first of ``networks`` that knows
-        it; ``NAME.NETWORK`` searches that network alone. A service's names are also aliases of its
+        """Return the owners of ``name`` (in lower case) on the first of ``networks`` that knows it;
+        ``NAME.NETWORK`` searches that network alone. A service's names are also aliases of its
         tasks, and resolve to the service."""
         having = (self._having(id, name) for id in networks)
         found = next((one for one in having if one), ())
@@ -137,7 +137,7 @@ class Names:
 
 
 def _names_of(holder: NameOwner) -> tuple[str, ...]:
-    """Return the holder's names, with the reverse names of its addresses."""
+    """Return the owner's names, with the reverse names of its addresses."""
     who = holder.who
     if isinstance(who, NetworkService):
         addresses: Sequence[str] = (who.address,) if who.address else ()

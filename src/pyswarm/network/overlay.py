@@ -1,8 +1,8 @@
 """Rules, as plain values, for the kernel of a node with overlay networking.
 
-``overlay_rules(view, node_id)`` is a pure function of what the node was told. The driver compares
-its result with the rules in force (:func:`difference`) and applies the changes, so no stale rule
-remains, and the order of the updates does not matter.
+``overlay_rules(view, node_id)`` is a pure function of the updates that the node received. The
+driver compares its result with the rules in force (:func:`difference`) and applies the changes, so
+no stale rule remains, and the order of the updates does not matter.
 
 Each network is a VXLAN segment. Nothing in it is flooded: each member on another node has an entry
 with its hardware address and its host.
@@ -46,7 +46,7 @@ class Tunnels:
 @attrs.frozen
 class Segment:
     """A network on this node, which receives its traffic at ``host`` and the UDP port ``port``.
-    ``mtu`` is the user's choice, or 0 for the largest that the hosts' own networks carry."""
+    ``mtu`` is the user's choice, or 0 for the largest that the hosts' own networks support."""
 
     network_id: str
     vxlan_id: int
@@ -92,7 +92,7 @@ class Neighbour:
 @attrs.frozen
 class Balance:
     """The targets of connections to a virtual IP; without targets they fail. Tasks in ``leaving``
-    end, or are not reached from here: they keep their connections but get no new ones."""
+    are stopping, or unreachable from here: they keep their connections but get no new ones."""
 
     network_id: str
     address: str

@@ -1,7 +1,8 @@
 """Forwarding rules of the routing mesh: each published port, and the tasks behind it.
 
-``data_plane(view)`` is a pure function of what the node was told. After a change of one service it
-is called with that service's id, and only the difference to the rules in force is applied.
+``data_plane(view)`` is a pure function of the updates that the node received. After a change of one
+service it is called with that service's id, and only the difference to the rules in force is
+applied.
 """
 
 from __future__ import annotations

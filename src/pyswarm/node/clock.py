@@ -77,5 +77,5 @@ class Times:
             self.starts.add(max(new.running_at - new.created_at, 0.0))
 
     def histograms(self) -> dict[str, Histogram]:
-        """Return the present counts by name."""
+        """Return the current counts by name."""
         return {field.name: getattr(self, field.name).histogram() for field in attrs.fields(Times)}

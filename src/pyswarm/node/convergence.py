@@ -316,7 +316,7 @@ def keeps_failing(
 ) -> Failed | None:
     """Return the outcome of a service in which a slot has failed ``FAILURES_MAX`` times.
 
-    A swarm replaces such tasks for ever. ``only_rejected`` ignores programs that ran and failed,
+    A swarm replaces such tasks forever. ``only_rejected`` ignores programs that ran and failed,
     since they may be waiting for a database. Slots that run now count only with ``even_running``.
     """
     states = (TaskState.REJECTED,) if only_rejected else (TaskState.REJECTED, TaskState.FAILED)

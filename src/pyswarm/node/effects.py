@@ -69,7 +69,7 @@ class SaveBlob(Effect):
 
 @frozen
 class DropLog(Effect):
-    """Delete the log from the disk: this member left the Raft group for good."""
+    """Delete the log from the disk: this member left the Raft group permanently."""
 
 
 @frozen

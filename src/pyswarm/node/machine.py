@@ -466,7 +466,7 @@ class NodeMachine:
 
     def _check_founded(self, manager: Manager) -> None:
         """Halt with an error if the first node of a swarm stopped before its swarm was on disk: no
-        other node has the swarm, so this one would wait for ever."""
+        other node has the swarm, so this one would wait forever."""
         if self.config.bootstrap is not None:
             return
         others = any(one.node_id != self.node_id for one in self._managers)

@@ -1,6 +1,6 @@
 """The requests about nodes: join, leave, update, removal, and agents' reports.
 
-``role`` is a node's present role, ``spec.desired_role`` the one that users want;
+``role`` is a node's current role, ``spec.desired_role`` the one that users want;
 :mod:`pyswarm.node.membership` changes the first to match, through the membership of the Raft group.
 """
 

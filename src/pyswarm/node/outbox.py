@@ -10,7 +10,7 @@ from pyswarm.node.effects import Observed, Reply, SendTo
 
 
 class Outbox:
-    """The effects of the step under way. Messages to the node itself are kept in ``to_self``."""
+    """The effects of the step in progress. Messages to the node itself are kept in ``to_self``."""
 
     def __init__(self, node_id: str) -> None:
         self.node_id = node_id

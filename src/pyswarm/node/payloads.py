@@ -101,7 +101,7 @@ def _update(
 def _renamed(
     tx: Transaction, kind: Kind, version: Secret | Config, name: str, because: Reason
 ) -> Secret | Config:
-    """Give ``version`` the name that it is a version of; the present holder of that name gets the
+    """Give ``version`` the name that it is a version of; the current holder of that name gets the
     old name of ``version``."""
     if version.version_of.lower() != name.lower():
         raise InvalidArgument("only updates to Labels are allowed")

@@ -32,7 +32,7 @@ SAVE_RETRY_S = 10.0  # the pause after a snapshot that could not be saved (a ful
 
 
 class SnapshotTaker:
-    """A snapshot under way: call :meth:`step` until it is done."""
+    """A snapshot in progress: call :meth:`step` until it is done."""
 
     def __init__(self, store: Store, index: int) -> None:
         self.index = index  # the last log index that the snapshot covers
@@ -64,7 +64,7 @@ class SnapshotRestorer:
         self._reader = SnapshotReader()
 
     def step(self) -> Store | None:
-        """Decode one slice, which takes some milliseconds. Return the store once all are done."""
+        """Decode one slice, which takes a few milliseconds. Return the store once all are done."""
         slice_ = next(self._slices, None)
         if slice_ is None:
             return self._reader.finish()

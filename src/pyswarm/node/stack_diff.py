@@ -1,8 +1,8 @@
 """The differences that a deployment would make, computed on a fork of the store.
 
 The first task of a rolling update is replaced in the turn of the request itself;
-:mod:`pyswarm.node.whatif` predicts on which node. The others are replaced later, one after the
-other, on nodes that cannot be known yet, so they are only counted.
+:mod:`pyswarm.node.whatif` predicts on which node. The others are replaced later, one after another,
+on nodes that cannot be known yet, so they are only counted.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class StackChange(Serializable):
     """The change of one network, secret, config or service, called ``name`` in the swarm.
 
     ``starts`` and ``stops`` have the node of each task that starts or stops at once, ``later`` has
-    the present nodes of tasks that a rolling update replaces afterwards.
+    the current nodes of tasks that a rolling update replaces afterwards.
     """
 
     kind: str
@@ -163,6 +163,6 @@ def _where(store: Reader, task: Task) -> str:
 
 
 def _named(store: Reader, spec: Any) -> Any:
-    """Return the spec with networks by name, and the present names of secrets and configs."""
+    """Return the spec with networks by name, and the current names of secrets and configs."""
     spec = with_networks(spec, lambda id: store.name_of("network", id) or id)
     return attrs.evolve(spec, task=with_names(spec.task, store.name_of))

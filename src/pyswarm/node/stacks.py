@@ -5,7 +5,7 @@ of the label ``com.docker.stack.namespace``. Objects that are already as desired
 they keep their version.
 
 The payload of a secret or config never changes, so new content becomes a new object: ``shop_key``,
-then ``shop_key_v2`` … An earlier version stays as long as it is in the present or previous spec of
+then ``shop_key_v2`` … An earlier version stays as long as it is in the current or previous spec of
 a service, or in the spec of a task.
 """
 

@@ -66,7 +66,7 @@ class Turn:
 def run_requests(tx: Transaction, works: Iterable[Work]) -> Generator[None, None, list[Answer]]:
     """Run ``works`` in order until the turn is full; return the answers of those that ran.
 
-    Large requests pause now and then; the store must not change until the turn is decided.
+    Large requests pause occasionally; the store must not change until the turn is decided.
     """
     answers: list[Answer] = []
     for work in works:

@@ -161,7 +161,7 @@ class WhatIf(Serializable):
     warning: str = ""
     """A warning if too few managers would be left to make these decisions; otherwise ""."""
     leaving: tuple[Task, ...] = ()
-    """The tasks that would go on until their successors run elsewhere."""
+    """The tasks that would continue until their successors run elsewhere."""
 
     @property
     def unmet(self) -> tuple[PendingTask, ...]:

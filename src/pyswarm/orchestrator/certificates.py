@@ -43,7 +43,7 @@ class Certificates:
 
     @classmethod
     def rebuild(cls, view: Reader, now: float) -> Certificates:
-        """Start from the rotation under way and the certificate of every node."""
+        """Start from the rotation in progress and the certificate of every node."""
         self = cls()
         if view.has_swarm:
             self._read_all_nodes(view, now)

@@ -55,7 +55,7 @@ class Jobs:
 
     @classmethod
     def rebuild(cls, view: Reader, now: float) -> Jobs:
-        """Start with every job due, except those that plainly have finished."""
+        """Start with every job due, except those that obviously have finished."""
         self = cls()
         for service in view.services():
             if not _has_finished(view, service):
@@ -274,7 +274,7 @@ def _takes_jobs(node: Node, service: Service) -> bool:
 def _is_satisfied(tasks: Sequence[Task]) -> bool:
     """Return whether a node with these tasks, oldest first, needs no new one in this iteration.
 
-    That is so if one is under way or complete, or if the last one failed and the policy does not
+    That is so if one is in progress or complete, or if the last one failed and the policy does not
     restart it. A task that failed while its node took no tasks is restarted.
     """
     if any(

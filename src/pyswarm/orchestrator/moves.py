@@ -9,9 +9,9 @@ task that it ``takes_over`` from, and both run meanwhile. When it is observed ru
 if it has a health check), the old task is shut down.
 
 A rebalance moves as many tasks of a service at once as its updates may replace, and none while an
-update is under way. If a successor fails, or its node has no room any more, all marks are removed:
-every task then stays where it is, moved or not. After a drain, a successor that failed is followed
-by another one, after a longer delay each time.
+update is in progress. If a successor fails, or its node has no room any more, all marks are
+removed: every task then stays where it is, moved or not. After a drain, a successor that failed is
+followed by another one, after a longer delay each time.
 """
 
 from __future__ import annotations
@@ -182,9 +182,9 @@ def _is_replaced(tx: Reader, task: Task) -> bool:
 
 
 def _replace_drained(tx: Transaction, service: Service, task: Task, now: float, rng: Rng) -> None:
-    """Give a task of a drained node a successor, unless one is under way.
+    """Give a task of a drained node a successor, unless one is in progress.
 
-    A failed successor counts as under way until its delay is over and ``Restarts`` shuts it down.
+    A failed successor counts as in progress until its delay is over and ``Restarts`` shuts it down.
     """
     before = successors(tx, task)
     if any(map(is_wanted, before)):

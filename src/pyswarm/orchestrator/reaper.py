@@ -204,7 +204,7 @@ def _is_history(task: Task) -> bool:
 
 
 def _counts_for_update(task: Task, service: Service) -> bool:
-    """Return whether a rolling update under way reads its progress from this task."""
+    """Return whether a rolling update in progress reads its progress from this task."""
     status = service.update_status
     if status is None or task.origin is not TaskOrigin.UPDATED:
         return False

@@ -93,7 +93,7 @@ def live_tasks(tasks: list[Task], service: Service, reader: Reader) -> list[Task
 def progress(service: Service, reader: Reader) -> tuple[int, int]:
     """Return how many slots have a new task that came up, and how many differed at the start.
 
-    Both are 0 without an update. The first is read from the tasks while an update is under way,
+    Both are 0 without an update. The first is read from the tasks while an update is in progress,
     because the service is written only when the update begins, counts a failure or ends.
     """
     status = service.update_status

@@ -1,6 +1,6 @@
 """The slots of one iteration of a replicated job.
 
-A slot is under way (a task of it may still complete), over (one completed, or the restart policy
+A slot is in progress (a task of it may still complete), over (one completed, or the restart policy
 gave up), or free. A job may have too many slots to read them all for each task that ends, so a
 :class:`Run` keeps a count, the slots that became free again, and the lowest number never used. It
 is a cache of the tasks.
@@ -44,7 +44,7 @@ class Run:
 
     def __init__(self, iteration: int, tasks: Sequence[Task] = ()) -> None:
         self.iteration: int = iteration
-        self.under_way: int = 0  # the number of slots under way
+        self.under_way: int = 0  # the number of slots in progress
         self.touched: dict[int, None] = {}
         """Slots whose tasks have changed since they were last read."""
         self._slots: dict[int, SlotState] = {}  # slots that are not free

@@ -23,12 +23,12 @@ from pyswarm.orchestrator.task import has_ended
 from pyswarm.store import Reader, Transaction
 
 LOOKS_MAX = 10
-"""The most jobs that are checked in one step. Each costs up to some ten milliseconds after a long
+"""The most jobs that are checked in one step. Each costs up to about ten milliseconds after a long
 time without a leader, when many are due at once."""
 
 AT_ONCE = {"skip": 1, "allow": 50}
 """How many runs of a job may go on at once, by its ``overlap``: if runs never end, their number
-must not grow for ever."""
+must not grow forever."""
 
 KNOWN_SINCE = 2
 """The first format that records up to when a schedule was carried out. While a manager runs an
@@ -147,7 +147,7 @@ def going_on(reader: Reader, service: Service) -> int:
 
 
 def may_overlap(service: Service) -> bool:
-    """Return whether a run of the job goes on when the next one begins."""
+    """Return whether a run of the job continues when the next one begins."""
     return SCHEDULE in service.spec.labels and overlap_of(service.spec) == "allow"
 
 

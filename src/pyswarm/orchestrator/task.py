@@ -1,7 +1,7 @@
 """The rules for tasks that all reconcilers share: how to create one, and when it is outdated.
 
 A *slot* is one of the places that a service fills: a number from 1 on for a replicated service, a
-node for a global one. A slot has many tasks over time, one after the other, and the store keeps the
+node for a global one. A slot has many tasks over time, one after another, and the store keeps the
 last few. Each rule is a pure function of the store, so that all managers decide alike.
 """
 
@@ -175,7 +175,7 @@ def attempts_used(task: Task, slot_tasks: Iterable[Task]) -> list[Task]:
     """Return the other tasks of this slot that count against ``max_attempts``, newest first.
 
     A task counts if it ended by itself; one that lost its node does not. The count covers the
-    task's own spec version, and begins anew with a task that an update or scaling created.
+    task's own spec version, and starts over with a task that an update or scaling created.
     """
     same = sorted(
         (other for other in slot_tasks if other.spec_version == task.spec_version),

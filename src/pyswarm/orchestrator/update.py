@@ -12,7 +12,7 @@ others.
 
 A paused update stays paused until it is resumed or the service is updated again; slots already
 taken are finished. ``approval`` has the rules for updates that pause for approval. A new update of
-a service replaces the one under way and begins with the slots that are then dirty.
+a service replaces the one in progress and begins with the slots that are then dirty.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Updates:
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
     def __init__(self) -> None:
-        self._rollouts: dict[str, Rollout] = {}  # by service, while an update is under way
+        self._rollouts: dict[str, Rollout] = {}  # by service, while an update is in progress
         self._unread: dict[str, None] = {}  # services to read as a whole
         self._touched: dict[str, dict[Key, None]] = {}  # by service: slots to read again
         self._due: dict[str, None] = {}  # services to reconcile
@@ -194,7 +194,7 @@ class Updates:
     def _current_rollout(
         self, tx: Transaction, service: Service, touched: dict[Key, None], now: float
     ) -> Rollout | None:
-        """Return the service's rollout, up to date; None without an update under way."""
+        """Return the service's rollout, up to date; None without an update in progress."""
         if service.id not in self._unread:
             rollout = self._rollouts.get(service.id)
             if rollout is not None:
@@ -305,8 +305,9 @@ def _complete(tx: Transaction, service: Service, status: UpdateStatus, now: floa
 
 
 def _is_up_to_date(service: Service, tasks: list[Task]) -> bool:
-    """Return whether the service plainly needs no update: none is under way, every task is of the
-    current spec, and no slot has two. For a new leader, nearly all services are in this state."""
+    """Return whether the service obviously needs no update: none is in progress, every task is of
+    the current spec, and no slot has two. For a new leader, nearly all services are in this state.
+    """
     status = service.update_status
     if status is not None and status.state.is_under_way:
         return False
@@ -315,7 +316,7 @@ def _is_up_to_date(service: Service, tasks: list[Task]) -> bool:
     for task in tasks:
         if not task.spec_version or task.spec_version != service.spec_version:
             return False
-        if is_wanted(task) and not task.takes_over:  # else it may be moving
+        if is_wanted(task) and not task.takes_over:  # otherwise it may be moving
             wanted[slot_key(task)] = None
             count += 1
     return len(wanted) == count
@@ -354,7 +355,7 @@ def _stop_outdated(tx: Transaction, service: Service, keys: dict[Key, None]) -> 
 def _stop_superseded(tx: Transaction, tasks: list[Task], outdated: Outdated) -> None:
     """Finish a start-first replacement whose update was superseded before its new task ran.
 
-    The present update may not reach the slot for long, and may need the old task's room.
+    The current update may not reach the slot for long, and may need the old task's room.
     """
     for new in tasks:
         if new.origin is TaskOrigin.UPDATED and new.state is TaskState.RUNNING:

@@ -136,7 +136,7 @@ def on_vote_request(s: State, m: VoteRequest) -> None:
 
 
 def on_vote_reply(s: State, m: VoteReply) -> None:
-    """Count an answer if it belongs to the election under way."""
+    """Count an answer if it belongs to the election in progress."""
     wanted = Role.PRE_CANDIDATE if m.pre else Role.CANDIDATE
     asked = s.term + 1 if m.pre and m.granted else s.term
     if s.role is wanted and m.term == asked:

@@ -80,7 +80,7 @@ class HardState:
     vote: MemberID | None = None
     """The member that it voted for in that term."""
     epoch: int = 0
-    """The cluster's epoch. It is drawn anew when a cluster is restored from a backup or recreated
+    """The cluster's epoch. It is drawn again when a cluster is restored from a backup or recreated
     from one member, so that the old and the new cluster ignore each other's messages. Otherwise it
     never changes; a joining member learns it together with its id."""
     starts: Starts = Starts()

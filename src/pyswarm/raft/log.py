@@ -269,8 +269,8 @@ class RaftLog:
         self.lower_writes(index)
 
     def lower_writes(self, index: int) -> None:
-        """Note that entries after ``index`` are no longer valid on disk, nor in writes under
-        way."""
+        """Note that entries after ``index`` are no longer valid on disk, nor in writes in
+        progress."""
         self.stable_index = min(self.stable_index, index)
         for write in self.writes:
             write.last_index = min(write.last_index, index)

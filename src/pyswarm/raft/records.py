@@ -1,6 +1,6 @@
 """The format of a member's log, snapshots and small state on disk, without file access.
 
-A file is a **header** of 256 bytes and **records** one after the other::
+A file is a **header** of 256 bytes and **records** one after another::
 
     header  magic, format, sequence, first index, key id, salt, key check, owner, reserved ... crc
     record  | length 4 | marker 2 | type 1 | flags 1 | key id 4 | group 4 | header crc 4 | body ...

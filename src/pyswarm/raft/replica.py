@@ -300,7 +300,7 @@ class Replica:
         (``configuration``), and permanent once that index is committed.
 
         Raises ``Unavailable`` unless this member leads and is ready, ``FailedPrecondition`` while
-        another change is under way or the change is not safe, ``NotFound`` for an unknown member.
+        another change is in progress or the change is not safe, ``NotFound`` for an unknown member.
         """
         self.is_idle = False
         return membership.propose_membership(self._s, change)

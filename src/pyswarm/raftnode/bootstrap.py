@@ -1,8 +1,8 @@
 """Starts a :class:`~pyswarm.raftnode.RaftNode`, with empty storage or from its disk.
 
-A group that has lost its majority for good continues from one member's disk, as a group of one. The
-entry that records this is on disk before that member sends anything: see ``raft/disaster.py`` for
-what is kept, and why.
+A group that has lost its majority permanently continues from one member's disk, as a group of one.
+The entry that records this is on disk before that member sends anything: see ``raft/disaster.py``
+for what is kept, and why.
 """
 
 from __future__ import annotations

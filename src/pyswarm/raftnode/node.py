@@ -88,8 +88,8 @@ class RaftNode:
     ``founders`` (id → address, the same on all) starts a group if the storage is empty. A member
     that joins later has none, but the id that ``change(AddMember(...))`` gave it, and the group's
     ``epoch``. ``force_new_cluster`` starts a new group from this member's storage, when a majority
-    is lost for good. Raises what the storage's ``load`` raises, and ``FailedPrecondition`` if there
-    is nothing to start a group from.
+    is lost permanently. Raises what the storage's ``load`` raises, and ``FailedPrecondition`` if
+    there is nothing to start a group from.
     """
 
     def __init__(
@@ -222,7 +222,7 @@ class RaftNode:
             index = self.replica.propose_membership(change)
             return await self._committed(index, self.replica.term)
 
-        if type(change) is AddMember and self.is_leader:  # newcomers learn addresses from the log
+        if type(change) is AddMember and self.is_leader:  # new members learn addresses from the log
             for moved in self._peers.moved():
                 await self._within(timeout, partial(once, moved))
         committed: Configuration = await self._within(timeout, partial(once, change))
@@ -498,7 +498,7 @@ class RaftNode:
                 for held in pipeline.recovered():
                     self._write(held)
         if self._is_pumping:
-            return  # the pump under way handles the rest
+            return  # the pump in progress handles the rest
         if pipeline.waiting:
             self._wakeup.notify()
         else:

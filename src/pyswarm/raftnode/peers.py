@@ -27,7 +27,7 @@ from pyswarm.raftnode.transport import RaftTransport
 from pyswarm.storage.protocol import HasStorageId, LogStorage
 
 LONE_WAITERS = 4
-"""With at most this many proposals under way, peers are answered at once. With more, it pays to
+"""With at most this many proposals in progress, peers are answered at once. With more, it pays to
 wait one round of the loop and answer all their messages together."""
 
 PUMP_ENTRIES = 128

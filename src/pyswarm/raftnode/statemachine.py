@@ -38,7 +38,7 @@ class StateMachine(Protocol):
 
 @runtime_checkable
 class SlicedStateMachine(Protocol):
-    """A state machine of any size. A slice should take some milliseconds: peers are answered, and
+    """A state machine of any size. A slice should take a few milliseconds: peers are answered, and
     commands applied, between one and the next."""
 
     def apply(self, command: bytes, /) -> object:

@@ -1,4 +1,4 @@
-"""Creates nodes that found a swarm, join one, or restart from their directory.
+"""Prepares a node: for a new swarm, to join one, or to restart from its directory.
 
 Everything that must not be reproducible (keys, tokens, the node's random seed) comes from the
 system's entropy here; the machine gets it as values.
@@ -74,7 +74,7 @@ ALREADY_PART = (
 
 
 class NoNodeHere(FailedPrecondition):
-    """The state directory holds no node: no swarm was founded or joined there."""
+    """The state directory holds no node: no swarm was created or joined there."""
 
 
 def _resolved(state_dir: StateDir | None) -> StateDir | None:
@@ -197,7 +197,7 @@ def described(settings: Settings, executor: Executor) -> NodeDescription:
 
 
 def _place(settings: Settings, preferred: str | None = None) -> Location:
-    """Find the node's place in the network: the requested one, or a free one."""
+    """Reserve the node's address in the network: the requested one, or a free one."""
     return find_place(settings.network, settings.listen_addr, settings.advertise_addr, preferred)
 
 
@@ -393,7 +393,7 @@ def join(settings: Settings, remotes: Sequence[str], token: str) -> Prepare:
 async def ask_to_join(
     network: Network, addr: str, remotes: Sequence[str], request: JoinRequest
 ) -> JoinReply:
-    """Show the token to one manager after another until one answers.
+    """Send the token to one manager after another until one answers.
 
     Raises the manager's refusal, or ``Unavailable`` if none answered. Each attempt has the same
     request id, so a repeated one finds the node that the first one created.
@@ -448,7 +448,7 @@ def reopen(settings: Settings, how: Resuming) -> Prepare:
             check_node(settings.state_dir, remembered.record is not None)
             assert remembered.record is not None
             if remembered.is_unfounded:
-                raise NoNodeHere(NEVER_FOUNDED, hint="Cluster.init founds it anew")
+                raise NoNodeHere(NEVER_FOUNDED, hint="create the swarm again with Cluster.init")
             restored = _with_former_addresses(settings, disk, remembered.record)
             place = closing.place = _place(restored, _preferred(restored, remembered.record))
             place.prove_again(disk, remembered.record.identity)
@@ -472,12 +472,12 @@ def check_node(state_dir: StateDir, is_there: bool) -> None:
     if not is_there:
         raise NoNodeHere(
             f"{state_dir} holds no node",
-            hint="Cluster.init founds a swarm, Cluster.join makes a node part of one",
+            hint="create a swarm with Cluster.init, or join one with Cluster.join",
         )
 
 
 def reopen_or_found(settings: Settings, swarm: Swarm, how: Resuming) -> Prepare:
-    """Restart the node of the state directory, or found a new swarm if it holds none."""
+    """Restart the node of the state directory, or create a new swarm if it holds none."""
 
     async def prepare() -> Prepared:
         check_not_backup(settings.state_dir)

@@ -22,12 +22,12 @@ from pyswarm.env import system_entropy
 from pyswarm.errors import SwarmError, Unavailable, from_wire
 from pyswarm.runtime.node import RunningNode
 
-BATCH_LINES_MAX = 256  # lines of one message: some ten kilobytes, so that a reader can stop soon
+BATCH_LINES_MAX = 256  # lines of one message: about ten kilobytes, so that a reader can stop soon
 BATCH_BYTES = 1024 * 1024  # a message takes no further line once it is this large
 POLL_S = 5.0  # how long a node waits for lines before it answers without any
 ANSWER_S = POLL_S + 5.0  # the timeout of one request: it was lost, or the node is gone
 ASKED_MAX = 3  # tries of one request before the node counts as gone
-IDLE_S = 30.0  # a node stops reading a log after so long without a further request
+IDLE_S = 30.0  # a node stops reading a log after this long without a further request
 STREAMS_MAX = 256  # readers that a node serves at once; each holds a log open
 Lines = tuple[LogLine, ...]
 Put = Callable[[Lines], Awaitable[None]]

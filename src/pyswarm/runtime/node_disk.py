@@ -212,7 +212,7 @@ class Disk:
             self.save(TASK_PREFIX + task_id, msgpack.packb([encode(task), encode(status)]))
 
     def drop_log(self) -> None:
-        """Delete the log after all queued writes, because this member left for good."""
+        """Delete the log after all queued writes, because this member left permanently."""
         self._log = self._refused = None
         if self._log_is_noted:
             self._log_is_noted = False

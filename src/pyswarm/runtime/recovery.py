@@ -1,7 +1,7 @@
 """Restarts a node from a locked disk, after a lost quorum, or from a backup.
 
-When most managers are lost for good, the others cannot elect a leader, so no request succeeds; the
-tasks run on. ``force_new_cluster`` makes one manager's log that of a swarm with this single
+When most managers are lost permanently, the others cannot elect a leader, so no request succeeds;
+the tasks run on. ``force_new_cluster`` makes one manager's log that of a swarm with this single
 manager. It keeps everything on its disk: objects, tokens, secrets, and the workers with their
 tasks, which find it at the address they know. Its new epoch keeps the old managers out: they must
 not be started from their old directories again.

@@ -51,7 +51,7 @@ class RotationProgress(Serializable):
 
 @exported_by("pyswarm")
 class Rotation(ApiObject, target="rotation"):
-    """A rotation under way: :meth:`wait` for its end, or iterate over its steps."""
+    """A rotation in progress: :meth:`wait` for its end, or iterate over its steps."""
 
     _member: Member
 
@@ -65,9 +65,7 @@ class Rotation(ApiObject, target="rotation"):
 
     @reads
     async def progress(self) -> RotationProgress:
-        """Return the present progress. Raises ``FailedPrecondition`` after a newer rotation
-        began.
-        """
+        """Return the current progress. Raises ``FailedPrecondition`` if a newer rotation began."""
         return await self._member.read(self._look)
 
     @reads
@@ -124,7 +122,7 @@ class Rotation(ApiObject, target="rotation"):
 
 
 def progress_of(store: Store) -> RotationProgress:
-    """Return the rotation's progress; ``is_done`` is true if no rotation is under way."""
+    """Return the rotation's progress; ``is_done`` is true if no rotation is in progress."""
     root = store.swarm.root_ca
     if root.rotation is None:
         count = store.count("node")

@@ -22,7 +22,7 @@ from pyswarm.secretstore import UnlockKey
 
 WRAP_S = 5.0
 """How long a change of the unlock key waits until it wraps this node's own keys. A full disk takes
-longer; the node goes on trying."""
+longer; the node continues trying."""
 
 
 async def change_swarm(member: Member, make: Callable[[Swarm], UpdateSwarm]) -> Swarm:

@@ -1,4 +1,5 @@
-"""The result of ``cluster.web()``. It is apart from the server, which needs the extra ``web``."""
+"""The result of ``cluster.web()``. It is separate from the server, which needs the extra
+``web``."""
 
 from __future__ import annotations
 

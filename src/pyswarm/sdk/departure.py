@@ -1,4 +1,4 @@
-"""Leaving a swarm: a worker tells the leader, a manager is demoted first."""
+"""Leaving a swarm: a worker notifies the leader, and a manager is demoted first."""
 
 from __future__ import annotations
 

@@ -172,7 +172,7 @@ def _keeping_auth(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
 async def draft_deployment(
     member: Member, stack: Stack, *, prune: bool, resolve_image: ResolveImage = "changed"
 ) -> Draft:
-    """Return the steps from the swarm's present state to ``stack``. Raises ``NotFound`` for missing
+    """Return the steps from the swarm's current state to ``stack``. Raises ``NotFound`` for missing
     external objects, ``InvalidArgument`` for invalid payloads.
     """
     if resolve_image not in get_args(ResolveImage):

@@ -1,4 +1,4 @@
-"""Handles: an object as last read, with methods that act on it and read it again.
+"""Handles: a snapshot of an object, with methods that change and refresh it.
 
 ``handle.value`` is the immutable object of :mod:`pyswarm.model`; its attributes are available on
 the handle (``service.spec``, ``node.state``). A method sends one request, waits until it is

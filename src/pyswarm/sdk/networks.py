@@ -1,4 +1,4 @@
-"""Networks: their names, subnets and users."""
+"""The API for networks: create, list and remove."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Secrets and configs, which are sealed before they leave this process.
+"""Secrets and configs, which are encrypted (sealed) before they leave this process.
 
 The size is checked while the payload is still plain; requests, the log and the store hold it
 sealed. No call returns a secret: only the tasks that refer to it see its payload.

@@ -1,4 +1,4 @@
-"""``cluster.rebalance``: asks for the moves, and watches them until the last one is over."""
+"""``cluster.rebalance``: requests the moves, and waits until the last one has finished."""
 
 from __future__ import annotations
 
@@ -64,7 +64,8 @@ class RebalanceWatcher:
         return Rebalanced(self._moves, tuple(self._made), self._failure)
 
     def _lacks_addresses(self, view: Reader, moving: list[Move]) -> bool:
-        """Return whether all successors under way wait for addresses that no task will release."""
+        """Return whether all successors in progress wait for addresses that no task will
+        release."""
         olds = filter(None, (view.task(move.task_id) for move in moving))
         coming = [one for old in olds for one in successors(view, old) if is_wanted(one)]
         if not coming or any(one.state is not TaskState.NEW for one in coming):

@@ -34,7 +34,7 @@ from pyswarm.sdk.services import ServiceHandle
 
 @exported_by("pyswarm")
 class Autoscaler(ApiObject):
-    """A service that is scaled by a rule. ``last`` says what happened last, or what is wrong."""
+    """A service that is scaled by a rule. ``last`` describes the latest decision or error."""
 
     def __init__(
         self, service: ServiceHandle, rule: Rule | None, limits: Limits, every: float
@@ -53,7 +53,7 @@ class Autoscaler(ApiObject):
 
     @local
     async def run(self) -> None:
-        """Ask the rule again and again, until the service is removed."""
+        """Ask the rule repeatedly, until the service is removed."""
         while True:
             await trio.sleep(self._every)
             try:

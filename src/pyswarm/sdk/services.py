@@ -99,7 +99,7 @@ class ServiceHandle(Handle[Service], target="service"):
         service is global (one task on each node).
 
         ``because`` is for programs that scale by themselves: the events give it as the reason, an
-        update under way or paused stays as it is, and a rollback does not undo the change.
+        update in progress or paused stays as it is, and a rollback does not undo the change.
         """
         _check_count(replicas)
 
@@ -249,8 +249,8 @@ class ServiceHandle(Handle[Service], target="service"):
 
     @streams
     def update_progress(self) -> Stream[UpdateStep]:
-        """Yield the steps of the update (or rollback, or scaling) that is under way, as they come:
-        ``async for step in service.update_progress(): print(step)``.
+        """Yield the steps of the update (or rollback, or scaling) that is in progress, as they
+        come: ``async for step in service.update_progress(): print(step)``.
 
         Ends when the last monitor period is over too, or when the update failed or is blocked: the
         last step has the ``outcome``. Raises ``NotFound`` if the service is removed.

@@ -73,7 +73,7 @@ from pyswarm.sdk.services import ServiceHandle
 from pyswarm.sdk.tasks import TaskHandle
 from pyswarm.store import Reader, Store
 
-SHOWN_MAX = 5  # services that a timeout's message names; its ``details`` name all
+SHOWN_MAX = 5  # the most services that a timeout's message names; its ``details`` name all
 
 PROVEN_S = 1.0
 """Seconds that a task must have run before its service counts as converged. Misconfigured programs
@@ -169,7 +169,7 @@ class StackHandle(Handle[DeployedStack], target="stack"):
         ``print(outcome)`` says what failed, and why. A task must have run for a second, since
         misconfigured programs often exit immediately; with ``monitored``, for the monitor period of
         its service's updates. Raises ``DeadlineExceeded`` after ``timeout`` seconds with the
-        services that are still under way, ``NotFound`` if the stack is gone.
+        services that are still in progress, ``NotFound`` if the stack is gone.
         """
         self._member.check_manager()
         stack = await self._refresh_first(timeout)
@@ -262,8 +262,8 @@ class _Watch:
 
 
 def _doubted(view: Store, outcome: Outcome | None) -> Outcome | None:
-    """Return the outcome, unless the service only seems to run: its tasks have failed again and
-    again, and have just been started once more."""
+    """Return the outcome, unless the service only seems to run: its tasks have failed repeatedly,
+    and have just been started once more."""
     if not isinstance(outcome, Converged):
         return outcome
     if all(task.running_at < view.stamp - PROVEN_S for task in outcome.tasks):
@@ -346,7 +346,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
         the files use, by default those of this process. ``prune`` removes the stack's objects that
         are no longer in the files. ``with_registry_auth`` gives the services the credentials that
         the docker CLI keeps for this user; without it they keep theirs. ``resolve_image`` says when
-        to ask registries for the present digests: ``always``, for a ``changed`` image, or
+        to ask registries for the current digests: ``always``, for a ``changed`` image, or
         ``never``. ``dialect="compose"`` reads env files, ``.env`` and variables as ``docker
         compose`` does. ``profiles`` are the active ones, by default those in ``COMPOSE_PROFILES``.
 

@@ -71,7 +71,7 @@ class Status(Serializable):
 
 
 async def status(member: Member) -> Status:
-    """Return this node's present status, without waiting for a leader."""
+    """Return this node's current status, without waiting for a leader."""
 
     async def look() -> Status:
         return status_of(member.node)
@@ -80,7 +80,7 @@ async def status(member: Member) -> Status:
 
 
 def status_of(node: RunningNode) -> Status:
-    """Return a node's present status. Only for use in the node's loop."""
+    """Return a node's current status. Only for use in the node's loop."""
     machine = node.machine
     manager, agent = machine.manager, machine.agent
     counts: dict[str, dict[str, int]] = {"node": {}, "task": {}}

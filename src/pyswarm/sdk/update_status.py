@@ -49,7 +49,7 @@ class UpdateStep(Serializable):
     message: str
     failures: int = 0
     slots: tuple[SlotStep, ...] = ()
-    """The slots that are under way, at most 20."""
+    """The slots that are in progress, at most 20."""
     verify_s: int | None = None
     """Seconds left of the last monitor period, in which all running tasks are watched."""
     outcome: Outcome | None = attrs.field(default=None, repr=False)
@@ -100,7 +100,7 @@ class UpdateSource:
         """Release nothing: this source holds no resources."""
 
     def look(self, view: Reader, now: float) -> UpdateStep:
-        """Return the present step. Raises ``NotFound`` once the service was removed."""
+        """Return the current step. Raises ``NotFound`` once the service was removed."""
         outcome = self._watcher.look(view)
         service = view.service(self._id)
         assert service is not None

@@ -50,7 +50,7 @@ class LogDisk:
         self.faults = faults
         self.is_full = False  # nothing can be written until there is room again
         self.stored: StoredLog = StoredLog()
-        self.pending: deque[Ready] = deque()  # the writes under way
+        self.pending: deque[Ready] = deque()  # the writes in progress
         self._rng = rng
         self._refused: int | None = None
         self._dropped: list[Ready] = []
@@ -68,7 +68,7 @@ class LogDisk:
         return self._last_done
 
     def done(self, ready: Ready) -> Outcome:
-        """End the oldest write under way; return its outcome."""
+        """End the oldest write in progress; return its outcome."""
         for place, dropped in enumerate(self._dropped):
             if dropped is ready:
                 del self._dropped[place]
@@ -84,7 +84,7 @@ class LogDisk:
         return Outcome.SAFE
 
     def crash(self) -> None:
-        """Lose power: a prefix of the writes under way survives."""
+        """Lose power: a prefix of the writes in progress survives."""
         survive = self._rng.below(len(self.pending) + 1)
         if self.is_full or self._refused is not None:
             survive = 0
@@ -103,7 +103,7 @@ class LogDisk:
         self.stored.write(ready.snapshot, ready.hard_state, ready.entries[:entries_max])
 
     def drop_log(self) -> None:
-        """Delete the log of a member that left for good, and drop the writes under way."""
+        """Delete the log of a member that left permanently, and drop the writes in progress."""
         self._dropped.extend(self.pending)
         self.pending.clear()
         self._refused = None

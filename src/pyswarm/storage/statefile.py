@@ -223,13 +223,13 @@ class StateFile:
             self._group += 1
 
     def rewrite(self) -> None:
-        """Write the whole file anew, under the current data key."""
+        """Write the whole file again, under the current data key."""
         if self._written or self._codec is not None:
             with disk_errors("the node's state"):
                 self._rewrite()
 
     def _rewrite(self) -> None:
-        """Replace the file by a new one with the present contents."""
+        """Replace the file by a new one with the current contents."""
         files = self._files
         files.make_directory(self.path.parent)
         bodies = self._bodies()

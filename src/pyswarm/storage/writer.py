@@ -103,8 +103,8 @@ class Writer(Protocol):
 
 
 class SyncEstimate:
-    """The expected duration of the next sync, learnt from all syncs, on the loop and on the thread.
-    The time that a thread waited for a core does not count."""
+    """The expected duration of the next sync, learned from all syncs, on the loop and on the
+    thread. The time that a thread waited for a core does not count."""
 
     __slots__ = ("_latest", "expected", "rests_until")
 

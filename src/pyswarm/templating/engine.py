@@ -27,9 +27,9 @@ if TYPE_CHECKING:
 STEPS_MAX = 20_000  # this takes some hundredths of a second
 WORK_MAX = 4 * OUTPUT_MAX  # characters that all steps together may create
 CACHED_TEXT_MAX = 4096
-CACHE_MAX = 512  # cached templates. The fields of services use the same few again and again.
+CACHE_MAX = 512  # cached templates. The fields of services use the same few repeatedly.
 NAME = "expansion"  # the name of every template in Swarm's error messages
-Lookup = Callable[[str], str]  # a custom function from text to text; raises :class:`Failure`
+Lookup = Callable[[str], str]  # a custom function from string to string; raises :class:`Failure`
 
 
 @attrs.frozen(eq=False)

@@ -1,6 +1,6 @@
 """``printf`` as in Go's ``fmt``: ``%s %v %d %q %t %x %X %o %b %c %U %e %f %g %T %%``.
 
-As in Go, mistakes appear in the output instead of raising (``%!d(string=x)``, ``%!s(MISSING)``,
+As in Go, errors appear in the output instead of raising (``%!d(string=x)``, ``%!s(MISSING)``,
 ``%!(EXTRA …)``), so that the rest of the text is still printed. A width or precision beyond the
 limit becomes ``%!(BADWIDTH)`` or ``%!(BADPREC)``.
 """
@@ -15,7 +15,7 @@ from pyswarm.templating.values import Failure, inner, type_of
 
 WIDTH_MAX = 10_000  # Go allows a million; host names and variables need far less
 OUTPUT_MAX = 1 << 20
-"""The most characters in a text or output: a config and a secret of the maximum size."""
+"""The most characters in a string or output: a config and a secret of the maximum size."""
 
 _DIRECTIVE = re.compile(r"%([-+# 0]*)(\d+|\*)?(?:\.(\d+|\*)?)?(.)?", re.DOTALL)
 

@@ -427,7 +427,7 @@ async def check_executor(
     *,
     checks: Iterable[Check] = EXECUTOR_CHECKS,
 ) -> None:
-    """Run all checks, one after the other. The error names the first that fails."""
+    """Run all checks, one after another. The error names the first that fails."""
     for check in checks:
         try:
             await run_check(check, make_executor, behaviours)

@@ -38,7 +38,7 @@ class StatusCollector(Collector):
         return ()
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the present metrics."""
+        """Yield the current metrics."""
         return metrics_of(self._look())
 
 

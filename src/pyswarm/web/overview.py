@@ -37,7 +37,7 @@ class Overview:
         self.take()
 
     def put(self, thing: Node | Service | Task) -> None:
-        """Take the present version of an object. An older one than the known one is ignored."""
+        """Take the current version of an object. An older one than the known one is ignored."""
         if thing.version <= self._versions.get(thing.id, -1):
             return
         self._versions[thing.id] = thing.version

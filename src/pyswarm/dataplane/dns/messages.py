@@ -25,10 +25,11 @@ from dnslib import (
 from pyswarm.network import Answer, Record
 
 QUESTION_BYTES_MAX = 4096
-"""Questions have some hundred bytes; the largest ones with options are far below this."""
+"""Questions have a few hundred bytes; the largest ones with options are far below this."""
 
 PLAIN_BYTES_MAX = 512  # the largest answer over UDP unless the question allows more
-UDP_BYTES_MAX = 4096  # the largest answer over UDP at all: more would arrive in fragments, or not
+# the largest answer over UDP in any case: more would be fragmented, and might not arrive
+UDP_BYTES_MAX = 4096
 TCP_BYTES_MAX = 65_535
 
 RECORDS_MAX = 2000

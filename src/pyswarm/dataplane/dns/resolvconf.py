@@ -79,7 +79,7 @@ class ResolvFile:
         self._found = ResolvConf()
 
     def read(self) -> ResolvConf:
-        """Return the present content."""
+        """Return the current content."""
         try:
             state = self._path.stat()
             stamp = state.st_mtime_ns, state.st_ino

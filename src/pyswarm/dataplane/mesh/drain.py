@@ -12,7 +12,7 @@ from pyswarm.dataplane.mesh.loop import PollLoop
 from pyswarm.dataplane.mesh.relay import Relay
 
 NOTICE_S = 0.3  # how long other nodes may take to learn that a task stops
-QUIET_S = 0.5  # a connection without a byte for so long counts as idle
+QUIET_S = 0.5  # a connection without a byte for this long counts as idle
 LOOK_S = 0.05  # the interval between two checks
 
 

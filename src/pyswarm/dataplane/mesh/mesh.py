@@ -1,8 +1,8 @@
 """The node's side of the routing mesh: turns the leader's messages into rules for the forwarding
 thread.
 
-Its rules follow only from the leader's updates. Each message gives new rules for the services
-that it concerns, and the differences from the present rules are applied.
+Its rules follow only from the leader's updates. Each message gives new rules for the services that
+it concerns, and the differences from the current rules are applied.
 
 The tasks of an executor that cannot report where they listen (it lacks
 :class:`~pyswarm.agent.ReachesTasks`) bind the published ports themselves. Such a node leaves these

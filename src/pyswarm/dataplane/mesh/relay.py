@@ -64,7 +64,7 @@ class Side:
         self.fd: int = sock.fileno()
         self.events: int = 0
         self.has_ended: bool = False  # the peer sends nothing more
-        self.is_finished: bool = False  # the peer was told that it receives nothing more
+        self.is_finished: bool = False  # the sending direction has been shut down
         self.sends_much: bool = False  # the last read brought more than a small message
         self.rest: bytes = b""  # data that the socket has not accepted yet
         self.room: int = READ_BYTES  # how much may be sent at once
@@ -194,7 +194,7 @@ class Side:
             self.other.finish()
 
     def finish(self) -> None:
-        """Tell this peer that it has received everything."""
+        """Signal the end of the stream to this peer."""
         self.is_finished = True
         self.shut_down_sending()
         self._end_if_over()
@@ -215,7 +215,7 @@ class Side:
 
     def wait_for(self, events: int) -> None:
         """Watch the socket for these events only. Without any it is not watched at all: the kernel
-        would go on reporting that the peer has hung up."""
+        would continue reporting that the peer has hung up."""
         former, self.events = self.events, events
         if events == former:
             return

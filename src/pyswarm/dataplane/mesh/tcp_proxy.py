@@ -1,6 +1,6 @@
 """One published TCP port of this node: its listeners, waiting clients and joined connections.
 
-The port is open as long as the service exists; a client waits some seconds for a task. If another
+The port is open as long as the service exists; a client waits a few seconds for a task. If another
 program has the port, the node reports that and tries again; the other nodes serve meanwhile. A task
 whose target port equals the published port (``8080:8080``) may bind it itself at all addresses. So
 if such a task is about to start, the proxy opens the port only after the task has started, or
@@ -42,7 +42,7 @@ so they stay in the backlog of the published port."""
 FULL_S = 0.5  # the pause in accepting clients when this process can open no more files
 FULL = "too many connections for the open files that this process may have (ulimit -n)"
 ROOM = "further clients wait; raise the limit (ulimit -Hn, or LimitNOFILE= of a systemd unit)"
-OTHERS = "other nodes serve the port; stop what has it here, or publish another one"
+OTHERS = "other nodes serve the port; stop the program that uses it here, or publish another port"
 
 _NO_ROOM = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 

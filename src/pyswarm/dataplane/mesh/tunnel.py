@@ -36,7 +36,7 @@ LENGTH_MAX = 2**24 - 1
 
 DATA, ASK, YES, NO = range(4)
 END, BREAK = 4, 5  # this side sends no more data; the stream is aborted
-ROOM = 6  # the other side may send so many more bytes; the frame's length is their number
+ROOM = 6  # the other side may send more bytes; the frame's length is their number
 QUESTION_MAX = 65_535
 
 FIRST_ROOM = 16 * 1024
@@ -64,7 +64,7 @@ class StreamRequest:
 
     @classmethod
     def from_bytes(cls, data: bytes) -> StreamRequest:
-        """Decode a question. Raises ``ValueError`` if ``data`` is not one."""
+        """Decode a request. Raises ``ValueError`` if ``data`` is not one."""
         try:
             task_id, port, protocol = msgpack.unpackb(data)
         except Exception:
@@ -85,7 +85,7 @@ class Tunnel:
         on_closed: Callable[[], object] = lambda: None,
     ) -> None:
         """Take over ``channel``, whose TLS handshake is done. Only an end with ``on_asked`` accepts
-        questions, and calls it with each new stream. ``on_closed`` is called once."""
+        requests, and calls it with each new stream. ``on_closed`` is called once."""
         assert channel.tls is not None
         self.loop = loop
         self.sock: socket = channel.sock
@@ -231,7 +231,7 @@ class Tunnel:
                 self._begin(number, word)
 
     def _go_on(self, data: memoryview) -> int:
-        """Read more of an incomplete frame, or of its head; return how many bytes."""
+        """Read more of an incomplete frame, or of its header; return how many bytes."""
         if self._left:
             part = data[: self._left]
             self._left -= len(part)
@@ -413,7 +413,7 @@ class Stream(Side):
 
 
 def _ignore(_: bool) -> None:
-    """Ignore an answer to no question."""
+    """Ignore an answer that matches no request."""
 
 
 Answered = Callable[[Stream | None, bool], None]

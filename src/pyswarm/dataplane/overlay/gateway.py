@@ -93,7 +93,7 @@ def free_subnet(used: Iterable[IPv4Network], first: int) -> IPv4Network:
         assert isinstance(block, IPv4Network)
         if not any(block.overlaps(one) for one in used):
             return block
-    raise OSError(f"no free /{PREFIX} in {RANGE} for the way between this host and its tasks")
+    raise OSError(f"no free /{PREFIX} in {RANGE} for the link between this host and its tasks")
 
 
 def _used(links: IPRoute) -> list[IPv4Network]:

@@ -58,7 +58,7 @@ def new() -> int:
 
 
 def close_sockets_on_fork(namespace: int) -> None:
-    """Keep the present sockets of ``namespace`` out of forked children, including those that
+    """Keep the current sockets of ``namespace`` out of forked children, including those that
     libraries opened. A single one would keep the namespace, its links and their ports alive."""
     wanted = os.fstat(namespace)
     for descriptor in map(int, os.listdir("/proc/self/fd")):

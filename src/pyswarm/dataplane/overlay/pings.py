@@ -37,7 +37,7 @@ class Pings:
         for address in addresses:
             family = socket.AF_INET6 if ":" in address else socket.AF_INET
             if family in self._sockets:
-                with suppress(OSError):  # no route: the missing answer tells
+                with suppress(OSError):  # no route: the missing reply reports this
                     self._sockets[family].sendto(ECHO[family] + bytes(7), (address, 0))
 
     def answers(self) -> dict[str, None]:

@@ -206,7 +206,7 @@ class TaskNetworks:
     # -- inside
 
     def _touch(self, touched: Sequence[Subject]) -> None:
-        """Schedule new rules for subjects that changed in the view, and tell the followers."""
+        """Schedule new rules for subjects that changed in the view, and notify the followers."""
         self._touched.update(dict.fromkeys(touched))
         self._news.set()
         for follow in self.followers:

@@ -1,8 +1,8 @@
 """The process that keeps the network namespaces of an ordinary user's tasks.
 
 ``unshare`` starts a Python interpreter in new user and network namespaces, where it has root's
-rights, and this file's text is its program. It only carries out requests; all knowledge of networks
-is in :mod:`pyswarm.dataplane.rootless.userns`.
+rights, and this file's source is its program. It only carries out requests; all knowledge of
+networks is in :mod:`pyswarm.dataplane.rootless.userns`.
 
 Requests arrive at two ``SOCK_SEQPACKET`` sockets, descriptors 0 and 1. Each has its own process, so
 that a request for sockets need not wait for a script. A request is JSON, and may carry a

@@ -6,7 +6,7 @@ and to the outside through a user-mode network stack (:data:`STACKS`). All other
 are local to the router. The mesh accepts connections from tasks there, and connects to tasks, using
 sockets from :meth:`UserNamespace.open_socket`.
 
-Methods block for some milliseconds, and can be called from any thread.
+Methods block for a few milliseconds, and can be called from any thread.
 """
 
 from __future__ import annotations
@@ -42,7 +42,8 @@ STACKS: dict[str, tuple[str, ...]] = {
 """The user-mode network stacks, which connect a network namespace to the host's network without
 privileges. The first that is installed is used. Neither reaches the host's loopback addresses."""
 
-TUN = "/dev/net/tun"  # both stacks open it; some hosts, and most containers, keep it from users
+# both stacks open it; some hosts, and most containers, deny users access to it
+TUN = "/dev/net/tun"
 
 PROBE = """
 ip link add one type veth peer name other

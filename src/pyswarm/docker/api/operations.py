@@ -33,7 +33,7 @@ class Live:
     leader_id: str = ""
     """The node id of the leader; "" without one."""
     no_leader: str = ""
-    """Why there is no leader, in Docker's words."""
+    """Why there is no leader, in Docker's wording."""
     reachability: Mapping[str, str] = attrs.field(factory=dict)
     """``reachable``, ``unreachable`` or ``unknown``, by the manager's node id."""
     outdated: Callable[[Service], Callable[[Task, Reader], bool]] = _by_version

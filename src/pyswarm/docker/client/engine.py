@@ -30,7 +30,7 @@ version."""
 OLDEST = (1, 40)  # Docker's and Podman's of 2019. Older engines cannot mount what tasks need.
 
 ANSWER_BYTES_MAX = 64 * 1024 * 1024
-"""The size limit of an answer that is read as a whole: a list of some ten thousand containers."""
+"""The size limit of an answer that is read as a whole: a list of about ten thousand containers."""
 
 ANSWER_TIMEOUT_S = 60.0
 """The timeout of an answer that is not a stream. Engines lock a container while they stop or remove

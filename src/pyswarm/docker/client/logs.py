@@ -6,7 +6,7 @@ seconds, so as many frames are skipped as have already come with that time. An e
 stopped cleanly ends its streams as if the containers had ended, so it is asked whether they have.
 
 Podman's followed stream is reliable only while its container runs (4.3, ``container_log.go``). It
-drops the lines that were not read 250 ms after the end, and it stays open for ever if the container
+drops the lines that were not read 250 ms after the end, and it stays open forever if the container
 ends while it is being opened. So what arrives counts only if the container still runs afterwards,
 and the rest is read without ``follow``.
 """

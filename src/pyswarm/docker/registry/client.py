@@ -1,4 +1,4 @@
-"""Asks a registry for the present digest of a tag, by Registry v2 with its token authentication.
+"""Asks a registry for the current digest of a tag, by Registry v2 with its token authentication.
 
 The client fetches the manifest, computes its digest and compares it with the registry's. A registry
 that requires authentication answers 401 and names a token server, or asks for a name and password
@@ -126,7 +126,7 @@ class RegistryClient:
         self._known: dict[str, Answer] = {}  # by the tag's URL
 
     async def resolve(self, image: ImageReference, auth: str = "", /) -> ResolvedImage:
-        """Return the present digest of ``image``, and its platforms, if the registry names them.
+        """Return the current digest of ``image``, and its platforms, if the registry names them.
 
         Raises ``NotFound`` (no such tag), ``Unauthenticated``, ``PermissionDenied``,
         ``Unavailable`` (no answer in time) and ``InvalidArgument`` (``auth``).

@@ -31,7 +31,7 @@ warning and its line in the log. It is for resolvers in the user's own process."
 @exported_by("pyswarm")
 @attrs.frozen
 class ResolvedImage:
-    """The present digest of an image, and its platforms (empty: unknown)."""
+    """The current digest of an image, and its platforms (empty: unknown)."""
 
     digest: str
     platforms: tuple[Platform, ...] = ()
@@ -64,7 +64,7 @@ class Registries(Protocol):
 async def pin(
     resolver: ImageResolver | None, spec: ServiceSpec, *, auth: str = ""
 ) -> tuple[ServiceSpec, str]:
-    """Return ``spec`` with its image at the present digest, and a warning if that failed.
+    """Return ``spec`` with its image at the current digest, and a warning if that failed.
 
     An image with a digest stays as it is, and so does an invalid one, which the turn refuses. The
     platforms of a multi-platform image become those of the placement, unless it names some.

@@ -26,7 +26,7 @@ ID_BYTES = 32
 # the most commands that are remembered; a running one is never forgotten, so this also limits how
 # many can run
 EXECS_MAX = 256
-FORGET_S = 600.0  # clients ask for the exit code at once; Docker forgets within some minutes, too
+FORGET_S = 600.0  # clients ask for the exit code at once; Docker forgets within a few minutes, too
 
 
 @attrs.define(eq=False)

@@ -20,7 +20,7 @@ NANO = 1_000_000_000
 def read_facts(
     description: NodeDescription, root_dir: Path, version: str, clock: Clock
 ) -> HostInfo:
-    """Return the present description of the host."""
+    """Return the current description of the host."""
     system = os.uname()
     release = _release()
     return HostInfo(

@@ -65,7 +65,7 @@ class NodeHost(Protocol):
     def config(self) -> HostConfig: ...
 
     def state(self) -> HostStatus:
-        """Return the host's present state, without waiting."""
+        """Return the host's current state, without waiting."""
         ...
 
     def member(self) -> sdk.Member:

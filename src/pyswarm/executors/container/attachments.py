@@ -81,12 +81,12 @@ class ContainerAttachment(ContainerExecution):
                         await self.begin()
                         return False
             except Unavailable:
-                pass  # the container may go on without its engine
+                pass  # the container may continue without its engine
             await trio.sleep(next(pauses))
         return True
 
     def close(self) -> None:
-        """Close the streams; the task goes on."""
+        """Close the streams; the task continues."""
         self._is_closed = True
         super().close()
 

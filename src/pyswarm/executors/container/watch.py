@@ -1,6 +1,6 @@
 """Watches an engine's events with one stream for all tasks.
 
-An event is only a hint to ask the engine for the present state. So an event that is missed while
+An event is only a hint to ask the engine for the current state. So an event that is missed while
 the stream is down costs nothing: after a reconnect, every waiting task asks.
 """
 
@@ -22,7 +22,7 @@ from pyswarm.ioutil.errorgroups import beside
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 RETRY_FIRST_S, RETRY_MAX_S = 0.1, 2.0
-"""Pause before the stream is opened again: an engine that restarts takes some seconds."""
+"""Pause before the stream is opened again: an engine that restarts takes a few seconds."""
 
 PULSE_S = 20.0  # between two pings of the engine while its stream of events is open
 

@@ -119,7 +119,7 @@ class Cgroups:
                 _write(own / "cgroup.subtree_control", wanted)
                 break
             except OSError as error:
-                if error.errno != errno.EBUSY:  # else a process has forked meanwhile
+                if error.errno != errno.EBUSY:  # otherwise a process has forked meanwhile
                     raise
         _write(parent / "cgroup.subtree_control", wanted)
 

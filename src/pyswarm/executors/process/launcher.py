@@ -48,7 +48,7 @@ class ZygoteGone(OSError):
 
 
 class Zygote:
-    """One zygote process. Methods block for some milliseconds."""
+    """One zygote process. Methods block for a few milliseconds."""
 
     def __init__(self, python: str) -> None:
         ours, theirs = fork.socket_pair()

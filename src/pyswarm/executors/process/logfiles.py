@@ -52,7 +52,7 @@ class LogReader:
 
     def seek(self, since: float, tail: int | None) -> Position:
         """Skip the lines before ``since`` and before the last ``tail``, reading backwards only as
-        far as necessary. Return the position of the present end. Blocks on the disk."""
+        far as necessary. Return the position of the current end. Blocks on the disk."""
         end: Position | None = None
         start, count = (0, 0), 0
         for generation, offset, data in self._blocks_backwards():

@@ -322,7 +322,7 @@ class Supervised:
 
 
 def start_error(step: str, number: int, program: str, directory: str, said: str = "") -> TaskFailed:
-    """Return the error of a task that could not start, with Docker's words and exit codes."""
+    """Return the error of a task that could not start, with Docker's messages and exit codes."""
     code = DID_NOT_START
     if step == "exec":
         code = NOT_FOUND if number == errno.ENOENT else CANNOT_RUN

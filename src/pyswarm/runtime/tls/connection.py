@@ -1,8 +1,8 @@
 """One TLS connection between two nodes, used in both directions.
 
 It has three tasks. The writer sends fragments from the queue, the reader delivers complete
-messages, and the keeper finds connections that are *half open*: the other host disappeared without
-closing them. Any error ends the connection, and the endpoint opens another one.
+messages, and the keepalive task finds connections that are *half open*: the other host disappeared
+without closing them. Any error ends the connection, and the endpoint opens another one.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from pyswarm.runtime.tls.exchange import Hello, Ping
 from pyswarm.runtime.tls.frames import FRAGMENT_BYTES_MAX, FrameReader, SendQueue
 
 HANDSHAKE_S = 5.0
-"""The timeout of the TLS handshake and one message each way, which take some milliseconds."""
+"""The timeout of the TLS handshake and one message each way, which take a few milliseconds."""
 
 KEEPALIVE_S = 3.0  # the time without a message after which this side sends a ping
 SILENT_S = 10.0  # the time after which a silent peer is considered gone: three pings are missing
 STALL_S = 20.0  # the connection ends if the peer takes longer than this to read 64 KiB
 IDLE_S = 300.0
-"""A connection that carried no message for so long is closed; the next message opens another."""
+"""A connection that carried no message for this long is closed; the next message opens another."""
 
 STRANGER_S = 30.0  # the timeout for a peer without a certificate, request and answer included
 RETIRE_S = 1.0  # how long a replaced connection still receives
@@ -146,7 +146,7 @@ class Connection:
                 await channel.drain()
             self._is_writing = False
             if stalled.cancelled_caught:
-                raise trio.BrokenResourceError("the peer takes nothing")
+                raise trio.BrokenResourceError("the peer does not read any data")
             self.last_said = trio.current_time()
 
     def _next_chunk(self) -> bytes:

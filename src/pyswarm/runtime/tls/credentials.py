@@ -54,7 +54,7 @@ class Credentials:
     chain_pem: bytes = attrs.field(repr=False)
     root_pem: bytes = attrs.field(repr=False)
     coming_pem: bytes = attrs.field(default=b"", repr=False)
-    """The next root, trusted as well while a rotation is under way."""
+    """The next root, trusted as well while a rotation is in progress."""
     as_of: tuple[float, int] = (0.0, 0)
     """When the swarm named these roots: see :class:`pyswarm.model.session.Trust`."""
 

@@ -61,7 +61,7 @@ HANDSHAKES_MAX = 64
 STRANGERS_MAX = 64  # concurrent callers without a certificate; beyond that the oldest is dropped
 
 MEMBERS_MAX = 4096
-"""Connections with members: a thousand agents, all their managers, and as much again."""
+"""The most connections with members: twice what a thousand agents and all their managers need."""
 
 LINKS_MAX = 4096  # links to peers; beyond that, idle ones are dropped
 STRANGER = "stranger:"
@@ -71,8 +71,8 @@ UNREACHED = (*Broken, Refused, InvalidArgument, ValueError)
 an address that is not a valid host name."""
 
 ABOUT_TRUST = ("CERTIFICATE", "UNKNOWN_CA", "UNKNOWN CA")
-"""Parts of OpenSSL's error texts when one side rejects the other's certificate, whether this side
-(``CERTIFICATE_VERIFY_FAILED``) or the peer, by an alert."""
+"""Parts of OpenSSL's error messages when one side rejects the other's certificate, whether this
+side (``CERTIFICATE_VERIFY_FAILED``) or the peer, by an alert."""
 
 REMOVED = "Permission denied: node {} was removed from swarm"
 
@@ -379,7 +379,7 @@ class TlsEndpoint:
         return known
 
     def _replaces(self, connection: Connection, former: Connection) -> bool:
-        """Return whether a connection replaces the present one.
+        """Return whether a connection replaces the current one.
 
         If both sides opened one at once, that of the smaller node id stays. If the same side opened
         both, the newer one stays.

@@ -64,7 +64,7 @@ class CertificateRequest:
 @value
 @attrs.frozen(weakref_slot=False)
 class CertificateResponse:
-    """The next certificate, for the node's present role, or an error, with the swarm's roots."""
+    """The next certificate, for the node's current role, or an error, with the swarm's roots."""
 
     number: int
     chain: bytes = b""

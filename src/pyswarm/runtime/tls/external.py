@@ -62,7 +62,7 @@ async def issue(
     expiry_s: float,
     external: ExternalCA | None,
 ) -> bytes:
-    """Return a certificate from the present authority, with its chain.
+    """Return a certificate from the current authority, with its chain.
 
     Raises ``InvalidCertificate``, and ``Unavailable`` if another manager may succeed.
     """

@@ -33,7 +33,8 @@ from pyswarm.runtime.tls.exchange import Hello, RootRequest, RootResponse
 T = TypeVar("T")
 
 JOIN_TIMEOUT_S = 20.0  # the timeout of joining: Docker's own limit
-NO_LEADER_S = 10.0  # how long joining goes on without a leader before it fails: Docker's own limit
+# how long joining continues without a leader before it fails: Docker's own limit
+NO_LEADER_S = 10.0
 ANSWER_S = 8.0  # the timeout of one manager, which may have to wait for the election of a leader
 CONNECT_S = 3.0
 PAUSE_S = 0.3  # the pause between two rounds through all managers
@@ -172,7 +173,7 @@ async def _ask_one(
         credentials = Credentials(key_pem, given.chain, given.root, given.coming, given.as_of)
         check_given(credentials, given.node_id, peer.swarm_id)
         if given.swarm_id != peer.swarm_id or credentials.identity.role is not given.role:
-            raise Unauthenticated("the certificate is not the one that the manager speaks of")
+            raise Unauthenticated("the certificate is not the one that the manager reported")
         return given, credentials
 
 

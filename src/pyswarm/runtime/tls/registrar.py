@@ -4,7 +4,7 @@ A :class:`Registrar` answers nodes that join or renew. The node's machine forwar
 leader, which checks the token; the registrar adds the certificate to the leader's answer. The
 *request id* lets a repeated attempt find the node of the first one, so it must not suffice by
 itself: the token is checked again here, and the id becomes invalid once the node has presented its
-certificate. A renewal is for the node in the caller's certificate, in its present role.
+certificate. A renewal is for the node in the caller's certificate, in its current role.
 
 A :class:`Renewer` renews the node's own certificate: at a random point of its validity, as soon as
 the node's role changes, and when the leader asks for it because the root is being replaced. It also
@@ -91,7 +91,7 @@ class Registrar:
 
     def present_root(self) -> bytes:
         """Return the root for joining nodes: the one in the swarm's tokens, even before this node
-        has learnt that a rotation is over.
+        has learned that a rotation is over.
         """
         manager = self._node.machine.manager
         if manager is None or not manager.store.has_swarm:
@@ -320,7 +320,7 @@ class Renewer:
         self._plan()
 
     def _signs_itself(self) -> bool:
-        """Return whether this manager may sign its own certificate: only once its present one names
+        """Return whether this manager may sign its own certificate: only once its current one names
         the role."""
         return self._endpoint.identity.is_manager
 

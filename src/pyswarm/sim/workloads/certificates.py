@@ -5,15 +5,15 @@ chooses between two kinds of history:
 
 - A *rotation* takes seconds: one root follows another, some with their key at an external
   authority. Rotations are replaced or cancelled midway, while nodes crash, flap, change roles, join
-  and leave, and now and then all restart at once.
+  and leave, and occasionally all restart at once.
 - A *year* (400 days) is about renewals: nodes are off for hours, days, and sometimes for longer
   than their certificate lasts. No peer accepts those, and they join again as the documentation
-  says. Now and then a root is replaced; its rotation waits for absent nodes. Ticks last half an
+  says. Occasionally a root is replaced; its rotation waits for absent nodes. Ticks last half an
   hour or more, so that a year is not too long to simulate.
 
-The rules of this workload: no root is dropped before all members have a certificate of the next,
-as they would no longer trust each other; every node that can renew its certificate does; and in the
-end all nodes trust one root, and have a certificate of it with their present role.
+The rules of this workload: no root is dropped before all members have a certificate of the next, as
+they would no longer trust each other; every node that can renew its certificate does; and in the
+end all nodes trust one root, and have a certificate of it with their current role.
 """
 
 from __future__ import annotations
@@ -164,7 +164,7 @@ class CertificateWorkload(MemberWorkload):
         return None
 
     def _clear_up(self, store: Store) -> Any:
-        """Let hosts with expired certificates join anew, and remove their former nodes."""
+        """Let hosts with expired certificates join again, and remove their former nodes."""
         for host in list(self._world.up()):
             if self.certificates.is_expired(host):
                 self._begin_anew(host)
@@ -181,7 +181,7 @@ class CertificateWorkload(MemberWorkload):
         return any(host.node_id == node_id for host in self._world.up())
 
     def _return(self, host: SimulatedHost) -> None:
-        """Start a host again. If its certificate has expired, it joins anew after a while."""
+        """Start a host again. If its certificate has expired, it joins again after a while."""
         if host.is_up or host.disk.record is None:
             return
         if not self.certificates.is_expired(host):
@@ -255,7 +255,7 @@ class CertificateWorkload(MemberWorkload):
     # -- the end
 
     def mend(self, host: SimulatedHost, store: Store) -> bool:
-        """Let nodes that return too late join anew, and repair memberships as people do."""
+        """Let nodes that return too late join again, and repair memberships as people do."""
         for one in list(self._world.up()):
             if self.certificates.is_expired(one):
                 self._begin_anew(one)

@@ -3,12 +3,12 @@
 A workload for :class:`~pyswarm.sim.simulation.Simulation` (``workload="placement"``). The services
 have fixed names, so that they can refer to each other, and constraints of every form. Some of their
 programs fail at once, and some services set no restart delay. Drains start successors before or
-after they stop a task, and now and then a user asks for a rebalance.
+after they stop a task, and occasionally a user asks for a rebalance.
 
 The rules of this workload:
 
 - No task is placed beside one of a service that it excludes, or that excludes it.
-- When tasks of a slot fail one after the other, each pause before the next one is longer.
+- When tasks of a slot fail one after another, each pause before the next one is longer.
 - Where a drain starts successors first, and in a rebalance, no task is stopped before its successor
   runs.
 - A rebalance moves no more tasks of a service at once than its updates may replace.

@@ -114,7 +114,7 @@ class ProductionWorkload(Workload):
         return not self._is_mended
 
     def unsettled(self, store: Store) -> list[str]:
-        """Return whether the requests of :meth:`mend` are still under way, or were refused."""
+        """Return whether the requests of :meth:`mend` are still in progress, or were refused."""
         return [] if self._is_mended else [f"the file is not deployed: {self._refusal}"]
 
     def _answered(self, value: Any, error: SwarmError | None) -> None:

@@ -54,7 +54,7 @@ class TimersWorkload(Workload):
             return
         self._seen = commit.version
         self._wrong += self._runs.count(commit)
-        if store.version == commit.version:  # else the host has caught up with several at once
+        if store.version == commit.version:  # otherwise the host has caught up with several at once
             self._wrong += check_approvals(store, commit)
             self._wrong += check_overlaps(store, commit)
 

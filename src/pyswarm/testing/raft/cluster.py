@@ -29,7 +29,7 @@ from pyswarm.raft.message import TimeoutNow
 from pyswarm.raft.storedlog import StoredLog
 
 EPOCH = 1
-ROUNDS_MAX = 200  # members that are still busy after so many exchanges will always be
+ROUNDS_MAX = 200  # members that are still busy after this many exchanges will always be
 
 
 class LocalMember:

@@ -2,7 +2,7 @@
 
 Copies are made like backups, while a host is stopped. One host of a history starts from a copy,
 while all others run, are reachable and know its last start. They must detect the copy (see
-:mod:`pyswarm.raft.starts`), and the host stops for good. Otherwise its vote could help to form a
+:mod:`pyswarm.raft.starts`), and the host stops permanently. Otherwise its vote could help to form a
 majority that lacks entries which the host had acknowledged.
 """
 

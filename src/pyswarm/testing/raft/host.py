@@ -75,7 +75,7 @@ class Faults:
 
 @attrs.define
 class Waiting:
-    """A client's operation under way."""
+    """A client's operation in progress."""
 
     client: int
     kind: str

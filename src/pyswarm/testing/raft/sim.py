@@ -145,7 +145,7 @@ class Simulation(RaftWorld):
         self.at(2 * timeout_ms + self.rng.below(2 * timeout_ms), self.network.heal)
 
     def may_start(self, host: RaftHost) -> bool:
-        """Return whether ``host`` is down, and not for good."""
+        """Return whether ``host`` is down, and not permanently."""
         return host.replica is None and host is not self.copies.returned
 
     def fault_old_copy(self) -> None:

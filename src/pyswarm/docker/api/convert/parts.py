@@ -57,7 +57,7 @@ def number(amount: float) -> float:
 
 
 def quoted(text: str) -> str:
-    """Quote a text like Go's ``%q``."""
+    """Quote a string like Go's ``%q``."""
     return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
