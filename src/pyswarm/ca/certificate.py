@@ -21,7 +21,7 @@ from pyswarm.model.identity import Identity
 from pyswarm.model.states import Role
 
 from .errors import InvalidCertificate
-from .keys import public_der, public_key_of, reading
+from .keys import parse_errors, public_der, public_key_of
 
 CA_NAME = "swarm-ca"  # the root's CN, and the server name for a node's first contact
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -43,7 +43,7 @@ def load_bundle(pem: bytes) -> list[x509.Certificate]:
     Raises:
         InvalidCertificate: the bundle is empty or malformed.
     """
-    with reading("the certificate"):
+    with parse_errors("the certificate"):
         return x509.load_pem_x509_certificates(pem)
 
 
@@ -66,7 +66,7 @@ def extension(certificate: x509.Certificate, kind: type[Kind]) -> Kind | None:
     Raises:
         InvalidCertificate: the extensions are malformed.
     """
-    with reading("the certificate's extensions"):
+    with parse_errors("the certificate's extensions"):
         try:
             return certificate.extensions.get_extension_for_class(kind).value
         except x509.ExtensionNotFound:
@@ -139,7 +139,7 @@ def identity_of(certificate: x509.Certificate) -> Identity:
     """
     found = []
     for oid in (NameOID.COMMON_NAME, NameOID.ORGANIZATIONAL_UNIT_NAME, NameOID.ORGANIZATION_NAME):
-        with reading("the certificate's subject"):
+        with parse_errors("the certificate's subject"):
             values = certificate.subject.get_attributes_for_oid(oid)
         if len(values) != 1 or not values[0].value:
             raise InvalidCertificate("the certificate's subject does not name a swarm node")

@@ -55,7 +55,7 @@ def load_key(key_pem: bytes) -> PrivateKey:
     Raises:
         InvalidCertificate: it is malformed or of an unsupported kind.
     """
-    with reading("the private key"):
+    with parse_errors("the private key"):
         key = serialization.load_pem_private_key(key_pem, None)
     check_public_key(key.public_key())
     assert isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey)
@@ -74,12 +74,12 @@ def public_key_of(holder: HasPublicKey) -> PublicKey:
     Raises:
         InvalidCertificate: it is too weak or unsupported; the message is Docker's if it has one.
     """
-    with reading("the public key"):
+    with parse_errors("the public key"):
         return check_public_key(holder.public_key())
 
 
 @contextmanager
-def reading(what: str) -> Iterator[None]:
+def parse_errors(what: str) -> Iterator[None]:
     """Convert all exceptions of parsing ``what`` to one error.
 
     The parser raises a dozen types, some only when a field is first read, and none tells a user

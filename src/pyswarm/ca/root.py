@@ -43,9 +43,9 @@ from .keys import (
     dump_key,
     hash_for,
     load_key,
+    parse_errors,
     public_der,
     public_key_of,
-    reading,
 )
 from .renewal import BACKDATE_S, NODE_EXPIRY_MIN_S, NODE_EXPIRY_S
 from .token import digest_of
@@ -340,7 +340,7 @@ class RootCA:
     def _requested_key(csr_pem: bytes) -> PublicKey:
         if not csr_pem:
             raise InvalidCertificate("the certificate request is empty")
-        with reading("the certificate request"):
+        with parse_errors("the certificate request"):
             request = x509.load_pem_x509_csr(csr_pem)
             public = public_key_of(request)
             if not request.is_signature_valid:

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from pyswarm.node.whatif import WhatIf
     from pyswarm.orchestrator.diagnosis import Diagnosis
 
-EXIT_NO = 1  # of `check` and `rebalance`, if something is wrong
+EXIT_NO = 1  # the exit code of `check` and `rebalance`, if something is wrong
 PORTS_SHOWN = 3
 
 

@@ -47,7 +47,8 @@ TELL_EVERY_S = 3.0  # how often `deploy` checks for new errors while it waits
 F = TypeVar("F", bound=Callable[..., Any])
 
 EXIT_FAILED = 1
-EXIT_CHANGES = 3  # of `diff`, for scripts that check whether there is anything to deploy
+# the exit code of `diff`, for scripts that check whether there is anything to deploy
+EXIT_CHANGES = 3
 
 
 def with_options(*options: Callable[[F], F]) -> Callable[[F], F]:

@@ -15,7 +15,7 @@ from pyswarm.document import ScalarNode
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.specs import ConfigSpec, Driver, IPAMConfig, IPAMOptions, NetworkSpec, SecretSpec
 
-DRIVER = "overlay"  # of a network without one in the file
+DRIVER = "overlay"  # the default driver of networks
 BESIDE_EXTERNAL = ("name", "external")
 """The keys that apply to an external object. The others say how to create one."""
 

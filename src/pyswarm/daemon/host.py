@@ -75,7 +75,7 @@ from pyswarm.storage.files import SystemFiles
 W = TypeVar("W", InitSwarm, JoinSwarm)
 
 JOIN_WAIT_S = 20.0  # how long ``join`` waits, as in Docker; joining then continues
-RESUME_S = 5.0  # between two tries to start a node whose address could not be taken
+RESUME_S = 5.0  # the interval between two tries to start a node whose address could not be taken
 LOCK = "host.lock"
 
 

@@ -29,7 +29,7 @@ SOCKET_MODE = 0o660
 TCP_PORT = 2375
 BACKLOG = 128
 CHUNK_BYTES = 64 * 1024
-FULL_PAUSE_S = 0.1  # until the next accept, when file descriptors or memory run out
+FULL_PAUSE_S = 0.1  # the pause before the next accept, when file descriptors or memory run out
 
 
 @attrs.frozen
@@ -88,7 +88,7 @@ def names_loopback(host: str) -> bool:
         return False
 
 
-KEEPALIVE_S = 60  # of silence, until the kernel probes whether the peer is still there
+KEEPALIVE_S = 60  # the idle time after which the kernel probes whether the peer is still there
 
 
 class SocketStream:

@@ -47,7 +47,8 @@ HOSTS, HOST = "PYSWARM_HOSTS", "PYSWARM_HOST_"
 DNS_PORT = 53
 
 INSIDE = "127.0.0.11"  # the DNS server in a task's own network namespace, as with Docker
-PAUSE_S = 0.1  # between two versions of the hosts files: a large update is many changes
+# the interval between two versions of the hosts files: a large update is many changes
+PAUSE_S = 0.1
 
 OWN_FILES_MAX = 16
 """A task with a host name needs a line that no other task has, and so a file of its own. Beyond

@@ -27,8 +27,8 @@ from pyswarm.model import PortConfig, PublishMode, Task
 from pyswarm.model.session import WIDE
 from pyswarm.model.states import Protocol
 
-TICK_S = 0.05  # between a task's first two polls
-TICKS_MAX = 100  # between two polls of a task that has run for a while
+TICK_S = 0.05  # the interval between a task's first two polls
+TICKS_MAX = 100  # the interval between two polls of a task that has run for a while
 FILTERED_MAX = 8  # for more addresses, one query for all sockets is cheaper than one for each
 EPHEMERAL = 32_768  # from here on, the kernel gives UDP ports to clients
 EVERYWHERE = ("0.0.0.0", "::")

@@ -19,7 +19,7 @@ WORDS: dict[str, bool | Any | None] = {
 INTEGER = re.compile(r"[-+]?(?:0[xX][0-9a-fA-F]+|0[bB][01]+|0[oO][0-7]+|0|[1-9][0-9]*)")
 OLD_OCTAL = re.compile(r"[-+]?0[0-7]+")
 FLOAT = re.compile(r"[-+]?(?:\.[0-9]+|[0-9]+(?:\.[0-9]*)?)(?:[eE][-+]?[0-9]+)?")
-DIGITS_MAX = 64  # of an integer in any base: more digits need more than 64 bits
+DIGITS_MAX = 64  # the longest integer in any base: more digits need more than 64 bits
 
 
 class ScalarNode(str):

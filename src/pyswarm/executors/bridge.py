@@ -82,7 +82,7 @@ DRAIN_MAX_S = 60.0
 """The share of a task's grace period that its connections may take, and its limit; the rest is for
 the task."""
 
-REJOIN_S = 1.0  # before another attempt to restore a task's networks
+REJOIN_S = 1.0  # the pause before another attempt to restore a task's networks
 
 _CANCELS: dict[Operation, tuple[Operation, ...]] = {
     Operation.PREPARE: (),

@@ -174,7 +174,7 @@ def refuse(
             raise TaskRejected(f"invalid environment variable: {entry}")
     for name, how in table.items():
         if how is Support.REFUSED and _is_asked(container, name):
-            raise TaskRejected(f"{name} is asked for, and tasks of this node cannot have it")
+            raise TaskRejected(f"{name} is not supported by this node's executor")
         if how is Support.AS_ROOT and not confined and _is_asked(container, name):
             raise TaskRejected(f"{name} is asked for: {NEEDS_ROOT}")
 

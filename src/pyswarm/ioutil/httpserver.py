@@ -46,13 +46,14 @@ memory."""
 HEAD_TIMEOUT_S = 10.0  # from a request's first byte to the end of its head
 BODY_TIMEOUT_S = 60.0  # for the body
 SEND_TIMEOUT_S = 60.0  # for a client to take an answer, or one item of a stream
-IDLE_TIMEOUT_S = 600.0  # between two requests of a connection
+IDLE_TIMEOUT_S = 600.0  # the interval between two requests of a connection
 IDLE_SLACK_S = 1.0
 """How much sooner an idle connection may be closed: its deadline is not reset for every request."""
 
 LINGER_S = 1.0  # how long a refused client may continue sending; the data is discarded
 CONNECTIONS_MAX = 1024  # open connections; further ones wait to be accepted
-GONE_LOOK_S = 1.0  # between checks that a client which has finished sending is still there
+# the interval between checks that a client which has finished sending is still there
+GONE_LOOK_S = 1.0
 CHUNK_BYTES = 64 * 1024
 HEADS_MAX = 256  # cached heads of whole answers, kept for a second; and of requests
 REPEATED_HEAD_BYTES_MAX = 1024  # of a request's head that is cached: clients repeat short ones

@@ -26,7 +26,8 @@ LOG_BYTES_MAX = 24 * 1024 * 1024
 """A snapshot is also due after this many bytes of entries, since the log is held in memory. If the
 last snapshot was larger, its size applies instead, so that snapshots cost no more than the log."""
 
-KEPT_BYTES_MAX = 8 * 1024 * 1024  # of the entries before a snapshot, kept for slow followers
+# the most bytes of entries before a snapshot that are kept for slow followers
+KEPT_BYTES_MAX = 8 * 1024 * 1024
 
 SAVE_RETRY_S = 10.0  # the pause after a snapshot that could not be saved (a full disk)
 

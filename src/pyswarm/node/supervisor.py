@@ -46,7 +46,7 @@ RETRY_FIRST_S = 5.0
 RETRY_MAX_S = 300.0
 """The delay before the next trial of what is set aside doubles between these two."""
 
-ERROR_CHARACTERS_MAX = 500  # of the exception that is stored as the reason
+ERROR_CHARACTERS_MAX = 500  # the longest exception message that is stored as the reason
 
 
 class Decided(NamedTuple):

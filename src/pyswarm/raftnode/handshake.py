@@ -23,7 +23,7 @@ from pyswarm.ioutil.observe import log_event
 from pyswarm.raft import DiskLost, MemberID
 
 FRAME_VERSION = 1  # the version of the frames; replicas' messages inside them have their own
-REPEAT_SECONDS = 0.2  # between two handshakes with a peer that does not answer
+REPEAT_SECONDS = 0.2  # the interval between two handshakes with a peer that does not answer
 
 WAITING_FRAMES_MAX = 4
 """Frames that wait for a peer's handshake. Older ones were repeated since, or are out of date."""

@@ -66,7 +66,7 @@ SEED_BYTES = 16
 
 JOIN_TIMEOUT_S = 20.0  # the timeout of joining: Docker's own limit
 JOIN_ANSWER_S = 3.0  # how long one manager may take to answer before the next one is asked
-JOIN_PAUSE_S = 0.2  # between two rounds through all managers
+JOIN_PAUSE_S = 0.2  # the interval between two rounds through all managers
 ALREADY_PART = (
     "This node is already part of a swarm. Leave it first, or open its state directory "
     "(Cluster.open) to go on."

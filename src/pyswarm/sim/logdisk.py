@@ -19,7 +19,7 @@ from pyswarm.env import Rng
 from pyswarm.raft import HardState, Ready
 from pyswarm.raft.storedlog import StoredLog
 
-BETWEEN_S = 1e-6  # between the answers to two writes, so that they come in order
+BETWEEN_S = 1e-6  # the interval between the answers to two writes, so that they come in order
 
 
 @attrs.frozen(kw_only=True)

@@ -44,10 +44,10 @@ class ClusterView(Protocol):
 
 FindCluster = Callable[[], ClusterView]  # returns the cluster to show, or raises why there is none
 
-PAUSE_S = 0.1  # between two messages: changes of this time are sent together
+PAUSE_S = 0.1  # the interval between two messages: changes of this time are sent together
 STATUS_S = 2.0  # the polling interval for data without events: the leader, and reachability
 RETRY_S = 1.0
-LINGER_S = 5.0  # after the last viewer: a page that is loaded again finds the feed running
+LINGER_S = 5.0  # how long the feed outlives its last viewer, so that a reload finds it running
 KEEPALIVE_S = 15.0
 """The longest pause between two messages. A viewer treats a longer one as a broken connection."""
 
@@ -57,7 +57,7 @@ WAITING_MAX = 100
 """How many messages a slow viewer may lag behind: 10 s of changes. Beyond, it is disconnected, and
 the browser connects again."""
 PAST_MAX = 2_000  # events kept for the details of a task or service
-PAST_BYTES_MAX = 16 * 1024 * 1024  # of the replaced and removed objects in these events
+PAST_BYTES_MAX = 16 * 1024 * 1024  # the most bytes of replaced and removed objects in these events
 
 
 def message(kind: str, content: Any) -> bytes:

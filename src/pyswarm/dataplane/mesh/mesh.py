@@ -47,7 +47,7 @@ logger: logging.Logger = logging.getLogger("pyswarm.mesh")
 
 Observe = Callable[[str, str, dict[str, Any]], None]  # ``observe(event, level, fields)``
 
-START_RETRY_S = 1.0  # between attempts to start the loop without free file descriptors
+START_RETRY_S = 1.0  # the interval between attempts to start the loop without free file descriptors
 DIALS_MAX = 8  # tunnels that a node opens at once
 QUIET_S = 300.0  # the pause before the same port is reported again
 

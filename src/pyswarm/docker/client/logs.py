@@ -30,8 +30,10 @@ from pyswarm.ioutil.httpclient import Reply
 
 RETRY_S = 0.5
 ROUNDING_S = 1e-6  # a float cannot hold the nanoseconds of a log time
-SILENCE_FIRST_S, SILENCE_MAX_S = 1.0, 30.0  # before Podman is asked whether the container runs
-BATCH_S, BATCH_BYTES = 0.05, 1 << 20  # of Podman's output, for which it is asked once
+# the idle time before Podman is asked whether the container runs
+SILENCE_FIRST_S, SILENCE_MAX_S = 1.0, 30.0
+# the limits of one batch of Podman's output, which is checked once
+BATCH_S, BATCH_BYTES = 0.05, 1 << 20
 
 GoesOn = Callable[[], Awaitable[bool]]
 Batches = AsyncGenerator[Iterable[LogLine], None]

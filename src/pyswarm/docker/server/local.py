@@ -33,8 +33,8 @@ from pyswarm.model.engine import Image, Volume
 from pyswarm.runtime.node import RunningNode
 from pyswarm.templating import expand_task
 
-NAME_BYTES = 32  # of the random name of an unnamed volume, as in Docker
-SAMPLE_S = 1.0  # between two samples of a task's usage, as in Docker
+NAME_BYTES = 32  # the length of the random name of an unnamed volume, as in Docker
+SAMPLE_S = 1.0  # the interval between two samples of a task's usage, as in Docker
 HIDDEN = (TaskState.REJECTED, TaskState.ORPHANED)
 """States of tasks that never started on their node."""
 

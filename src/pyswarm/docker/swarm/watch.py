@@ -20,11 +20,11 @@ from pyswarm.env import Clock, system_entropy
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.ioutil.observe import log_event
 
-LOOK_S = 30.0  # between full reads while nobody watches: an event may be lost
-WATCH_S = 0.5  # between full reads while somebody watches
+LOOK_S = 30.0  # the interval between full reads while nobody watches: an event may be lost
+WATCH_S = 0.5  # the interval between full reads while somebody watches
 WATCH_SHARE = 5  # … or this many times as long as a read takes
 LOST_S = 30.0  # how long the engine may be unreachable before a watching caller gets an error
-AGAIN_S = 1.0  # until the next try after a failure
+AGAIN_S = 1.0  # the pause before a retry
 TOGETHER_S = 0.05  # events within this time cause one read
 KINDS = ("service", "node", "network", "secret", "config")
 

@@ -25,7 +25,7 @@ from pyswarm.model.engine import Command
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 CANNOT_RUN, NOT_FOUND = 126, 127
-LOOK_FIRST_S, LOOK_MAX_S = 0.05, 1.0  # between two polls of a command without streams
+LOOK_FIRST_S, LOOK_MAX_S = 0.05, 1.0  # the interval between two polls of a command without streams
 
 
 async def execute(client: EngineClient, container_id: str, command: Command) -> ContainerExecution:

@@ -80,8 +80,8 @@ def check(container: ContainerSpec, api: Sequence[int]) -> None:
     for name, since in SINCE.items():
         if tuple(api) < since and _has(container, name.split(".")):
             raise TaskRejected(
-                f"{name} is asked for, and the engine of this node does not know it: "
-                f"its API is {'.'.join(map(str, api))}, and it came with {since[0]}.{since[1]}"
+                f"{name} is not supported by this node's engine: its API is "
+                f"{'.'.join(map(str, api))}, and the field was added in {since[0]}.{since[1]}"
             )
 
 

@@ -29,7 +29,7 @@ logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 NANO = 1_000_000_000
 
-LOOK_S = 2.0  # between two polls of a container that starts
+LOOK_S = 2.0  # the interval between two polls of a container that starts
 
 
 def is_checked(found: Mapping[str, Any]) -> bool:

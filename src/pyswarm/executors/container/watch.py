@@ -24,7 +24,7 @@ logger: logging.Logger = logging.getLogger("pyswarm.executor")
 RETRY_FIRST_S, RETRY_MAX_S = 0.1, 2.0
 """Pause before the stream is opened again: an engine that restarts takes a few seconds."""
 
-PULSE_S = 20.0  # between two pings of the engine while its stream of events is open
+PULSE_S = 20.0  # the interval between two pings of the engine while its stream of events is open
 
 SUBSCRIBING_S = (1.0, 2.0, 4.0, 8.0, 16.0)
 """Pauses after which all tasks ask again once the stream is open. An engine answers the request

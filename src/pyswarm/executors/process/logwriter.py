@@ -16,7 +16,7 @@ import time
 MAGIC = b"pyswarm log 1\n"
 RECORD = struct.Struct(">dBI")
 OFFSET = struct.Struct(">Q")
-INDEX_STEP_BYTES = 8192  # of log between two entries of the index
+INDEX_STEP_BYTES = 8192  # the bytes of log between two entries of the index
 
 LINE_BYTES_MAX = 1024 * 1024
 """A longer line is split into several, so that output without newlines cannot fill the memory."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 from cryptography import x509
 
 from pyswarm.ca.certificate import load_bundle, seconds
-from pyswarm.ca.keys import reading
+from pyswarm.ca.keys import parse_errors
 from pyswarm.ca.renewal import BACKDATE_S
 from pyswarm.errors import FailedPrecondition
 
@@ -28,7 +28,7 @@ def check_clock(remote: str, leaf: bytes, root: bytes, *, theirs: float, ours: f
     They are ``leaf`` (DER), which the manager at ``remote`` presents, ``root`` (PEM), and the one
     that it is about to issue. Times are epoch seconds; ``theirs`` is 0 if it is not known.
     """
-    with reading("the manager's certificate"):
+    with parse_errors("the manager's certificate"):
         shown = [x509.load_der_x509_certificate(leaf), *load_bundle(root)[:1]]
     begin = max(theirs - BACKDATE_S, *(seconds(one.not_valid_before_utc) for one in shown))
     end = min(seconds(one.not_valid_after_utc) for one in shown)

@@ -500,7 +500,7 @@ class TlsEndpoint:
             if kind.cls is Ping:
                 return
             connection.last_message = connection.last_heard
-            if not self._may_say(connection, kind, content):
+            if not self._may_send(connection, kind, content):
                 return
             message = wire.decode_content(kind, content)
         except InvalidArgument as problem:
@@ -518,7 +518,7 @@ class TlsEndpoint:
         else:
             self.on_formation(connection, message, self._nursery)
 
-    def _may_say(self, connection: Connection, kind: wire.Kind, content: Any) -> bool:
+    def _may_send(self, connection: Connection, kind: wire.Kind, content: Any) -> bool:
         """Return whether this peer may send this kind of message."""
         peer = connection.identity
         if peer is None:

@@ -14,7 +14,14 @@ import attrs
 from pyswarm.model import wire
 from pyswarm.model.value import value
 from pyswarm.node.messages import JoinReply, JoinRequest
-from pyswarm.runtime.tls.wire import Lane, Sender, checked, pack_error, register, unpack_error
+from pyswarm.runtime.tls.wire import (
+    Lane,
+    Sender,
+    checked_decoder,
+    pack_error,
+    register,
+    unpack_error,
+)
 
 
 @value
@@ -115,7 +122,7 @@ def _encode_reply(reply: JoinReply) -> Any:
     return wire.encode(reply)
 
 
-_read_reply = checked(JoinReply)
+_read_reply = checked_decoder(JoinReply)
 
 
 def _decode_reply(content: Any) -> JoinReply:

@@ -98,7 +98,7 @@ def register(
         f"{cls.__name__} is already registered"
     )
     choose = lane if callable(lane) else _always(lane)
-    kind = Kind(number, cls, sender, choose, encode, decode or checked(cls))
+    kind = Kind(number, cls, sender, choose, encode, decode or checked_decoder(cls))
     _by_number[number] = kind
     _by_class[cls] = kind
 
@@ -163,7 +163,7 @@ def decode_content(kind: Kind, content: Any) -> Any:
         raise InvalidArgument(f"malformed {kind.cls.__name__}: {type(error).__name__}") from None
 
 
-def checked(cls: type) -> Decode:
+def checked_decoder(cls: type) -> Decode:
     """Return a decoder for this class that also checks the types of its plain fields."""
     plain: list[tuple[str, type]] | None = None
 

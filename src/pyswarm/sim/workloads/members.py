@@ -57,7 +57,7 @@ FLAPS_S = (0.5, 4.0, 25.0)
 tasks."""
 
 LOOK_S = 0.25  # the interval at which a leaving host checks whether it has left the Raft group
-ASK_AGAIN_S = 2.0  # between two tries to leave
+ASK_AGAIN_S = 2.0  # the interval between two tries to leave
 FORGED = "forged"  # the config that is requested by nodes without the right to it
 
 

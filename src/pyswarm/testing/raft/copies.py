@@ -15,7 +15,7 @@ from pyswarm.raft import MemberID
 from pyswarm.raft.storedlog import StoredLog
 from pyswarm.testing.raft.host import RaftHost
 
-COPIES_MAX = 8  # of one host; the oldest are dropped
+COPIES_MAX = 8  # the most copies of one host; the oldest are dropped
 STEADY_MS = 1_000  # without other faults: longer than the shortest election timeout
 
 

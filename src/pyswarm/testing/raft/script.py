@@ -74,7 +74,7 @@ from pyswarm.testing.raft.text import (
 
 SEPARATOR = "----"
 MEMBERS_MAX = 99
-NUMBER_MAX = 10_000  # of ticks, members and entries, so that the output stays readable
+NUMBER_MAX = 10_000  # the most ticks, members or entries, so that the output stays readable
 MESSAGE_NAMES = tuple(sorted(kind.__name__ for kind in Message.__subclasses__()))
 SETTINGS = tuple(field.name for field in attrs.fields(RaftConfig) if field.name != "id")
 

@@ -275,7 +275,7 @@ REFUSED = [
     (host("true", ulimits=(Ulimit("nope", 1, 1),)), "invalid ulimit type: nope"),
     (
         host("true", privileges=Privileges(seccomp_mode="custom")),
-        "privileges.seccomp_mode is asked for, and tasks of this node cannot have it",
+        "privileges.seccomp_mode is not supported by this node's executor",
     ),
 ]
 

@@ -113,7 +113,7 @@ def test_a_task_that_wants_no_new_privileges_is_not_run_with_them(tmp_path: Path
             print(error)
     """
     [said] = printed(tmp_path, body)
-    assert said.startswith("privileges.no_new_privileges is asked for")
+    assert said.startswith("privileges.no_new_privileges is not supported")
 
 
 def test_a_swarm_on_disk_restarts_and_says_what_its_networks_lack(tmp_path: Path) -> None:

@@ -55,20 +55,20 @@ def test_the_page_shows_what_the_code_declares(rewrite: bool) -> None:
         (
             ContainerSpec("x", healthcheck=Healthcheck(("CMD", "x"), start_interval=1.0)),
             (1, 41),
-            "healthcheck.start_interval is asked for, and the engine of this node does not know "
-            "it: its API is 1.41, and it came with 1.44",
+            "healthcheck.start_interval is not supported by this node's engine: "
+            "its API is 1.41, and the field was added in 1.44",
         ),
         (
             ContainerSpec(
                 "x", mounts=(Mount("/m", type=MountType.TMPFS, tmpfs=TmpfsOptions(options="exec")),)
             ),
             (1, 45),
-            "mounts.tmpfs.options is asked for",
+            "mounts.tmpfs.options is not supported",
         ),
         (
             ContainerSpec("x", privileges=Privileges(credential_spec=CredentialSpec(file="x"))),
             (1, 47),
-            "privileges.credential_spec is asked for",
+            "privileges.credential_spec is not supported",
         ),
     ],
 )
