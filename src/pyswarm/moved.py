@@ -237,8 +237,6 @@ NAMES = {
     "cluster.WhatIf": "sdk.WhatIf",
     "cluster.by_cpu": "sdk.scaling.by_cpu",
     "machine.Because": "machine.Reason",
-    "network.Door": "network.LoopbackListener",
-    "network.doors": "network.listener_rules",
     "runtime.MemoryTransport": "raftnode.MemoryTransport",
     "runtime.RaftNode": "raftnode.RaftNode",
     "runtime.Remembered": "runtime.RecoveredState",

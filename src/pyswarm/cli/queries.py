@@ -53,7 +53,7 @@ def status(control: str, as_json: bool) -> None:
             "service": one.spec.name,
             "running": running,
             "wanted": wanted,
-            "error": _said(trouble, as_json),
+            "error": _format_diagnosis(trouble, as_json),
         }
         for one in services
         for running, wanted, trouble in [_count(one, tasks.get(one.id, ()))]
@@ -126,7 +126,7 @@ def ls(control: str, as_json: bool) -> None:
                 "wanted": wanted,
                 "image": container.image if container else "",
                 "ports": _ports(service),
-                "error": _said(trouble, as_json),
+                "error": _format_diagnosis(trouble, as_json),
                 "note": service_note(service),
             }
         )
@@ -143,7 +143,7 @@ def ls(control: str, as_json: bool) -> None:
     table(("NAME", "MODE", "TASKS", "IMAGE", "PORTS", "NOTE"), shown)
 
 
-def _said(trouble: Diagnosis | None, as_json: bool) -> str:
+def _format_diagnosis(trouble: Diagnosis | None, as_json: bool) -> str:
     """Return the error as a plain description, or in Docker's wording for programs."""
     if trouble is None:
         return ""

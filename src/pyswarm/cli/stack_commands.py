@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from pyswarm.node.stack_diff import StackDiff
     from pyswarm.sdk.stacks import StackOutcome
 
-TELL_EVERY_S = 3.0  # how often `deploy` checks for new errors while it waits
+REPORT_EVERY_S = 3.0  # how often `deploy` checks for new errors while it waits
 F = TypeVar("F", bound=Callable[..., Any])
 
 EXIT_FAILED = 1
@@ -206,7 +206,7 @@ def print_task_errors(deployed: Any) -> Iterator[None]:
     is_over = threading.Event()
 
     def tell() -> None:
-        while not is_over.wait(TELL_EVERY_S):
+        while not is_over.wait(REPORT_EVERY_S):
             with suppress(SwarmError):
                 for task in deployed.tasks():
                     description = (task.service_name, task.err)

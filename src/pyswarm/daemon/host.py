@@ -104,12 +104,12 @@ class Host:
     def __init__(self, config: HostConfig, nursery: trio.Nursery) -> None:
         self.config = config
         self._nursery = nursery
-        self._verb = trio.Lock()
+        self._command_lock = trio.Lock()
         self._memory = AddressFile(config.state_dir)
         self._addresses = Addresses()
         self._state = HostState.INACTIVE
         self._error: SwarmError | None = None
-        self._life: NodeRunner | None = None
+        self._runner: NodeRunner | None = None
         self._description: NodeDescription | None = None
         self._knows_swarm = False
         """Whether the node has heard from its swarm since it started; before, a join is pending."""
@@ -121,7 +121,7 @@ class Host:
 
     def state(self) -> HostStatus:
         """Return the host's current state, without waiting."""
-        member = self._life.member if self._life is not None else None
+        member = self._runner.member if self._runner is not None else None
         if member is None:
             host, _, _ = self._addresses.node.rpartition(":")
             shown = host if self._state is not HostState.INACTIVE else ""
@@ -154,7 +154,7 @@ class Host:
 
     def _manager(self) -> sdk.Member:
         """Return the node as a manager, even if it does not know its swarm yet."""
-        member = self._life.member if self._life is not None else None
+        member = self._runner.member if self._runner is not None else None
         if member is None:
             if self._state is HostState.LOCKED:
                 raise SwarmLocked
@@ -171,7 +171,7 @@ class Host:
 
     def node(self) -> sdk.Member | None:
         """Return the running node, whatever its role, or None."""
-        return self._life.member if self._life is not None else None
+        return self._runner.member if self._runner is not None else None
 
     def describe(self) -> NodeDescription:
         """Describe this host, in a swarm or not."""
@@ -185,7 +185,7 @@ class Host:
         """Return the executor, also outside a swarm. Raises ``Unavailable`` while a node starts."""
         if (member := self.node()) is not None:
             return member.node.bridge.executor
-        if self._life is not None and not self._life.reason:
+        if self._runner is not None and not self._runner.reason:
             raise Unavailable("this host's node is starting")
         return self._asked()
 
@@ -210,10 +210,10 @@ class Host:
         With ``force_new_cluster``, a manager that lost its quorum restarts the swarm alone. Raises
         ``AlreadyInSwarm``, ``InvalidArgument``, ``AlreadyExists`` (the address is taken).
         """
-        wish = _meant(wish)
-        async with self._verb:
+        wish = _normalized(wish)
+        async with self._command_lock:
             if wish.force_new_cluster and self._state is not HostState.INACTIVE:
-                return await self._begin_anew(wish)
+                return await self._force_new_cluster(wish)
             self._check_outside()
             found = self._checked(wish)
             swarm = sdk.new_swarm(
@@ -238,8 +238,8 @@ class Host:
         Raises ``AlreadyInSwarm``, ``InvalidArgument``, the manager's refusal, and ``JoinContinues``
         if no manager answers in time.
         """
-        wish = _meant(wish)
-        async with self._verb:
+        wish = _normalized(wish)
+        async with self._command_lock:
             self._check_outside()
             found = self._checked(wish)
             remotes = _remotes(wish.remote_addrs)
@@ -262,7 +262,7 @@ class Host:
 
     async def unlock(self, key: str) -> None:
         """Start a locked manager. Raises ``NotLocked``, ``NoManager``, ``WrongKey`` …"""
-        async with self._verb:
+        async with self._command_lock:
             if self._state is not HostState.LOCKED:
                 self.member()
                 raise NotLocked
@@ -280,7 +280,7 @@ class Host:
         """Leave the swarm and delete its state from this host. Raises ``NotInSwarm`` and, without
         ``force``, ``LeaveRefused`` with the numbers.
         """
-        async with self._verb:
+        async with self._command_lock:
             if self._state is HostState.INACTIVE:
                 raise NotInSwarm
             member = self.node()
@@ -300,7 +300,7 @@ class Host:
 
     async def start(self) -> None:
         """Continue from the state directory. Raises ``DirectoryInUse``."""
-        async with self._verb:
+        async with self._command_lock:
             await self._resume()
         if isinstance(self._error, (AlreadyExists, InvalidArgument)):
             self._nursery.start_soon(self._resume_later)
@@ -319,7 +319,7 @@ class Host:
             raise
         except SwarmError as error:
             self._set(HostState.ERROR, error)
-            self._say("node.ended", "warning", reason=FAILED, error=str(error))
+            self._log("node.ended", "warning", reason=FAILED, error=str(error))
 
     async def _resume_later(self) -> None:
         """Retry until the address is available.
@@ -329,7 +329,7 @@ class Host:
         """
         while self._state is HostState.ERROR:
             await trio.sleep(RESUME_S)
-            async with self._verb:
+            async with self._command_lock:
                 if self._state is HostState.ERROR:  # a leave may have come first
                     await self._resume()
 
@@ -345,18 +345,18 @@ class Host:
         def began(member: sdk.Member) -> None:
             self._addresses = _as_taken(found, member)
             self._memory.save(self._addresses)
-            self._say("node.began", node_id=member.node_id, addr=member.addr)
+            self._log("node.began", node_id=member.node_id, addr=member.addr)
 
         await self.close_idle()
-        self._life = NodeRunner(settings, prepare, on_begin=began, on_end=self._ended)
+        self._runner = NodeRunner(settings, prepare, on_begin=began, on_end=self._ended)
         self._removed = HostStatus()
         self._set(state)
         self._knows_swarm = state is HostState.ACTIVE
         self._addresses = found
-        self._nursery.start_soon(self._life.run)
-        return await self._life.wait_began()
+        self._nursery.start_soon(self._runner.run)
+        return await self._runner.wait_began()
 
-    async def _begin_anew(self, wish: InitSwarm) -> str:
+    async def _force_new_cluster(self, wish: InitSwarm) -> str:
         """Restart a manager that lost its quorum as the only one, with all its state.
 
         A manager that started without a quorum does not know which entries of its log are
@@ -368,10 +368,10 @@ class Host:
             found = attrs.evolve(found, listen=self._addresses.listen)
             found = attrs.evolve(found, advertise=found.advertise or self._addresses.advertise)
         settings = self._settings(found, wish.availability)
-        before, life = self._addresses, self._life
-        assert life is not None
+        before, runner = self._addresses, self._runner
+        assert runner is not None
         with trio.CancelScope(shield=True):  # a cancelled caller must not leave it stopped
-            await life.end()
+            await runner.end()
             how = Resuming(member.directory.unlock_key, force_new_cluster=True)
             try:
                 member = await self._begin(settings, sdk.reopen(settings, how), found)
@@ -383,24 +383,24 @@ class Host:
         await sdk.until_ready(member)
         return member.node_id
 
-    def _ended(self, life: NodeRunner, member: sdk.Member | None) -> None:
+    def _ended(self, runner: NodeRunner, member: sdk.Member | None) -> None:
         """Record why the node stopped."""
-        if life is not self._life or life.reason in (STOPPED, LEFT):
+        if runner is not self._runner or runner.reason in (STOPPED, LEFT):
             return
-        if life.reason == "removed" and member is not None:
+        if runner.reason == "removed" and member is not None:
             self._removed = HostStatus(node_id=member.node_id, remote_managers=_managers(member))
             self._set(HostState.PENDING)
         else:
-            self._set(HostState.ERROR, life.error)
-        if life.has_begun:
-            self._say("node.ended", "warning", reason=life.reason, error=str(life.error or ""))
+            self._set(HostState.ERROR, runner.error)
+        if runner.has_begun:
+            self._log("node.ended", "warning", reason=runner.reason, error=str(runner.error or ""))
 
     async def _forget(self) -> None:
         """Delete the node and its state on disk."""
         with trio.CancelScope(shield=True):
-            if self._life is not None:
-                await self._life.end()
-            self._life, self._removed = None, HostStatus()
+            if self._runner is not None:
+                await self._runner.end()
+            self._runner, self._removed = None, HostStatus()
             FileDirectory.wipe(self.config.state_dir)
             self._memory.forget()
             self._addresses = Addresses()
@@ -411,7 +411,7 @@ class Host:
     def _set(self, state: HostState, error: SwarmError | None = None) -> None:
         self._state, self._error = state, error
 
-    def _say(self, event: str, level: str = "info", **fields: str) -> None:
+    def _log(self, event: str, level: str = "info", **fields: str) -> None:
         log_event(self.config.name or socket.gethostname(), event, level, fields)
 
     def _check_outside(self) -> None:
@@ -440,7 +440,7 @@ class Host:
                 if isinstance(wish, InitSwarm) or not advertise:
                     raise
                 check_addresses(self.config.network, wish.listen_addr, None)
-                self._say("join.advertise-ignored", "warning", addr=advertise, why=str(problem))
+                self._log("join.advertise-ignored", "warning", addr=advertise, why=str(problem))
                 advertise = ""
         if wish.data_path_addr:
             addresses.data_path_address(wish.data_path_addr)
@@ -469,7 +469,7 @@ class Host:
         )
 
 
-def _meant(wish: W) -> W:
+def _normalized(wish: W) -> W:
     """Return the request with its tokens, addresses and options normalized."""
     texts = {field.name: trimmed(getattr(wish, field.name)) for field in attrs.fields(type(wish))}
     return attrs.evolve(wish, **texts)

@@ -250,7 +250,7 @@ class TaskNames:
                 host, port = sockets[0].getsockname()
                 given.env[DNS] = f"{host}:{port}"
                 self.serve(task.id, sockets)
-        return self._told(task)
+        return self._variables(task)
 
     def in_namespace(self, task: TaskContext, *, reports_ports: bool = False) -> Mapping[str, str]:
         """Return the variables for a task with a network namespace of its own. It is served at
@@ -260,7 +260,7 @@ class TaskNames:
             given = self._make(task, Asker.of(task.task))
             given.reports_ports = reports_ports
             given.env |= {DNS: f"{INSIDE}:{DNS_PORT}", ADDRESS: "0.0.0.0"}
-        return self._told(task)
+        return self._variables(task)
 
     def serve(self, task_id: str, sockets: Sequence[socket.socket]) -> None:
         """Answer the task at these sockets, bound for UDP or listening for TCP, until it is
@@ -273,7 +273,7 @@ class TaskNames:
         self._nursery.start_soon(self._serve, given, sockets)
 
     def begun(
-        self, task_id: str, executor: object, tell: Callable[[tuple[PortConfig, ...]], None]
+        self, task_id: str, executor: object, report: Callable[[tuple[PortConfig, ...]], None]
     ) -> None:
         """Report to the swarm at which ports the task listens, if others reach it there."""
         given = self._given.get(task_id)
@@ -281,7 +281,7 @@ class TaskNames:
             shared = given.task.host_env if given.asker.on_loopback else {}
             env = {**given.task.env, **shared, **given.env}
             task = attrs.evolve(given.task, env=env)
-            self._ports.add(executor, task, tell)
+            self._ports.add(executor, task, report)
 
     def forget(self, task_id: str) -> None:
         """Stop serving a removed task."""
@@ -293,7 +293,7 @@ class TaskNames:
 
     # -- internals
 
-    def _told(self, task: TaskContext) -> Mapping[str, str]:
+    def _variables(self, task: TaskContext) -> Mapping[str, str]:
         """Return the variables, except those that the service sets itself."""
         own = parse_environment(task.container.env)
         return {name: one for name, one in self._given[task.id].env.items() if name not in own}

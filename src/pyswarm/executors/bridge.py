@@ -202,8 +202,8 @@ class ExecutorBridge:
             case Operation.START:
                 if self.make_way is not None:
                     await self.make_way(effect.task)
-                tell = partial(self._tell, task_id)
-                started = await self.health.start(effect.task, self.lives.begun, tell)
+                report = partial(self._report_progress, task_id)
+                started = await self.health.start(effect.task, self.lives.begun, report)
                 if self.names is not None:
                     self.names.begun(task_id, executor, partial(self._listens, task_id))
                 if isinstance(started, Started) and (ports := self._published(effect.task)):
@@ -214,7 +214,7 @@ class ExecutorBridge:
                     exited = await self.health.wait(
                         effect.task,
                         is_stopping=lambda: self._is_stopping(task_id),
-                        tell=lambda: self._post(TaskUnhealthy(task_id)),
+                        report=lambda: self._post(TaskUnhealthy(task_id)),
                     )
                 exited = await self._explained(effect.task, exited)
                 await self._detach(task_id)
@@ -318,7 +318,7 @@ class ExecutorBridge:
         plain = {source.path: self._file(source) for source in sources}
         auth = [self._opened(one).decode() for one in effect.files if one.kind == "registry"]
         context = task_context(task, hostname=hostname, files=plain, platform=platform)
-        context = attrs.evolve(context, progress=partial(self._tell, task.id))
+        context = attrs.evolve(context, progress=partial(self._report_progress, task.id))
         if auth:
             context = attrs.evolve(context, registry_auth=auth[0])
         if self.host_ports is not None:
@@ -332,7 +332,7 @@ class ExecutorBridge:
         }
         return attrs.evolve(context, files=expanded)
 
-    def _tell(self, task_id: str, message: str) -> None:
+    def _report_progress(self, task_id: str, message: str) -> None:
         self._post(TaskProgress(task_id, message))
 
     async def _joining(self, context: TaskContext) -> TaskContext:

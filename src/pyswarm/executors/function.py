@@ -87,7 +87,7 @@ class TaskLog:
         self._bytes = 0
         self._dropped = 0
         self._lock = threading.Lock()
-        self.on_news: Callable[[], None] | None = None
+        self.on_append: Callable[[], None] | None = None
         self.followers = 0
 
     def write(self, text: str, stream: Stream = "stdout") -> None:
@@ -102,8 +102,8 @@ class TaskLog:
             while len(self._lines) > LOG_LINES_MAX or self._bytes > LOG_BYTES_MAX:
                 self._bytes -= len(self._lines.popleft().data)
                 self._dropped += 1
-        if self.followers and self.on_news is not None:
-            self.on_news()
+        if self.followers and self.on_append is not None:
+            self.on_append()
 
     def read(self, position: int) -> tuple[list[LogLine], int]:
         """Return the lines from the absolute ``position`` on, and the next position."""
@@ -403,7 +403,7 @@ class _Runner:
         async def work(function: _AsyncFunction) -> None:
             exits.append(await call(run.context, function, run.log))
 
-        run.log.on_news = lambda: self._host.soon(run.news.set)
+        run.log.on_append = lambda: self._host.soon(run.news.set)
         run.cancel = self._spawn(work, run.function, lambda: finish(run, exits[-1]))
 
     def stop(self, run: _Run) -> None:

@@ -64,35 +64,35 @@ class HealthWatch:
         self,
         task: Task,
         begun: Callable[[str], None] = lambda task_id: None,
-        tell: Callable[[str], None] = lambda note: None,
+        report: Callable[[str], None] = lambda note: None,
     ) -> Started | Exited:
         """Start the task and wait until it is healthy, or return how it ended.
 
-        ``begun`` is called as soon as the task runs, ``tell`` with a note after failed probes.
+        ``begun`` is called as soon as the task runs, ``report`` with a note after failed probes.
         """
         started = await self._executor.start(task.id)
         begun(task.id)
         health = self._begin(task, healthy=False)
         if health is None:
             return started
-        ended = await self._until_decided(task.id, health, tell)
+        ended = await self._until_decided(task.id, health, report)
         if health.state is HealthState.UNHEALTHY:
             await self._end(task.id)
             return ended_for(health)
         return ended if ended is not None and ended.code else started
 
     async def wait(
-        self, task: Task, *, is_stopping: Callable[[], bool], tell: Callable[[], None]
+        self, task: Task, *, is_stopping: Callable[[], bool], report: Callable[[], None]
     ) -> Exited:
-        """Wait for the task's end. ``tell`` is called as soon as it is unhealthy, before it is shut
-        down. While it ``is_stopping``, it is not probed.
+        """Wait for the task's end. ``report`` is called as soon as it is unhealthy, before it is
+        shut down. While it ``is_stopping``, it is not probed.
         """
         health = self._known.get(task.id) or self._begin(task, healthy=True)
         if health is None:
             return await self._executor.wait(task.id)
         with plain_errors():
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._watch, task.id, health, is_stopping, tell)
+                nursery.start_soon(self._watch, task.id, health, is_stopping, report)
                 exited = await self._executor.wait(task.id)
                 nursery.cancel_scope.cancel()
         self.forget(task.id)
@@ -117,11 +117,11 @@ class HealthWatch:
         return known
 
     async def _until_decided(
-        self, task_id: str, health: Health, tell: Callable[[str], None]
+        self, task_id: str, health: Health, report: Callable[[str], None]
     ) -> Exited | None:
         """Probe until the health is decided, or until the task has ended."""
         exited: Exited | None = None
-        told, told_at = -1, -math.inf
+        reported, reported_at = -1, -math.inf
 
         async def wait() -> None:
             nonlocal exited
@@ -134,10 +134,12 @@ class HealthWatch:
                 while health.state is HealthState.STARTING:
                     await self._probe(task_id, health)
                     now = trio.current_time()
-                    is_news = health.state is HealthState.STARTING and health.failures != told
-                    if is_news and now - told_at >= PAUSE_S:
-                        told, told_at = health.failures, now
-                        tell(health.note)
+                    has_changed = (
+                        health.state is HealthState.STARTING and health.failures != reported
+                    )
+                    if has_changed and now - reported_at >= PAUSE_S:
+                        reported, reported_at = health.failures, now
+                        report(health.note)
                 nursery.cancel_scope.cancel()
         return exited
 
@@ -146,13 +148,13 @@ class HealthWatch:
         task_id: str,
         health: Health,
         is_stopping: Callable[[], bool],
-        tell: Callable[[], None],
+        report: Callable[[], None],
     ) -> None:
         while health.state is HealthState.HEALTHY:
             await self._probe(task_id, health)
             if is_stopping():
                 return
-        tell()
+        report()
         await self._end(task_id)
 
     async def _probe(self, task_id: str, health: Health) -> None:

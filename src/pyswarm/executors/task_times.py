@@ -28,30 +28,30 @@ class TaskTimesTable:
 
     def __init__(self, clock: Clock) -> None:
         self.clock = clock
-        self._lives: dict[str, TaskTimes] = {}
+        self._times: dict[str, TaskTimes] = {}
 
     def of(self, task_id: str) -> TaskTimes:
         """Return a task's times; empty ones for an unknown task."""
-        return self._lives.get(task_id, TaskTimes())
+        return self._times.get(task_id, TaskTimes())
 
     def begun(self, task_id: str) -> None:
         """Record that the task runs. START may take longer, until the task is healthy."""
-        life = self._lives.setdefault(task_id, TaskTimes())
-        life.started_at, life.ended_at = self.clock.realtime(), 0.0
+        times = self._times.setdefault(task_id, TaskTimes())
+        times.started_at, times.ended_at = self.clock.realtime(), 0.0
 
     def note(self, done: OperationDone) -> None:
         """Record the end of an operation."""
         if done.operation is Operation.REMOVE:
             if done.error is None:
-                self._lives.pop(done.task_id, None)
+                self._times.pop(done.task_id, None)
             return
-        life = self._lives.setdefault(done.task_id, TaskTimes())
+        times = self._times.setdefault(done.task_id, TaskTimes())
         now = self.clock.realtime()
         if done.operation is Operation.PREPARE:
-            life.created_at = now
-        elif not life.ended_at and not isinstance(done.result, Started):
-            life.ended_at = now
+            times.created_at = now
+        elif not times.ended_at and not isinstance(done.result, Started):
+            times.ended_at = now
 
     def removed(self, task_id: str) -> None:
         """Record that a client removed the task."""
-        self._lives.setdefault(task_id, TaskTimes()).is_removed = True
+        self._times.setdefault(task_id, TaskTimes()).is_removed = True

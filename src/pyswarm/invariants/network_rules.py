@@ -32,7 +32,7 @@ class RulesOfNodes:
     """Follows every node, and compares its rules with the store once everything has converged."""
 
     def __init__(self) -> None:
-        self._told: dict[str, _NodeView] = {}
+        self._views: dict[str, _NodeView] = {}
 
     def learn(self, host: Any, effect: TrafficChanged | NetworksChanged) -> None:
         """Apply a change that a node received."""
@@ -44,9 +44,9 @@ class RulesOfNodes:
             told.rules.update(overlay_rules(told.networks, host.node_id, touched))
 
     def _of(self, host: Any) -> _NodeView:
-        told = self._told.get(host.name)
+        told = self._views.get(host.name)
         if told is None or told.life != host.life:
-            told = self._told[host.name] = _NodeView(host.life)
+            told = self._views[host.name] = _NodeView(host.life)
         return told
 
     def unlike(self, store: Store, hosts: Iterable[Any]) -> Iterator[Violation]:

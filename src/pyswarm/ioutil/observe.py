@@ -55,15 +55,15 @@ class SafeObserver:
         self._has_failed = False
 
     def event(self, name: str, fields: Mapping[str, object]) -> None:
-        self._tell("event", name, fields)
+        self._call_observer("event", name, fields)
 
     def count(self, name: str, value: float = 1.0) -> None:
-        self._tell("count", name, value)
+        self._call_observer("count", name, value)
 
     def observe(self, name: str, value: float) -> None:
-        self._tell("observe", name, value)
+        self._call_observer("observe", name, value)
 
-    def _tell(self, method: str, *told: object) -> None:
+    def _call_observer(self, method: str, *told: object) -> None:
         try:
             getattr(self._observer, method)(*told)
         except Exception as error:

@@ -88,7 +88,7 @@ class MemberAddresses:
 
     def __init__(self, founders: Mapping[MemberID, str]) -> None:
         self._given = dict(founders)
-        self._told = dict(founders)
+        self._reported = dict(founders)
         self._left: dict[MemberID, str] = {}
         """The address in the log of each peer that has moved to its given address."""
         self._configuration: Configuration | None = None
@@ -97,7 +97,7 @@ class MemberAddresses:
         change."""
 
     def __len__(self) -> int:
-        return len(self._told)
+        return len(self._reported)
 
     def of(self, id: MemberID | None, configuration: Configuration) -> str | None:
         """Return the address of ``id``; None if it is not known."""
@@ -108,7 +108,7 @@ class MemberAddresses:
                 for member in configuration.members
                 if member.context
             }
-        return self._listed.get(id) or (None if id is None else self._told.get(id))
+        return self._listed.get(id) or (None if id is None else self._reported.get(id))
 
     def _place(self, id: MemberID, written: str) -> str:
         return self._given[id] if self._left.get(id) == written else written
@@ -153,8 +153,8 @@ class MemberAddresses:
         """Note the address that a peer gives for itself. Raises ``InvalidArgument``."""
         if not isinstance(address, str):
             raise InvalidArgument("a member's address must be a string: host:port")
-        if self._told.get(id) == address:
+        if self._reported.get(id) == address:
             return
-        self._told[id] = address
-        if len(self._told) > ADDRESSES_MAX:
-            del self._told[next(iter(self._told))]
+        self._reported[id] = address
+        if len(self._reported) > ADDRESSES_MAX:
+            del self._reported[next(iter(self._reported))]

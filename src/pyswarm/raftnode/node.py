@@ -146,8 +146,7 @@ class RaftNode:
         self._number = 0
         self._led_by: MemberID | None = None
         self._applied = self.replica.applied_index
-        # a snapshot from the leader, and the Readys that wait for it
-        self._late: deque[Ready] = deque()
+        self._late: deque[Ready] = deque()  # a leader's snapshot, and later Readys
         self._snapshots = MemberSnapshots(
             machine, replica, storage, snapshot_entries, self._wakeup.notify
         )

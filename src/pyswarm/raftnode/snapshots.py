@@ -22,8 +22,8 @@ ENTRY_BYTES = 128
 
 
 class MemberSnapshots:
-    """One member's snapshots since its start: one every ``every`` entries, or later. ``news`` is
-    called when the replica has compacted its log to one."""
+    """One member's snapshots since its start: one every ``every`` entries, or later.
+    ``on_compacted`` is called when the replica has compacted its log to one."""
 
     __slots__ = (
         "_due_at",
@@ -48,7 +48,7 @@ class MemberSnapshots:
         replica: Replica,
         storage: LogStorage,
         every: int,
-        news: Callable[[], None],
+        on_compacted: Callable[[], None],
     ) -> None:
         if every < 1:
             raise InvalidArgument(f"snapshot_entries must be at least 1, not {every}")
@@ -56,7 +56,7 @@ class MemberSnapshots:
         self._replica = replica
         self._storage = storage
         self._every = every
-        self._news = news
+        self._on_compacted = on_compacted
         self._phase = replica.id * every * 2 // 5
         self._due_at = 0
         self._now_at(replica.applied_index)
@@ -132,6 +132,6 @@ class MemberSnapshots:
             if error is None:
                 self.taken += 1
                 self._replica.compact(snapshot)
-                self._news()
+                self._on_compacted()
 
         self._storage.save_snapshot(snapshot, saved)

@@ -32,14 +32,14 @@ class KeyWrapper:
         self._answer = answer
         self._observe = observe
         self._wanted: WrapKeys | None = None
-        self._news = trio.Event()
+        self._changed = trio.Event()
         self._settled = trio.Event()
         self._settled.set()
 
     def want(self, effect: WrapKeys) -> None:
         """Wrap the keys with the key of ``effect`` from now on; never waits."""
         self._wanted = effect
-        self._news.set()
+        self._changed.set()
         if self._settled.is_set():
             self._settled = trio.Event()
 
@@ -62,11 +62,11 @@ class KeyWrapper:
 
     async def _run(self) -> None:
         while True:
-            await self._news.wait()
-            self._news = trio.Event()
+            await self._changed.wait()
+            self._changed = trio.Event()
             if not await self._wrap():
                 await trio.sleep(RETRY_S)
-                self._news.set()
+                self._changed.set()
 
     async def _wrap(self) -> bool:
         """Wrap the keys; return False if that must be retried."""
@@ -77,10 +77,10 @@ class KeyWrapper:
         try:
             needs_snapshot = await self._disk.wrap_keys(key, effect.version)
         except DiskFull as error:
-            self._say(error, "warning")
+            self._log_error(error, "warning")
             return False
         except SwarmError as error:
-            self._say(error, "error")  # a retry would fail too; the next start tries again
+            self._log_error(error, "error")  # a retry would fail too; the next start tries again
             needs_snapshot = False
         if self._wanted is not effect:
             return await self._wrap()
@@ -89,5 +89,5 @@ class KeyWrapper:
         self._answer(needs_snapshot)
         return True
 
-    def _say(self, error: SwarmError, level: str) -> None:
+    def _log_error(self, error: SwarmError, level: str) -> None:
         self._observe(Observed("keys.failed", {"error": str(error)}, level))

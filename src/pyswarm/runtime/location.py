@@ -255,10 +255,10 @@ def refusals(
 
     def refused(reason: str, fields: dict[str, Any]) -> None:
         node, error = fields.get("node", ""), fields.get("error", "")
-        is_news = reason == "garbage" and bool(node) and known.get(node) != error
-        if is_news:
+        is_new_error = reason == "garbage" and bool(node) and known.get(node) != error
+        if is_new_error:
             known[node] = error
-        say("peer.refused", "warning" if is_news else "debug", {"reason": reason, **fields})
+        say("peer.refused", "warning" if is_new_error else "debug", {"reason": reason, **fields})
 
     return refused
 

@@ -74,37 +74,37 @@ class Chained(Coroutine[Any, Any, None]):
     """A method call of a service that is not awaited yet. It is a coroutine, and can also wait for
     its effect in one expression: ``await web.scale(9).wait_converged(timeout=60)``."""
 
-    def __init__(self, service: Converging, verb: Coroutine[Any, Any, None]) -> None:
+    def __init__(self, service: Converging, method: Coroutine[Any, Any, None]) -> None:
         self._service = service
-        self._verb = verb
+        self._call = method
 
     async def wait_converged(
         self, *, timeout: float | None = None, monitored: bool = False
     ) -> Outcome:
         """Await the call, then wait as :meth:`ServiceHandle.wait_converged` does."""
-        await self._verb
+        await self._call
         return await self._service.wait_converged(timeout=timeout, monitored=monitored)
 
     def __await__(self) -> Generator[Any, Any, None]:
-        return self._verb.__await__()
+        return self._call.__await__()
 
     def send(self, value: Any, /) -> Any:
-        return self._verb.send(value)
+        return self._call.send(value)
 
     def throw(self, *problem: Any) -> Any:
-        return self._verb.throw(*problem)
+        return self._call.throw(*problem)
 
     def close(self) -> None:
-        self._verb.close()
+        self._call.close()
 
 
 def chained(
-    verb: Callable[Concatenate[S, P], Coroutine[Any, Any, None]],
+    method: Callable[Concatenate[S, P], Coroutine[Any, Any, None]],
 ) -> Callable[Concatenate[S, P], Chained]:
     """Let ``.wait_converged(…)`` follow a call of the decorated method."""
 
-    @functools.wraps(verb)
+    @functools.wraps(method)
     def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> Chained:
-        return Chained(self, verb(self, *args, **kwargs))
+        return Chained(self, method(self, *args, **kwargs))
 
     return call

@@ -146,7 +146,7 @@ class _Reading:
     ) -> None:
         self._member = member
         self._which = which
-        self._wish = query
+        self._log_query = query
         self._is_one = is_one
         self._shown = shown
         self._scope = trio.CancelScope()
@@ -191,7 +191,7 @@ class _Reading:
                 self._missing.pop(unplaced, None)
                 self._seen[task.id] = None
                 nursery.start_soon(self._read, task)
-            if not self._wish.follow or (self._is_one and not pending):
+            if not self._log_query.follow or (self._is_one and not pending):
                 return
             member.check_alive()
             await member.wait_changed()
@@ -201,7 +201,7 @@ class _Reading:
             await self._send.send([self._line(task, line) for line in lines])
 
         node = self._member.store.node(task.node_id)
-        query = attrs.evolve(self._wish, task_id=task.id)
+        query = attrs.evolve(self._log_query, task_id=task.id)
         try:
             if not task.keeps_log:
                 raise Unimplemented(NO_READING)
@@ -234,7 +234,7 @@ class _Reading:
         except trio.EndOfChannel:
             if self._problem is not None:
                 raise self._problem from None
-            if self._missing and (self._is_one or not self._wish.follow):
+            if self._missing and (self._is_one or not self._log_query.follow):
                 reasons = list(self._missing)
                 text = INCOMPLETE + ", ".join(reasons)
                 raise Unavailable(text, details={"reasons": reasons}) from None

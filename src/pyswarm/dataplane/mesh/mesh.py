@@ -114,7 +114,7 @@ class Mesh:
         self._executor: object = None
         self._nursery: trio.Nursery | None = None
         self._token: trio.lowlevel.TrioToken | None = None
-        self._said: dict[Port, float] = {}
+        self._reported_at: dict[Port, float] = {}
 
     def learn(self, news: Traffic) -> None:
         """Apply the differences in the leader's update."""
@@ -409,9 +409,9 @@ class Mesh:
 
     def _report_taken(self, port: Port, error: str, hint: str) -> None:
         now = trio.current_time()
-        if now - self._said.get(port, -math.inf) < QUIET_S:
+        if now - self._reported_at.get(port, -math.inf) < QUIET_S:
             return
-        self._said[port] = now
+        self._reported_at[port] = now
         forward = self.rules.get(port)
         fields = {
             "port": str(port),

@@ -50,13 +50,13 @@ ASK_S = 1.0  # the interval between pings to other nodes
 def missing() -> str:
     """Return what this host lacks for overlay networking in its kernel, or "" if nothing."""
     if sys.platform != "linux":
-        return "networks of tasks need Linux"
+        return "overlay networking needs Linux"
     if not can_make_namespaces() or not effective() >> NAMES.index("NET_ADMIN") & 1:
-        return "networks of tasks need a node that runs as root"
+        return "overlay networking needs a node that runs as root"
     if importlib.util.find_spec("pyroute2") is None:
-        return "networks of tasks need the package pyroute2 (pip install pyroute2)"
+        return "overlay networking needs the package pyroute2 (pip install pyroute2)"
     if shutil.which("nft") is None:
-        return "networks of tasks need the program nft (package nftables)"
+        return "overlay networking needs the program nft (package nftables)"
     return ""
 
 
@@ -99,10 +99,10 @@ class TaskNetworks:
         self._agent = agent
         self._observe = observe
         self._touched: dict[Subject, None] = {}
-        self._news = trio.Event()
+        self._changed = trio.Event()
         self._applied = trio.Event()
         self._heard = trio.Event()
-        self._told: bool | None = None
+        self._leader_sends_networks: bool | None = None
         """Whether the leader's version sends networks; None before its first message."""
         self._thread = OwnThread("pyswarm networks")
         self._kernel: Kernel | None = None
@@ -116,7 +116,7 @@ class TaskNetworks:
         """Apply the leader's update to the view."""
         self._touch(self._view.learn(said.news, full=said.full))
         if said.full:
-            self._told = said.is_told
+            self._leader_sends_networks = said.is_told
             self._heard.set()
 
     @asynccontextmanager
@@ -154,9 +154,9 @@ class TaskNetworks:
         the leader's version sends that network's members. Waits for the leader's first message."""
         if not self.is_on or not any(one.addresses for one in task.networks):
             return False
-        while self._told is None:
+        while self._leader_sends_networks is None:
             await self._heard.wait()
-        return self._told
+        return self._leader_sends_networks
 
     def has(self, task_id: str) -> bool:
         """Return whether the task has its interfaces."""
@@ -208,7 +208,7 @@ class TaskNetworks:
     def _touch(self, touched: Sequence[Subject]) -> None:
         """Schedule new rules for subjects that changed in the view, and notify the followers."""
         self._touched.update(dict.fromkeys(touched))
-        self._news.set()
+        self._changed.set()
         for follow in self.followers:
             follow(touched)
 
@@ -227,8 +227,8 @@ class TaskNetworks:
     async def _follow(self) -> None:
         doubtful: dict[Subject, tuple[Rule, ...]] = {}
         while True:
-            await self._news.wait()
-            self._news = trio.Event()
+            await self._changed.wait()
+            self._changed = trio.Event()
             touched, self._touched = self._touched, {}
             wanted = overlay_rules(
                 self._view, self._agent.node_id, touched, encrypts=bool(self._key)
@@ -247,7 +247,7 @@ class TaskNetworks:
                         doubtful[one] = (*doubtful.get(one, self.rules.get(one, ())), *rules)
                     self._touched = {**touched, **self._touched}
                     await trio.sleep(RETRY_S)
-                    self._news.set()
+                    self._changed.set()
                     continue
             doubtful.clear()
             self.rules.update(wanted)

@@ -149,19 +149,19 @@ def _found(program: str) -> str:
 def missing() -> str:
     """Return what this host lacks for tasks' networks without root, or "" if nothing."""
     if sys.platform != "linux":
-        return "networks of tasks need Linux"
+        return "overlay networking needs Linux"
     lacks = [one for one in PROGRAMS if not _found(one)]
     if lacks:
-        return f"networks of tasks need root, or the program {lacks[0]}"
+        return f"overlay networking needs root, or the program {lacks[0]}"
     if not any(map(_found, STACKS)):
-        return f"networks of tasks need root, or one of the programs {' and '.join(STACKS)}"
+        return f"overlay networking needs root, or one of the programs {' and '.join(STACKS)}"
     if not os.access(TUN, os.R_OK | os.W_OK):
-        return f"networks of tasks need root, or the right to read and write {TUN}"
+        return f"overlay networking needs root, or the right to read and write {TUN}"
     command = [*ENTER, "sh", "-ec", PROBE]
     done = run_program(command, env=_env())
     if done.returncode == 0:
         return ""
-    return f"networks of tasks need root, or user namespaces: {_refusal(done.stderr)}"
+    return f"overlay networking needs root, or user namespaces: {_refusal(done.stderr)}"
 
 
 SETTINGS = (

@@ -331,7 +331,7 @@ def _reason(status: int) -> str:
 
 def _refusal(answer: Answer) -> SwarmError:
     """Return the error for a registry's refusal, with the registry's message if there is one."""
-    text = _said(answer) or f"status {answer.status} from the registry"
+    text = _error_message(answer) or f"status {answer.status} from the registry"
     match answer.status:
         case 401:
             return Unauthenticated(f"unauthorized: {text}")
@@ -342,7 +342,7 @@ def _refusal(answer: Answer) -> SwarmError:
     return Unavailable(text)
 
 
-def _said(answer: Answer) -> str:
+def _error_message(answer: Answer) -> str:
     """Return the message of a refusal; some token servers use another form."""
     try:
         body = json.loads(answer.body)

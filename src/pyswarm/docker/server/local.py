@@ -76,8 +76,8 @@ class LocalNode:
                 return await self._create_volume(executor, name, labels, options)
             case "processes", (task_id, arguments):
                 return await self._processes(executor, task_id, arguments)
-            case "create_exec", (task_id, known_as, wish):
-                return self.execs.create(task_id, known_as, wish)
+            case "create_exec", (task_id, known_as, requested):
+                return self.execs.create(task_id, known_as, requested)
             case "exec", (exec_id,):
                 return self.execs.show(exec_id)
             case "start_exec", (exec_id,):
@@ -172,16 +172,16 @@ class LocalNode:
 
     async def lines(self, ask: operations.ReadLocalLogs) -> AsyncGenerator[LogLine, None]:
         """Yield the output of a task on this node."""
-        wish = ask.options
+        requested = ask.options
         lines = self._executor().logs(
-            ask.task_id, since=wish.since, follow=wish.follow, tail=wish.tail
+            ask.task_id, since=requested.since, follow=requested.follow, tail=requested.tail
         )
         with suppress(TaskGone):
             async with aclosing(lines) as open_lines:
                 async for line in open_lines:
-                    if wish.until is not None and line.time > wish.until:
+                    if requested.until is not None and line.time > requested.until:
                         break
-                    if wish.stderr if line.stream == "stderr" else wish.stdout:
+                    if requested.stderr if line.stream == "stderr" else requested.stdout:
                         yield line
 
     async def usage(

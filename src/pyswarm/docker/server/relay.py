@@ -274,10 +274,10 @@ def _is_theirs(method: str, rest: list[str], body: bytes) -> bool:
     if rest != ["create"]:
         return True
     try:
-        wish = fields(json.loads(body))
+        requested = fields(json.loads(body))
     except ValueError:
         return False
-    return wish.get("Driver") != "overlay" and wish.get("Scope") != "swarm"
+    return requested.get("Driver") != "overlay" and requested.get("Scope") != "swarm"
 
 
 def _json(value: Any) -> Response:

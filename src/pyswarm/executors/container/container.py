@@ -147,8 +147,8 @@ class Container:
 
     def _check_health(self, found: Mapping[str, Any]) -> None:
         if self.client.is_podman and is_checked(found):
-            tell = partial(self.watch.ring, str(found["Id"]))
-            trio.lowlevel.spawn_system_task(keep_checked, self.client, found, tell)
+            report = partial(self.watch.notify, str(found["Id"]))
+            trio.lowlevel.spawn_system_task(keep_checked, self.client, found, report)
 
     async def inspect(self) -> Mapping[str, Any]:
         """Return the engine's description. Raises :class:`TaskGone`."""
@@ -175,4 +175,4 @@ class Container:
                 except Unavailable:
                     pause = LOOK_S
                 with trio.move_on_after(pause):
-                    await notifier.rung()
+                    await notifier.wait_notified()

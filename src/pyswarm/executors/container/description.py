@@ -35,7 +35,7 @@ class Overrides:
     generic: tuple[GenericResource, ...] = ()
 
 
-def describe_engine(client: EngineClient, wish: Overrides) -> NodeDescription:
+def describe_engine(client: EngineClient, overrides: Overrides) -> NodeDescription:
     """Return the engine's description of the node. This blocks, since a node is described before
     its event loop runs.
 
@@ -62,13 +62,17 @@ def describe_engine(client: EngineClient, wish: Overrides) -> NodeDescription:
             else Unavailable(f"the engine at {client.address} does not answer")
         )
     client.lacks = tuple(name for name, has in response[0].items() if has is False)
-    return from_info(response[0], wish)
+    return from_info(response[0], overrides)
 
 
-def from_info(info: Mapping[str, Any], wish: Overrides) -> NodeDescription:
+def from_info(info: Mapping[str, Any], overrides: Overrides) -> NodeDescription:
     """Return the description for an answer of ``/info``."""
-    cpus = wish.cpus if wish.cpus is not None else float(info.get("NCPU") or 1)
-    memory = wish.memory_bytes if wish.memory_bytes is not None else int(info.get("MemTotal") or 0)
+    cpus = overrides.cpus if overrides.cpus is not None else float(info.get("NCPU") or 1)
+    memory = (
+        overrides.memory_bytes
+        if overrides.memory_bytes is not None
+        else int(info.get("MemTotal") or 0)
+    )
     labels = dict(str(one).partition("=")[::2] for one in items(info.get("Labels")))
     plugins = {
         Plugin(kind, str(name))
@@ -79,11 +83,11 @@ def from_info(info: Mapping[str, Any], wish: Overrides) -> NodeDescription:
     if Plugin("Log", "k8s-file") in plugins:  # Podman accepts the name that services use
         plugins.add(Plugin("Log", "json-file"))
     return NodeDescription(
-        wish.hostname or str(info.get("Name") or ""),
+        overrides.hostname or str(info.get("Name") or ""),
         Platform(str(info.get("OSType") or "linux"), _machine(str(info.get("Architecture") or ""))),
-        Resources(round(cpus * NANO), memory, wish.generic),
+        Resources(round(cpus * NANO), memory, overrides.generic),
         str(info.get("ServerVersion") or ""),
-        {**labels, **wish.labels},
+        {**labels, **overrides.labels},
         tuple(sorted(plugins, key=lambda one: (one.type, one.name))),
     )
 

@@ -83,7 +83,9 @@ class ContainerExecutor:
         generic: Sequence[GenericResource] = (),
     ) -> None:
         self.client: EngineClient = EngineClient(find_engine(engine))
-        self._wish = Overrides(hostname, dict(labels or {}), cpus, memory_bytes, tuple(generic))
+        self._overrides = Overrides(
+            hostname, dict(labels or {}), cpus, memory_bytes, tuple(generic)
+        )
         self._description: NodeDescription | None = None
         self._images = EngineImages(self.client)
         self._volumes = EngineVolumes(self.client)
@@ -101,7 +103,7 @@ class ContainerExecutor:
     def describe(self) -> NodeDescription:
         """Return the engine's description. The first call waits for it, some milliseconds."""
         if self._description is None:
-            self._description = describe_engine(self.client, self._wish)
+            self._description = describe_engine(self.client, self._overrides)
         return self._description
 
     @property

@@ -63,25 +63,25 @@ def unhealthy(found: Mapping[str, Any]) -> Exited:
 
 
 async def report_failures(
-    client: EngineClient, found: Mapping[str, Any], tell: Callable[[str], None]
+    client: EngineClient, found: Mapping[str, Any], report: Callable[[str], None]
 ) -> None:
     """Report how many checks of a starting container have failed. This polls, since Docker's events
     of checks come before their results."""
-    told = ""
+    reported = ""
     while health_of(found) == "starting":
         await trio.sleep(LOOK_S)
         with suppress(SwarmError):
             found = await client.ask("GET", f"/containers/{found['Id']}/json")
         note = note_of(found)
-        if health_of(found) == "starting" and (count := note.partition(":")[0]) != told:
-            told = count
-            tell(note)
+        if health_of(found) == "starting" and (count := note.partition(":")[0]) != reported:
+            reported = count
+            report(note)
 
 
 async def keep_checked(
-    client: EngineClient, found: Mapping[str, Any], tell: Callable[[], None]
+    client: EngineClient, found: Mapping[str, Any], report: Callable[[], None]
 ) -> None:
-    """Request checks until the container has ended. ``tell`` is called after each."""
+    """Request checks until the container has ended. ``report`` is called after each."""
     container_id = str(found["Id"])
     interval = fields(found, "Config", "Healthcheck").get("Interval") or INTERVAL_SECONDS * NANO
     seen: object = None
@@ -98,7 +98,7 @@ async def keep_checked(
             await client.ask("GET", f"/libpod/containers/{container_id}/healthcheck")
             state = fields(await client.ask("GET", f"/containers/{container_id}/json"), "State")
             seen = items(fields(state, "Health").get("Log"))[-1:]
-            tell()
+            report()
         except Unavailable:
             continue  # it may come back
         except SwarmError as error:

@@ -38,9 +38,9 @@ class EngineImages:
         self.known: dict[str, Image] = {}
 
     async def provide(
-        self, name: str, auth: str, tell: Callable[[str], None] = drop_line
+        self, name: str, auth: str, report: Callable[[str], None] = drop_line
     ) -> tuple[str, Image]:
-        """Pull the image if needed; return the engine's name of it, and its description. ``tell``
+        """Pull the image if needed; return the engine's name of it, and its description. ``report``
         receives the progress of the pull.
 
         Raises :class:`TaskRejected` if the image does not exist.
@@ -51,7 +51,7 @@ class EngineImages:
         is_own = self._client.is_podman and reference.domain == LOCAL
         if found is None or not (reference.digest or is_own):
             is_here = found is not None
-            problem = await self._pulls.pull(reference, auth, tell, is_here=is_here)
+            problem = await self._pulls.pull(reference, auth, report, is_here=is_here)
             if found is None or not problem:
                 found = await self._find(reference)
         if found is None:

@@ -63,11 +63,11 @@ class TaskNamespaces:
         """Why containers of this engine cannot join networks; "" if they can."""
         owner = self._client.address.owner
         if owner is None:
-            return "networks of tasks need an engine of this host"
+            return "overlay networking needs an engine of this host"
         if owner[0] != 0:
-            return "networks of tasks need an engine that runs as root"
+            return "overlay networking needs an engine that runs as root"
         if not self._client.is_podman and machine() not in SLEEPERS:
-            return f"networks of tasks need Podman on {machine()}"
+            return f"overlay networking needs Podman on {machine()}"
         return ""
 
     async def join(self, task: TaskContext, labels: Mapping[str, str]) -> tuple[str, str]:

@@ -78,22 +78,22 @@ class Pulls:
         self._under_way: dict[str, _Pull] = {}
 
     async def pull(
-        self, image: ImageReference, auth: str, tell: Callable[[str], None], *, is_here: bool
+        self, image: ImageReference, auth: str, report: Callable[[str], None], *, is_here: bool
     ) -> str:
         """Pull ``image``, or wait for a pull in progress; return why it failed, or "".
 
-        ``auth`` is an ``X-Registry-Auth`` header. ``tell`` receives the progress. If the registry
+        ``auth`` is an ``X-Registry-Auth`` header. ``report`` receives the progress. If the registry
         is silent, a pull of an image that ``is_here`` is given up. Raises ``Unavailable``.
         """
         name = str(image)
         while (other := self._under_way.get(name)) is not None:
-            async with _reporting(tell, other.progress):
+            async with _reporting(report, other.progress):
                 await other.ended.wait()
             if other.is_over and other.auth == auth:
                 return other.problem
         pull = self._under_way[name] = _Pull(auth, PullProgress(name))
         try:
-            async with _reporting(tell, pull.progress):
+            async with _reporting(report, pull.progress):
                 pull.problem = await self._pull(image, pull, HEARD_S if is_here else inf)
             pull.is_over = True
         finally:
@@ -123,15 +123,15 @@ class Pulls:
 
 
 def _reporting(
-    tell: Callable[[str], None], progress: PullProgress
+    report: Callable[[str], None], progress: PullProgress
 ) -> AbstractAsyncContextManager[None]:
-    """Report the progress to ``tell`` for the duration of the block."""
+    """Report the progress to ``report`` for the duration of the block."""
 
     async def repeat() -> None:
         last = ""
         while True:
             await trio.sleep(PROGRESS_INTERVAL_S)
             if last != (last := str(progress)):
-                tell(last)
+                report(last)
 
     return beside(repeat)

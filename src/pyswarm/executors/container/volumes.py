@@ -67,15 +67,15 @@ async def make_ready(client: EngineClient, mounts: Iterable[Mount]) -> None:
     for mount in mounts:
         if mount.type is MountType.BIND:
             _check_source(client, mount)
-        wish = mount.volume
-        if mount.type is not MountType.VOLUME or not mount.source or wish is None:
+        requested = mount.volume
+        if mount.type is not MountType.VOLUME or not mount.source or requested is None:
             continue
-        if wish.driver or wish.driver_options or wish.labels:
+        if requested.driver or requested.driver_options or requested.labels:
             body = {
                 "Name": mount.source,
-                "Driver": wish.driver or "local",
-                "DriverOpts": dict(wish.driver_options),
-                "Labels": dict(wish.labels),
+                "Driver": requested.driver or "local",
+                "DriverOpts": dict(requested.driver_options),
+                "Labels": dict(requested.labels),
             }
             made = await client.ask("POST", "/volumes/create", None, body)
             if made.get("Driver") != body["Driver"]:  # Podman ignores another driver

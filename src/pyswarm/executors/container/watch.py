@@ -45,10 +45,10 @@ class Notifier:
     def __init__(self) -> None:
         self._event = trio.Event()
 
-    def ring(self) -> None:
+    def notify(self) -> None:
         self._event.set()
 
-    async def rung(self) -> None:
+    async def wait_notified(self) -> None:
         """Wait for a notification, unless there has been one since the last wait."""
         await self._event.wait()
         self._event = trio.Event()
@@ -94,15 +94,15 @@ class EngineWatch:
         if self._scope is not None:
             self._scope.cancel()
 
-    def ring(self, container_id: str) -> None:
+    def notify(self, container_id: str) -> None:
         """Wake tasks for a change that no event reports."""
         for notifier in self._notifiers.get(container_id, ()):
-            notifier.ring()
+            notifier.notify()
 
-    def _ring_all(self) -> None:
+    def _notify_all(self) -> None:
         for notifiers in self._notifiers.values():
             for notifier in notifiers:
-                notifier.ring()
+                notifier.notify()
 
     async def _run(self, scope: trio.CancelScope) -> None:
         pauses = backoffs(RETRY_FIRST_S, RETRY_MAX_S)
@@ -118,7 +118,7 @@ class EngineWatch:
                     logger.exception("the engine's events cannot be read")
                 if self._is_open.is_set():  # otherwise tasks wait for this event
                     self._is_open = trio.Event()
-                self._ring_all()
+                self._notify_all()
                 self._client.forget_version()  # another engine may replace it
                 await trio.sleep(next(pauses))
 
@@ -128,10 +128,10 @@ class EngineWatch:
             await trio.sleep(PULSE_S)
             await self._client.ping()
 
-    async def _ring_again(self) -> None:
+    async def _notify_again(self) -> None:
         for pause in SUBSCRIBING_S:
             await trio.sleep(pause)
-            self._ring_all()
+            self._notify_all()
 
     def _lost(self, error: SwarmError) -> None:
         """Log the loss once, until the engine is back."""
@@ -143,17 +143,17 @@ class EngineWatch:
 
     async def _listen(self) -> None:
         query: Mapping[str, Any] = {"filters": {"type": ["container"]}}
-        async with self._client.open("GET", "/events", query) as reply, beside(self._ring_again):
+        async with self._client.open("GET", "/events", query) as reply, beside(self._notify_again):
             if self._is_lost:
                 logger.warning("the engine at %s answers again", self._client.address)
                 await self._leftovers.remove()
             self._is_lost = False
             self._is_open.set()
-            self._ring_all()
+            self._notify_all()
             async for event in reply.values():
                 action = str(event.get("Action") or event.get("status") or "")
                 container_id = str(fields(event, "Actor").get("ID") or event.get("id"))
                 if action == "create":
                     self._leftovers.look_at(container_id, fields(event, "Actor", "Attributes"))
                 elif action.partition(":")[0] in STATE_EVENTS:
-                    self.ring(container_id)
+                    self.notify(container_id)

@@ -129,7 +129,7 @@ class Supervised:
         self._stream = trio.SocketStream(trio.socket.from_stdlib_socket(line))
         self._begun = trio.Event()
         self._ended = trio.Event()
-        self._news = trio.Event()
+        self._log_grew = trio.Event()
         self.supervisor_pid = pid
         self.pid: int = 0
         self.exited: Exited | None = None
@@ -188,13 +188,13 @@ class Supervised:
         number = self._probed
         probe = self._probes[number] = _Probe()
         if self.is_live:
-            self._tell(f"probe {number}\n")
+            self._send_command(f"probe {number}\n")
         else:
             probe.answered.set()
         try:
             await probe.answered.wait()
         except trio.Cancelled:
-            self._tell(f"unprobe {number}\n")
+            self._send_command(f"unprobe {number}\n")
             raise
         finally:
             del self._probes[number]
@@ -226,7 +226,7 @@ class Supervised:
 
     def signal(self, number: int) -> None:
         """Send a signal to the main process."""
-        self._tell(f"signal {int(number)}\n")
+        self._send_command(f"signal {int(number)}\n")
 
     def kill(self) -> None:
         """Kill the task and all its descendants at once.
@@ -243,15 +243,15 @@ class Supervised:
 
     def notify_beyond(self, position: tuple[int, int]) -> trio.Event:
         """Return an event that is set when the log grows beyond ``position``, or ends."""
-        if self._news.is_set():
-            self._news = trio.Event()
+        if self._log_grew.is_set():
+            self._log_grew = trio.Event()
         if self.is_live:
-            self._tell(f"tell {position[0]} {position[1]}\n")
+            self._send_command(f"tell {position[0]} {position[1]}\n")
         else:
-            self._news.set()
-        return self._news
+            self._log_grew.set()
+        return self._log_grew
 
-    def _tell(self, line: str) -> None:
+    def _send_command(self, line: str) -> None:
         # The supervisor may be ending, or may not read its full socket.
         with suppress(OSError):
             self._line.send(line.encode())
@@ -263,7 +263,7 @@ class Supervised:
             while chunk := await self._stream.receive_some(4096):
                 *lines, rest = (rest + chunk).split(b"\n")
                 for line in lines:
-                    self._said(line.decode().split(), directory)
+                    self._on_message(line.decode().split(), directory)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass
         finally:
@@ -272,7 +272,7 @@ class Supervised:
                 await launcher.thread.run(self._bury)
             self._finish()
 
-    def _said(self, words: list[str], directory: str) -> None:
+    def _on_message(self, words: list[str], directory: str) -> None:
         match words:
             case ["pid", pid]:
                 self.pid = int(pid)
@@ -294,7 +294,7 @@ class Supervised:
             case ["exit", code, *reason]:
                 self.exited = Exited(int(code), OUT_OF_MEMORY if reason else "")
             case _:
-                self._news.set()
+                self._log_grew.set()
 
     def _bury(self) -> None:
         """Reap the supervisor. Kill the rest of its task if it was killed, or could not adopt
@@ -314,7 +314,7 @@ class Supervised:
         self._at_end()
         self._begun.set()
         self._ended.set()
-        self._news.set()
+        self._log_grew.set()
         for probe in self._probes.values():
             probe.answered.set()
         while self._executions:

@@ -60,9 +60,9 @@ class Connection:
         self.retired: bool = False
         self.began: float = trio.current_time()
         self.last_heard: float = self.began
-        self.last_said: float = self.began
+        self.last_sent_at: float = self.began
         self.last_message: float = self.began
-        self._news = trio.Event()
+        self._has_work = trio.Event()
         self._is_writing = False
         self._is_idle = False  # the writer sleeps, and everything before has been sent
         self._reader = FrameReader(wire.STRANGER_BYTES_MAX)
@@ -129,13 +129,13 @@ class Connection:
 
     def _send_now(self) -> bool:
         """Send the next chunk without waiting; return True if nothing is left for the writer."""
-        self.last_said = trio.current_time()
+        self.last_sent_at = trio.current_time()
         return self.channel.send(self._next_chunk()) and not self.queue
 
     def wake(self) -> None:
         """Wake the writer for messages in the queue."""
         self._is_idle = False
-        self._news.set()
+        self._has_work.set()
 
     async def _write_waiting(self) -> None:
         channel = self.channel
@@ -147,7 +147,7 @@ class Connection:
             self._is_writing = False
             if stalled.cancelled_caught:
                 raise trio.BrokenResourceError("the peer does not read any data")
-            self.last_said = trio.current_time()
+            self.last_sent_at = trio.current_time()
 
     def _next_chunk(self) -> bytes:
         """Return the next bytes to send: several small fragments, or one large one."""
@@ -191,9 +191,9 @@ class Connection:
 
     async def _write(self, _: object) -> None:
         while True:
-            self._is_idle = not self._news.is_set()
-            await self._news.wait()
-            self._news = trio.Event()
+            self._is_idle = not self._has_work.is_set()
+            await self._has_work.wait()
+            self._has_work = trio.Event()
             await self._write_waiting()
             if self.retired and not self.queue:
                 await trio.sleep(RETIRE_S)
@@ -210,7 +210,7 @@ class Connection:
                 return
             if wall() > self.valid_until:
                 return
-            if now - self.last_said >= KEEPALIVE_S and not self.queue:
+            if now - self.last_sent_at >= KEEPALIVE_S and not self.queue:
                 self.put(Ping())
 
     def retire(self) -> None:

@@ -93,7 +93,7 @@ class RaftHost:
         self.id = id
         self.disk = disk
         self.replica: Replica | None = None
-        self.life = 0  # counts restarts, so that events from before a restart are ignored
+        self.incarnation = 0  # counts restarts, so that events from before a restart are ignored
         self.value: object = None
         self.log: list[bytes] = []
         self.applied: int = 0

@@ -130,10 +130,15 @@ class Simulation(RaftWorld):
         """Isolate some new leaders while their first entries are on the way."""
         if self.is_steady or not self.rng.chance(self.faults.short_reigns):
             return
-        life, few_messages_ms = host.life, round(4000 * self.faults.network.delay_max_s)
+        incarnation, few_messages_ms = (
+            host.incarnation,
+            round(4000 * self.faults.network.delay_max_s),
+        )
         self.at(
             self.rng.below(few_messages_ms),
-            lambda: self.isolate(host) if host.life == life and not self.calm else None,
+            lambda: (
+                self.isolate(host) if host.incarnation == incarnation and not self.calm else None
+            ),
         )
 
     def isolate(self, host: RaftHost) -> None:

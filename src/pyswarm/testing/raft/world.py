@@ -120,7 +120,7 @@ class RaftWorld:
     def start(self, host: RaftHost, *, bootstrap: bool = False) -> None:
         """Start a host from its disk, as a founder if that is empty or ``bootstrap`` is set."""
         self.copies.keep(host)
-        host.life += 1
+        host.incarnation += 1
         disk = host.disk.stored
         config = RaftConfig(
             id=host.id,
@@ -131,7 +131,7 @@ class RaftWorld:
             max_inflight_chunks=2,
             lease_reads=self.lease_reads,
         )
-        rng = self.root.child(host.id).child(host.life)
+        rng = self.root.child(host.id).child(host.incarnation)
         is_founded = disk.hard_state != HardState() or disk.entries
         host.replica = Replica(
             config,
@@ -146,8 +146,8 @@ class RaftWorld:
         host.load(disk.snapshot)
         host.role = Role.FOLLOWER
         host.tick_ms = TICK_MS - 1 + self.rng.below(3)
-        life = host.life
-        self.at(self.rng.below(TICK_MS), lambda: self.tick(host, life))
+        incarnation = host.incarnation
+        self.at(self.rng.below(TICK_MS), lambda: self.tick(host, incarnation))
         self.settle(host)
 
     def crash(self, host: RaftHost) -> None:
@@ -156,7 +156,7 @@ class RaftWorld:
         self.note("crash", host.id)
         host.disk.crash()
         host.replica = None
-        host.life += 1
+        host.incarnation += 1
         self.abandon(host)
 
     def abandon(self, host: RaftHost) -> None:
@@ -168,15 +168,15 @@ class RaftWorld:
         host.writes.clear()
         host.reads.clear()
 
-    def tick(self, host: RaftHost, life: int) -> None:
+    def tick(self, host: RaftHost, incarnation: int) -> None:
         """Tick the replica, by the host's clock, which is slightly fast or slow."""
-        if host.life != life or host.replica is None:
+        if host.incarnation != incarnation or host.replica is None:
             return
         host.replica.tick()
         for ready in host.pipeline.due(self.now / 1000):
             self.enqueue(host, ready)
         self.settle(host)
-        self.at(host.tick_ms, lambda: self.tick(host, life))
+        self.at(host.tick_ms, lambda: self.tick(host, incarnation))
 
     def settle(self, host: RaftHost) -> None:
         """Take and process the replica's Readys until there are none."""
@@ -209,14 +209,14 @@ class RaftWorld:
 
     def enqueue(self, host: RaftHost, ready: Ready) -> None:
         """Hand a Ready to the disk, which writes its queue in order."""
-        life, now = host.life, self.now / 1000
+        incarnation, now = host.incarnation, self.now / 1000
         host.disk.faults = self.mix.disk
         delay = host.disk.write(now, ready) - now
-        self.at(1 + int(1000 * delay), lambda: self.synced(host, life))
+        self.at(1 + int(1000 * delay), lambda: self.synced(host, incarnation))
 
-    def synced(self, host: RaftHost, life: int) -> None:
+    def synced(self, host: RaftHost, incarnation: int) -> None:
         """Handle the end of the disk's oldest write."""
-        if host.life != life or host.replica is None:
+        if host.incarnation != incarnation or host.replica is None:
             return
         ready = host.disk.pending[0]
         if host.disk.done(ready) is Outcome.FULL:
@@ -333,16 +333,16 @@ class RaftWorld:
                 except SwarmError:
                     del host.reads[self.next_ctx]
                     raise
-                life, ctx = host.life, self.next_ctx
-                self.at(3000, lambda: self.give_up_read(host, life, ctx))
+                incarnation, ctx = host.incarnation, self.next_ctx
+                self.at(3000, lambda: self.give_up_read(host, incarnation, ctx))
         except SwarmError:
             self.next_turn(client)
             return
         self.settle(host)
 
-    def give_up_read(self, host: RaftHost, life: int, ctx: int) -> None:
+    def give_up_read(self, host: RaftHost, incarnation: int, ctx: int) -> None:
         """Let a client stop waiting for a read; a later answer still enters the history."""
-        if host.life == life and ctx in host.reads:
+        if host.incarnation == incarnation and ctx in host.reads:
             client = host.reads[ctx].client
             host.reads[ctx].client = -1
             if client >= 0:

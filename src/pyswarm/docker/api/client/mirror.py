@@ -64,17 +64,17 @@ class Mirror:
         self.store: Store = Store()
         self.unread: dict[str, str] = {}
         """Objects that could not be read, by kind and id, with the reason: they are left out."""
-        self._said: dict[str, dict[str, Json]] = {kind: {} for kind in ALL_KINDS}
+        self._json: dict[str, dict[str, Json]] = {kind: {} for kind in ALL_KINDS}
         self._asked = 0
         self._open: dict[int, None] = {}
-        self._told: dict[tuple[str, str], int] = {}
+        self._latest_query: dict[tuple[str, str], int] = {}
         """The number of the latest query that returned an object, kept while older queries are
         open: answers overtake each other."""
         self._tasks = TaskConverter()
 
     def said(self, kind: str, id: str) -> Json | None:
         """Return the JSON of an object, as it was last read."""
-        return self._said[kind].get(id)
+        return self._json[kind].get(id)
 
     def ask(self) -> int:
         """Begin a query; return its number, for :meth:`take` or :meth:`give_up`."""
@@ -86,7 +86,7 @@ class Mirror:
         """End a query: no more answers will come."""
         self._open.pop(asked, None)
         if not self._open:
-            self._told.clear()
+            self._latest_query.clear()
 
     def take(
         self, answers: Mapping[Look, Sequence[Json]], now: float, asked: int = 0
@@ -114,7 +114,7 @@ class Mirror:
         return self.store.mirror(max(self.store.version + 1, *seen, 0), now, changes)
 
     def _take(self, look: Look, items: Sequence[Json], asked: int, draft: Draft) -> None:
-        kind, said = look.kind, self._said[look.kind]
+        kind, said = look.kind, self._json[look.kind]
         found: dict[str, None] = {}
         for data in items:
             id = data["Id"] if kind == "network" else data["ID"]
@@ -131,9 +131,9 @@ class Mirror:
 
     def _is_latest(self, kind: str, id: str, asked: int) -> bool:
         """Whether no later query has returned this object already."""
-        if self._told.get((kind, id), 0) > asked:
+        if self._latest_query.get((kind, id), 0) > asked:
             return False
-        self._told[kind, id] = asked
+        self._latest_query[kind, id] = asked
         return True
 
     def _known(self, look: Look) -> Iterable[str]:
@@ -142,12 +142,12 @@ class Mirror:
             return (look.key,)
         if look.by:
             return [task.id for task in self.store.select("task", look.by, look.key)]
-        return self._said[look.kind]
+        return self._json[look.kind]
 
     def _read(self, kind: str, id: str, draft: Draft) -> None:
         """Convert the JSON of an object. One that this version does not understand must not hide
         all the others."""
-        data = self._said[kind][id]
+        data = self._json[kind][id]
         try:
             found = self._converted(kind, data, draft)
         except UNREADABLE as problem:
@@ -188,7 +188,7 @@ class Mirror:
         """Return a task with the networks that its service has beside the template, where old
         clients and docker-py put them: the engine attaches the task to them, but does not repeat
         them in its spec."""
-        beside = self._said["service"].get(service_id, NOTHING)["Spec"].get("Networks")
+        beside = self._json["service"].get(service_id, NOTHING)["Spec"].get("Networks")
         spec = data.get("Spec") or {}
         if not beside or spec.get("Networks"):
             return data

@@ -270,9 +270,9 @@ def _show_endpoint(service: Service) -> dict[str, Any]:
     endpoint = service.endpoint
     if endpoint is None:
         return {"Spec": {}}
-    is_said = service.spec.endpoint is not None
+    has_endpoint = service.spec.endpoint is not None
     return {
-        "Spec": _show_endpoint_spec(endpoint.spec) if is_said else {},
+        "Spec": _show_endpoint_spec(endpoint.spec) if has_endpoint else {},
         **omitempty(
             Ports=[show_port(port) for port in endpoint.ports],
             VirtualIPs=[
