@@ -42,7 +42,7 @@ so they stay in the backlog of the published port."""
 FULL_S = 0.5  # the pause in accepting clients when this process can open no more files
 FULL = "too many connections for the open files that this process may have (ulimit -n)"
 ROOM = "further clients wait; raise the limit (ulimit -Hn, or LimitNOFILE= of a systemd unit)"
-OTHERS = "other nodes serve the port; stop the program that uses it here, or publish another port"
+OTHERS = "other nodes serve the port; stop what has it here, or publish another one"
 
 _NO_ROOM = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
