@@ -1,9 +1,8 @@
 """Jobs on a schedule: which runs are due, and whether they begin or are missed.
 
-Schedules follow the leader's wall clock, since people mean the time on their clocks; cluster time
-may be ahead of it. The service records up to when its schedule was carried out, in the same write
-as the run. So a new leader neither repeats a run nor forgets one, and a clock that is set back
-repeats none.
+Schedules follow the leader's wall clock, because users mean local time; cluster time may be ahead
+of it. The service records up to when its schedule was carried out, in the same write as the run. So
+a new leader neither repeats a run nor forgets one, and a clock that is set back repeats none.
 """
 
 from __future__ import annotations
@@ -27,8 +26,8 @@ LOOKS_MAX = 10
 time without a leader, when many are due at once."""
 
 AT_ONCE = {"skip": 1, "allow": 50}
-"""How many runs of a job may go on at once, by its ``overlap``: if runs never end, their number
-must not grow forever."""
+"""How many runs of a job may be in progress at once, by its ``overlap``: if runs never end, their
+number must not grow forever."""
 
 KNOWN_SINCE = 2
 """The first format that records up to when a schedule was carried out. While a manager runs an
@@ -147,7 +146,7 @@ def going_on(reader: Reader, service: Service) -> int:
 
 
 def may_overlap(service: Service) -> bool:
-    """Return whether a run of the job continues when the next one begins."""
+    """Return whether a run of the job is still in progress when the next one begins."""
     return SCHEDULE in service.spec.labels and overlap_of(service.spec) == "allow"
 
 

@@ -183,8 +183,9 @@ class TcpTransport:
         server_hostname: str | None = None,
         advertise: str | None = None,
     ) -> None:
-        """Listen on ``address``. Peers are told ``advertise`` if it is given: for a member behind a
-        NAT, or one that listens on ``0.0.0.0`` while the others do not know its address already."""
+        """Listen on ``address``. ``advertise`` is the address to give to peers. It is needed by a
+        member behind a NAT, or one that listens on ``0.0.0.0`` while the others do not know its
+        address already."""
         assert (server_tls is None) == (client_tls is None), "TLS both ways, or not at all"
         self._host, self._port = split_address(address)
         if advertise is not None:
