@@ -75,6 +75,7 @@ from pyswarm.runtime.secret_drivers import DriverFunction
 from pyswarm.runtime.usage import TaskUsage
 from pyswarm.scheduler.explain import Explanation
 from pyswarm.scheduler.filters import Filter
+from pyswarm.scheduler.filters import FilterFunction
 from pyswarm.scheduler.strategy import Strategy
 from pyswarm.sdk.authority import Pem
 from pyswarm.sdk.authority import RotationProgress
@@ -220,7 +221,7 @@ class Cluster(Block[Cluster]):
         observer: Observer | None = None,
         raft: RaftConfig | None = None,
         strategy: Strategy | str | None = None,
-        filters: Sequence[Filter] | None = None,
+        filters: Sequence[Filter | FilterFunction] | None = None,
         root_cert: Pem | None = None,
         root_key: Pem | None = None,
     ) -> Self:
@@ -476,6 +477,10 @@ class Cluster(Block[Cluster]):
         """Explain why a task (a handle, a ``Task``, an id) is on its node or has none. For a
         service (also by name), return one :class:`Explanation` for each task it wants.
         """
+    def reschedule(self) -> None:
+        """Try every waiting task again, because data that a custom filter or strategy reads has
+        changed. The scheduler otherwise reuses their answers. Running tasks stay where they are.
+        """
     def check(self) -> builtins.list[Violation]:
         """Return the invariants that the swarm's state breaks; each is a bug of pyswarm."""
 
@@ -610,6 +615,13 @@ class NodeHandle(Handle[Node]):
         """Make the node a worker. Raises ``FailedPrecondition`` for the last manager."""
     def label(self, **labels: str | None) -> None:
         """Set labels; None removes one. For names like ``a.b``: ``label(**{"a.b": "1"})``."""
+    def taint(self, name: str) -> None:
+        """Keep new tasks off this node unless their service lists ``name`` in ``tolerations``.
+
+        Tasks that are already on the node stay.
+        """
+    def untaint(self, name: str) -> None:
+        """Remove a taint. Nothing happens if the node does not have it."""
     def update(self, **fields: Unpack[NodeChanges]) -> None:
         """Change fields of ``NodeSpec``: ``labels`` (all of them), ``availability``,
         ``desired_role``, ``name``. Raises ``InvalidArgument``, ``FailedPrecondition``.

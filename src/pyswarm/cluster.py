@@ -85,7 +85,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         observer: sdk.Observer | None = None,
         raft: sdk.RaftConfig | None = None,
         strategy: scheduler.Strategy | str | None = None,
-        filters: Sequence[scheduler.Filter] | None = None,
+        filters: Sequence[scheduler.Filter | scheduler.FilterFunction] | None = None,
         root_cert: sdk.authority.Pem | None = None,
         root_key: sdk.authority.Pem | None = None,
     ) -> Startable[Cluster]:
@@ -501,6 +501,12 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """Explain why a task (a handle, a ``Task``, an id) is on its node or has none. For a
         service (also by name), return one :class:`Explanation` for each task it wants."""
         return await sdk.explain(self._member, what)
+
+    @writes
+    async def reschedule(self) -> None:
+        """Try every waiting task again, because data that a custom filter or strategy reads has
+        changed. The scheduler otherwise reuses their answers. Running tasks stay where they are."""
+        await sdk.reschedule(self._member)
 
     @reads
     async def check(self) -> list[Violation]:

@@ -23,6 +23,8 @@ from pyswarm.orchestrator.allocate import Allocator
 from pyswarm.orchestrator.place import Placer
 from pyswarm.orchestrator.restart import Restarts
 from pyswarm.orchestrator.rollout import Rollout, SlotPhase
+from pyswarm.scheduler import Scheduler
+from pyswarm.scheduler.preemption import Preemption
 from pyswarm.scheduler.shape import Shape
 from pyswarm.sim import world
 from pyswarm.store import Store, Transaction, transaction
@@ -260,3 +262,34 @@ def gives_no_reason_for_a_full_subnet(patch: Patch) -> None:
 def rolls_back_more_than_an_entry_holds(patch: Patch) -> None:
     """The reconcilers' writes are limited by their number only, not by their size."""
     patch.setattr(supervisor, "reserve_for_reconcilers", lambda tx: None)
+
+
+@planted("policies", seed=3, finds="taints")
+def ignores_taints(patch: Patch) -> None:
+    """Every task tolerates every taint."""
+    patch.setattr("pyswarm.scheduler.shape.untolerated", lambda labels, tolerations: [])
+
+
+@planted("policies", seed=3, finds="gangs")
+def places_part_of_a_gang(patch: Patch) -> None:
+    """The tasks of a gang are placed like any others."""
+    patch.setattr(Scheduler, "_place_by_policy", Scheduler._place)
+
+
+@planted("policies", seed=7, finds="priorities")
+def preempts_its_equals(patch: Patch) -> None:
+    """Every running task counts as being of the lowest priority."""
+    patch.setattr(Preemption, "_priority", lambda self, task: -9)
+
+
+@planted("policies", seed=5, finds="sticky slots")
+def forgets_where_slots_were(patch: Patch) -> None:
+    """A sticky slot goes to any node."""
+    set_policy = Scheduler._set_policy
+    patch.setattr(Scheduler, "_set_policy", lambda self, id, one, _: set_policy(self, id, one, ()))
+
+
+@planted("policies", seed=3, finds="affinities")
+def ignores_affinities(patch: Patch) -> None:
+    """All nodes have the same affinity."""
+    patch.setattr("pyswarm.scheduler.placement.affinity", lambda info, group: 0)

@@ -35,7 +35,8 @@ _module = importlib.util.module_from_spec(_source)
 _source.loader.exec_module(_module)
 Reference: Any = _module.Reference
 
-scheduler_module = importlib.import_module("pyswarm.scheduler.scheduler")
+placement_module = importlib.import_module("pyswarm.scheduler.placement")
+rankings_module = importlib.import_module("pyswarm.scheduler.rankings")
 journal_module = importlib.import_module("pyswarm.scheduler.changelog")
 pools_module = importlib.import_module("pyswarm.scheduler.pools")
 
@@ -288,12 +289,12 @@ def test_decides_as_the_reference_after_any_changes(data: st.DataObject) -> None
 def test_decides_as_the_reference_when_it_forgets_early(data: st.DataObject) -> None:
     """With the limits set so low that every structure is used, evicted and filled anew."""
     with (
-        mock.patch.object(scheduler_module, "SKIPPED_MAX", 0),
-        mock.patch.object(scheduler_module, "POOL_ENTRIES_MIN", data.draw(st.integers(0, 20))),
-        mock.patch.object(scheduler_module, "POOL_ENTRIES_PER_NODE", 0),
-        mock.patch.object(scheduler_module, "SHAPES_MAX", 1),
-        mock.patch.object(scheduler_module, "NODES_PER_CLASS_MIN", 0),
-        mock.patch.object(scheduler_module, "CLASSES_SLACK", 0),
+        mock.patch.object(placement_module, "SKIPPED_MAX", 0),
+        mock.patch.object(rankings_module, "POOL_ENTRIES_MIN", data.draw(st.integers(0, 20))),
+        mock.patch.object(rankings_module, "POOL_ENTRIES_PER_NODE", 0),
+        mock.patch.object(rankings_module, "SHAPES_MAX", 1),
+        mock.patch.object(rankings_module, "NODES_PER_CLASS_MIN", 0),
+        mock.patch.object(rankings_module, "CLASSES_SLACK", 0),
         mock.patch.object(journal_module, "ENTRIES_MIN", -10),
         mock.patch.object(pools_module, "SLACK", 0),
     ):
@@ -588,8 +589,8 @@ def test_packing_in_order_is_packing_by_looking_at_all(data: st.DataObject, slac
     strategy_module = importlib.import_module("pyswarm.scheduler.strategy")
     with (
         mock.patch.object(strategy_module, "SLACK", slack),
-        mock.patch.object(scheduler_module, "POOL_ENTRIES_MIN", slack),
-        mock.patch.object(scheduler_module, "POOL_ENTRIES_PER_NODE", slack),
+        mock.patch.object(rankings_module, "POOL_ENTRIES_MIN", slack),
+        mock.patch.object(rankings_module, "POOL_ENTRIES_PER_NODE", slack),
     ):
         world = Packing(data.draw)
         steps_of = [step for step in STEPS if step not in (World.remove_task, World.remove_node)]

@@ -47,7 +47,7 @@ CHUNK = 8  # histories that a process gets at once: a few seconds' work
     type=click.Choice(
         [
             *("mixed", "life", "members", "certificates", "rotations"),
-            *("stacks", "timers", "placement", "capacity", "large", "any"),
+            *("stacks", "timers", "placement", "capacity", "policies", "large", "any"),
         ]
     ),
     default="mixed",

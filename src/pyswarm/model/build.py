@@ -17,6 +17,7 @@ from typing import Annotated, Any, Protocol, TypeAlias, TypedDict, TypeVar, Unpa
 
 from pyswarm.exports import exported_by
 from pyswarm.keywords import check_keywords
+from pyswarm.model import policies
 from pyswarm.model.keyword_rules import (
     ENDPOINT,
     LABELS,
@@ -270,6 +271,21 @@ class ServiceOptions(TypedDict, total=False):
     overlap: Annotated[str | None, label(OVERLAP)]
     """What happens if a run is due before the previous one has ended: ``"skip"`` (the default),
     ``"replace"`` or ``"allow"``."""
+
+    priority: Annotated[int | None, label(policies.PRIORITY)]
+    """Tasks of a higher priority are placed first, and preempt lower ones. The default is 0."""
+    gang: Annotated[bool | None, label(policies.GANG, policies.flag_label)]
+    """Whether all tasks run or none does."""
+    sticky: Annotated[bool | None, label(policies.STICKY, policies.flag_label)]
+    """Whether each slot returns to its first node, as long as that node is in the swarm."""
+    tolerations: Annotated[
+        Sequence[str] | None, label(policies.TOLERATIONS, policies.tolerations_label)
+    ]
+    """The taints of nodes that the tasks may be placed on."""
+    affinities: Annotated[
+        Mapping[str, int] | None, label(policies.AFFINITIES, policies.affinities_label)
+    ]
+    """Constraints that are preferred but not required, each with its weight."""
 
 
 def service_spec(name: str, **options: Unpack[ServiceOptions]) -> ServiceSpec:

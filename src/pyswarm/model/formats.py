@@ -21,9 +21,10 @@ from typing import Any, TypeVar, cast
 import attrs
 
 from pyswarm.errors import FailedPrecondition
-from pyswarm.model.label_settings import settings_in
+from pyswarm.model.label_settings import policies_in, settings_in
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import NodeDescription
+from pyswarm.model.policies import POLICIES_FORMAT
 from pyswarm.model.replace import replace
 
 T = TypeVar("T")
@@ -84,6 +85,8 @@ def _unknown(value: Any, format: int) -> Iterator[str]:
     yield from _beyond(value, format)
     if format < SETTINGS_FORMAT:
         yield from settings_in(value)
+    if format < POLICIES_FORMAT:
+        yield from policies_in(value)
 
 
 def _beyond(content: Any, format: int) -> Iterator[str]:

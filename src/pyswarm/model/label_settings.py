@@ -11,8 +11,9 @@ from difflib import get_close_matches
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.labels import Labels
+from pyswarm.model.policies import POLICY_LABELS, TAINT_PREFIX, parse_policy
 from pyswarm.model.schedule import Schedule, known_schedule, parse_schedule
-from pyswarm.model.specs import GlobalJob, ReplicatedJob, ServiceSpec
+from pyswarm.model.specs import GlobalJob, NodeSpec, ReplicatedJob, ServiceSpec
 
 PAUSE_AFTER = "pyswarm.update.pause-after"
 """The number of slots after which an update waits until somebody resumes it or rolls it back."""
@@ -25,11 +26,11 @@ OVERLAP = "pyswarm.schedule.overlap"
 
 OVERLAPS = ("skip", "replace", "allow")
 
-SETTINGS: tuple[str, ...] = (PAUSE_AFTER, SCHEDULE, TIMEZONE, OVERLAP)
+SETTINGS: tuple[str, ...] = (PAUSE_AFTER, SCHEDULE, TIMEZONE, OVERLAP, *POLICY_LABELS)
 """All labels that are settings."""
 
 _JOBS = (ReplicatedJob, GlobalJob)
-_FAMILIES = ("pyswarm.update.", SCHEDULE)
+_FAMILIES = ("pyswarm.update.", "pyswarm.scheduling.", SCHEDULE)
 """Labels with these prefixes are settings: a mistyped one is refused, as it would do nothing."""
 
 
@@ -43,6 +44,14 @@ def settings_in(body: object) -> Iterator[str]:
     spec = getattr(body, "spec", None)
     if isinstance(spec, ServiceSpec):
         yield from (f"label {name}" for name in own_settings(spec.labels))
+
+
+def policies_in(body: object) -> Iterator[str]:
+    """Yield the scheduling policies and taints in the spec of a request, as ``label NAME``."""
+    spec = getattr(body, "spec", None)
+    if isinstance(spec, ServiceSpec | NodeSpec):
+        names = (key for key in spec.labels if key in POLICY_LABELS or key.startswith(TAINT_PREFIX))
+        yield from (f"label {name}" for name in names)
 
 
 def pause_after(spec: ServiceSpec) -> int:
@@ -72,6 +81,8 @@ def check_settings(spec: ServiceSpec) -> None:
         if name.startswith(_FAMILIES) and name not in known:
             near = get_close_matches(name, known, n=1, cutoff=0.0)[0]
             raise InvalidArgument(f"there is no setting {name}", hint=f"did you mean {near}?")
+    if spec.labels:
+        parse_policy(spec)
     if PAUSE_AFTER in spec.labels:
         if isinstance(spec.mode, _JOBS):
             raise InvalidArgument(f"{PAUSE_AFTER}: a job has no rolling update")

@@ -126,6 +126,8 @@ class Service(Serializable):
     """The error for which the leader has stopped managing this service; "" normally. Its tasks keep
     running, but are not started, updated or restarted. The leader tries again when the service is
     updated, and every few minutes."""
+    slot_nodes: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
+    """For a sticky service, the id of the node that each slot returns to, from slot 1 on."""
 
 
 @value
@@ -413,6 +415,8 @@ class Swarm(Serializable):
     format: int = 1
     certificates_until: float = 0.0
     """The expiry of the last certificate issued before the validity was shortened."""
+    reschedules: int = attrs.field(default=0, metadata=since(3))
+    """The number of calls of ``reschedule()``. The scheduler watches it."""
 
 
 @value

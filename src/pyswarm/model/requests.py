@@ -217,6 +217,7 @@ class UpdateSwarm:
     rotate_manager_token: str = attrs.field(default="", repr=False)
     rotate_unlock_key: bytes | None = attrs.field(default=None, repr=False)
     root_ca: RootCAState | None = attrs.field(default=None, repr=False)
+    reschedule: bool = attrs.field(default=False, metadata=since(3))
 
 
 @value

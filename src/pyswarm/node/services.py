@@ -44,6 +44,7 @@ from pyswarm.node.update_order import check_rollback_order, check_update_order
 from pyswarm.orchestrator.approval import awaits_approval
 from pyswarm.orchestrator.autoscale import REASON_MAX, scaled
 from pyswarm.scheduler import Constraint
+from pyswarm.scheduler.policy import check_policy
 from pyswarm.secretstore import check_references
 from pyswarm.store import Reader, Transaction
 from pyswarm.templating import check_container
@@ -344,6 +345,8 @@ def check_constraints(view: Reader, spec: ServiceSpec) -> None:
     anywhere. Such a service is therefore refused until all managers know the form. It is then
     stored with its ``placement_format``, a field that format 1 cannot read at all.
     """
+    if spec.labels:
+        check_policy(spec)
     for text in spec.task.placement.constraints:
         constraint = Constraint.parse(text)
         if constraint.is_swarms:

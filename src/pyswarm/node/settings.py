@@ -40,6 +40,7 @@ def update_swarm(tx: Transaction, request: UpdateSwarm, context: Context) -> Swa
     until = swarm.certificates_until
     if spec.ca.node_cert_expiry < swarm.spec.ca.node_cert_expiry:
         until = max(until, tx.now + swarm.spec.ca.node_cert_expiry)
+    swarm = replace(swarm, reschedules=swarm.reschedules + request.reschedule)
     written: Swarm = tx.update(
         replace(swarm, spec=spec, root_ca=root, unlock_key=unlock_key, certificates_until=until),
         Reason("update-swarm"),

@@ -107,6 +107,8 @@ def _may_get_node(
 ) -> bool:
     """Return whether the task fits on some node once the tasks that are leaving it are gone."""
     scheduler = make_scheduler()
+    if (service := view.service(task.service_id)) is not None:
+        scheduler.upsert_service(service)
     for attachment in task.networks:
         if (network := view.network(attachment.network_id)) is not None:
             scheduler.upsert_network(network)

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.objects import Node, Service
+from pyswarm.model.policies import policy_of, untolerated
 from pyswarm.model.states import TaskState
 from pyswarm.scheduler.constraint import parse_all
 from pyswarm.scheduler.neighbours import Party, on_neighbours
@@ -38,7 +39,12 @@ def meets(node: Node, constraints: Sequence[str]) -> bool:
 
 
 def neighbours_fit(view: Reader, service: Service, node: Node) -> bool:
-    """Return whether a new task of ``service`` may run beside the tasks that ``node`` has."""
+    """Return whether a new task of ``service`` may run despite the node's taints and its tasks.
+
+    Neither of them makes a task leave that is already there.
+    """
+    if node.spec.labels and untolerated(node.spec.labels, policy_of(service.spec).tolerations):
+        return False
     constraints = service.spec.task.placement.constraints
     if not constraints or not on_neighbours(constraints):
         return True

@@ -11,9 +11,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from pyswarm.env import Rng
-from pyswarm.model import Task
-from pyswarm.model.states import TaskState
+from pyswarm.model import Task, replace
+from pyswarm.model.policies import policy_of, with_slot_nodes
+from pyswarm.model.states import TaskOrigin, TaskState
+from pyswarm.orchestrator.approval import for_successor
 from pyswarm.orchestrator.reasons import because
+from pyswarm.orchestrator.task import is_wanted, new_task
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.store import Change, Changes, Reader, Transaction
@@ -25,11 +28,13 @@ NEVER_PLACED = because("never-placed")
 
 
 def load_scheduler(scheduler: Scheduler, view: Reader, tasks: Iterable[Task]) -> Scheduler:
-    """Give ``scheduler`` the networks and nodes of ``view``, and ``tasks``; return it."""
+    """Give ``scheduler`` the networks, nodes and services of ``view``, and ``tasks``; return it."""
     for network in view.networks():
         scheduler.upsert_network(network)
     for node in view.nodes():
         scheduler.upsert_node(node)
+    for service in view.services():
+        scheduler.upsert_service(service)
     for task in tasks:
         scheduler.upsert_task(task)
     return scheduler
@@ -39,7 +44,7 @@ class Placer:
     """Writes the scheduler's decisions: ASSIGNED, or why a task stays PENDING."""
 
     __slots__ = ("scheduler",)
-    watches: frozenset[str] = frozenset({"network", "node", "task"})
+    watches: frozenset[str] = frozenset({"network", "node", "service", "swarm", "task"})
 
     def __init__(self, scheduler: Scheduler) -> None:
         self.scheduler: Scheduler = scheduler
@@ -64,14 +69,25 @@ class Placer:
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
         """Tell the scheduler what changed, then write the decisions that fit into the turn."""
+        sticky: dict[str, None] = {}  # services whose slots may have new nodes
         for change in changed:
             self._report(change)
+            service = change.new if change.kind == "service" else None
+            if service and (service.slot_nodes or self.scheduler.policy(change.id).is_sticky):
+                sticky[change.id] = None
+        policies = self.scheduler.policies
         for decision in self.scheduler.schedule(now, max(0, tx.room), version=tx.version):
             new = decision.new
-            if new.state is TaskState.ASSIGNED:
+            if policies and self.scheduler.policy(new.service_id).is_sticky:
+                sticky[new.service_id] = None
+            if policies and decision.evicted:
+                _evict(tx, new, now, rng)
+            elif new.state is TaskState.ASSIGNED:
                 tx.update(new, CONFIRMED if decision.old.node_id else PLACED)
             else:
                 tx.update(new, UNPLACED if new.state is TaskState.PENDING else NEVER_PLACED)
+        for service_id in sticky:
+            _record_slot_nodes(tx, service_id)
 
     def _report(self, change: Change) -> None:
         kind, new = change.kind, change.new
@@ -91,6 +107,42 @@ class Placer:
                 scheduler.upsert_network(new)
             else:
                 scheduler.remove_network(change.old.id)
+        elif kind == "service":
+            if new is not None:
+                scheduler.upsert_service(new)
+            else:
+                scheduler.remove_service(change.old.id)
+        elif kind == "swarm" and change.old and change.old.reschedules != new.reschedules:
+            scheduler.reschedule()
+
+
+def _evict(tx: Transaction, task: Task, now: float, rng: Rng) -> None:
+    """Stop a task gracefully, and queue its slot again. That uses up no restart attempt."""
+    tx.update(task, because("evicted", task.err))
+    if (service := tx.service(task.service_id)) is not None:
+        successor = new_task(
+            tx,
+            for_successor(service, task, tx),
+            rng,
+            slot=task.slot,
+            desired=TaskState.READY,
+            origin=TaskOrigin.RESTARTED,
+            start_after=now,
+            replaces=task.id,
+        )
+        tx.create(successor, because("requeued"))
+
+
+def _record_slot_nodes(tx: Transaction, service_id: str) -> None:
+    """Store where a sticky service's slots are, since their old tasks are deleted in time."""
+    if (service := tx.service(service_id)) is None:
+        return
+    nodes: tuple[str, ...] = ()
+    if policy_of(service.spec).is_sticky:
+        tasks = filter(is_wanted, tx.tasks_of_service(service_id))
+        nodes = with_slot_nodes(service.slot_nodes, tasks)
+    if nodes != service.slot_nodes:
+        tx.update(replace(service, slot_nodes=nodes), because("sticky"))
 
 
 def _is_relevant(change: Change) -> bool:

@@ -61,6 +61,9 @@ CODES: dict[str, str] = {
     "confirmed": "the task can run on the node it was made for",
     "unplaced": "no node can take the task, for the reason given",
     "never-placed": "the task was to be shut down before it had a node",
+    "evicted": "{0}",
+    "requeued": "it replaces a task that was evicted",
+    "sticky": "its slots have nodes to return to",
     "unfit": "its node ({0}) no longer fits it",
     # failures of the reconcilers
     "set-aside": "the service is set aside, because reconciling it failed: {0}",

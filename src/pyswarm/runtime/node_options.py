@@ -12,7 +12,7 @@ from pyswarm.ioutil.observe import Observer
 from pyswarm.model import Availability
 from pyswarm.raft import RaftConfig
 from pyswarm.runtime.network import Transport
-from pyswarm.scheduler import Filter, Strategy
+from pyswarm.scheduler import Filter, FilterFunction, Strategy
 from pyswarm.storage import MemoryDirectory
 
 StateDir: TypeAlias = str | os.PathLike[str] | MemoryDirectory
@@ -38,7 +38,7 @@ class SharedOptions(TypedDict, total=False):
     """Overrides the timing of Raft."""
     strategy: Strategy | str | None
     """Ranks nodes for a task while this node leads: ``"spread"``, ``"binpack"`` or an object."""
-    filters: Sequence[Filter] | None
+    filters: Sequence[Filter | FilterFunction] | None
     """Custom filters that exclude nodes for a task while this node leads."""
 
 

@@ -3,28 +3,31 @@
 :func:`plan` places services without a swarm; a leader runs a :class:`Scheduler`. Both take plain
 objects of :mod:`pyswarm.model`. To see how it works, read ``node`` (what is known of a node),
 ``shape`` (what a task needs), ``filters``, ``pools`` and ``tree`` (the ranking of nodes), then
-``state`` and ``scheduler``.
+``state``, ``placement`` and ``scheduler``.
 """
 
 from __future__ import annotations
 
 from pyswarm.exports import export_classes
+from pyswarm.model.policies import Policy
 from pyswarm.scheduler.constraint import Constraint
 from pyswarm.scheduler.explain import Candidate, Explainer, Explanation, Rejected, explain
-from pyswarm.scheduler.filters import FILTERS, Filter
+from pyswarm.scheduler.filters import FILTERS, Filter, FilterFunction
 from pyswarm.scheduler.group import TaskGroup
 from pyswarm.scheduler.node import NodeInfo
+from pyswarm.scheduler.placement import Decision
 from pyswarm.scheduler.plan import Assignment, PendingTask, Plan, plan
 from pyswarm.scheduler.planfile import PlanInput, parse_plan, plan_to_dict
 from pyswarm.scheduler.rebalance import Move
-from pyswarm.scheduler.scheduler import Decision, Scheduler
-from pyswarm.scheduler.strategy import STRATEGIES, BinPack, Spread, Strategy
+from pyswarm.scheduler.scheduler import Scheduler
+from pyswarm.scheduler.strategy import STRATEGIES, BinPack, Spread, Strategy, Weighted
+from pyswarm.scheduler.view import ClusterView
 
 __all__ = [
     "FILTERS", "STRATEGIES", "Assignment", "BinPack", "Candidate", "Constraint", "Decision",
     "Explainer", "Explanation", "Filter", "Move", "NodeInfo", "PendingTask", "Plan", "PlanInput",
     "Rejected", "Scheduler", "Spread", "Strategy", "TaskGroup", "explain", "parse_plan", "plan",
-    "plan_to_dict",
+    "plan_to_dict", "ClusterView", "FilterFunction", "Weighted", "Policy",
 ]  # fmt: skip
 
 export_classes(globals())

@@ -18,10 +18,13 @@ from pyswarm.model.objects import Task
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.states import TaskState
 from pyswarm.model.strings import printable_lines
+from pyswarm.model.value import since
 from pyswarm.notebook import table
 from pyswarm.scheduler.filters import FILTERS, Filter
 from pyswarm.scheduler.group import GroupKey, TaskGroup
 from pyswarm.scheduler.node import NodeInfo
+from pyswarm.scheduler.placement import affinity
+from pyswarm.scheduler.plugins import GuardedStrategy
 from pyswarm.scheduler.scheduler import Scheduler
 from pyswarm.scheduler.strategy import paths_of
 
@@ -55,10 +58,13 @@ class Candidate:
     tasks: int
     chosen: bool = False
     place: int = 0
+    affinity: int = attrs.field(default=0, metadata=since(3))
+    """The sum of the weights of the affinities that the node meets. It ranks after ``branches``."""
 
     def __str__(self) -> str:
         spread = "".join(f"{number} tasks in {value!r}, " for value, number in self.branches)
         failed = f"{self.failures} recent failures, " if self.failures else ""
+        spread += f"affinity {self.affinity}, " if self.affinity else ""
         mark = "*" if self.chosen else " "
         tasks = f"{self.service_tasks} tasks of the service, {self.tasks} in all"
         return f"{mark} {self.place}. {self.node}: {spread}{failed}{tasks}"
@@ -79,6 +85,8 @@ class Explanation(Serializable):
     ranking: tuple[Candidate, ...]
     note: str = ""
     lacks: str = ""
+    errors: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
+    """The nodes that a custom strategy could not score, each with the exception."""
 
     def _repr_html_(self) -> str:
         rows: list[tuple[object, ...]] = [
@@ -91,7 +99,7 @@ class Explanation(Serializable):
 
     def __str__(self) -> str:
         lines = [self.reason or f"placed on {self.node}" if self.node or self.reason else "unknown"]
-        lines += [one for one in (self.note, self.lacks) if one]
+        lines += [one for one in (self.note, self.lacks, *self.errors[:SHOWN_MAX]) if one]
         lines += [str(candidate) for candidate in self.ranking]
         return printable_lines([*lines, *show_rejections(self.rejections)])
 
@@ -137,7 +145,7 @@ def rejection_of(
     scheduler: Scheduler, group: TaskGroup, info: NodeInfo
 ) -> tuple[str, Rejected] | None:
     """Return the first filter that rejects a node for ``group``, and what the node lacks."""
-    filters: tuple[Filter, ...] = (*FILTERS, *scheduler.filters)
+    filters: tuple[Filter, ...] = (*FILTERS, *scheduler.guarded_filters)
     failed = [rejecter for rejecter in filters if not rejecter.check(info, group)]
     if not failed:
         return None
@@ -152,7 +160,7 @@ def rejections_of(scheduler: Scheduler, group: TaskGroup) -> dict[str, tuple[Rej
         rejected = rejection_of(scheduler, group, info)
         if rejected is not None:
             found.setdefault(rejected[0], []).append(rejected[1])
-    filters = (*FILTERS, *scheduler.filters)
+    filters = (*FILTERS, *scheduler.guarded_filters)
     return {f.name: tuple(found[f.name]) for f in filters if f.name in found}
 
 
@@ -203,6 +211,7 @@ class GroupView:
             self.penalties.get(info.id, 0),
             self.group.count_on(info) - (info is own),
             info.active_tasks - (info is own),
+            affinity=affinity(info, self.group),
         )
 
     def rank(
@@ -212,10 +221,18 @@ class GroupView:
         group, mine = self.group, info is own
         paths = paths_of(group, info) if group.levels else ()
         branches = (levels.get(path, 0) for path in paths)
-        if not self.scheduler.spreads:
-            return (*branches, *self.scheduler.strategy.score(info, group))
-        failures = self.penalties.get(info.id, 0)
-        return (*branches, failures, group.count_on(info) - mine, info.active_tasks - mine)
+        score = self.scheduler.score(info, group)
+        if self.scheduler.spreads:  # its last two numbers count tasks
+            score = (*score[:-2], score[-2] - mine, score[-1] - mine)
+        return (*branches, *score)
+
+    @cached_property
+    def errors(self) -> tuple[str, ...]:
+        """The failures of a custom strategy on the nodes that fit."""
+        strategy = self.scheduler.guarded_strategy
+        if not isinstance(strategy, GuardedStrategy):
+            return ()
+        return tuple(filter(None, (strategy.failure(info, self.group) for info in self.fitting)))
 
     def ranking(self, own: NodeInfo | None, counted: bool) -> tuple[Candidate, ...]:
         """Return the best nodes for a task on ``own``, as if it were placed now, best first.
@@ -257,19 +274,23 @@ class Explainer:
         scheduler = self._scheduler
         group = scheduler.group_of(task)
         view = self._views.setdefault(group.key, GroupView(scheduler, group))
+        if scheduler.reads_tasks and view.group.task.id != task.id:
+            view = GroupView(scheduler, scheduler.new_group(group.key, task))
         info = scheduler.by_id.get(task.node_id)
         name = info.name if info is not None else task.node_id
         if task.state is TaskState.PENDING:
             if not task.node_id:
                 ranking = view.ranking(None, False)
-                return Explanation(task.id, "", task.err, view.rejections, ranking)
+                return Explanation(
+                    task.id, "", task.err, view.rejections, ranking, errors=view.errors
+                )
             # The task was created for this node, so other nodes do not matter.
             rejected = rejection_of(scheduler, group, info) if info is not None else None
             rejections = {rejected[0]: (rejected[1],)} if rejected is not None else {}
             return Explanation(task.id, "", task.err, rejections, ())
         own = info if task.id in scheduler.tasks else None
         counted = own is not None and task.desired_state <= TaskState.COMPLETE
-        return Explanation(task.id, name, "", {}, view.ranking(own, counted))
+        return Explanation(task.id, name, "", {}, view.ranking(own, counted), errors=view.errors)
 
 
 def explain(scheduler: Scheduler, task: Task) -> Explanation:

@@ -2,18 +2,19 @@
 
 A node is rejected by the first filter it fails, and counted only there. Most built-in filters
 depend only on a task's shape, so the scheduler skips those that the shape does not concern and
-caches the results. Custom filters are called for every node that is about to be chosen. Pass them
-as ``filters=`` to :class:`~pyswarm.scheduler.scheduler.Scheduler` or
-:func:`~pyswarm.scheduler.plan.plan`.
+caches the results. Custom filters come last; see :mod:`~pyswarm.scheduler.plugins`.
 """
 
 from __future__ import annotations
 
+import inspect
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from operator import attrgetter
-from typing import Protocol
+from typing import Protocol, cast
 
+from pyswarm.errors import InvalidArgument
+from pyswarm.model.policies import untolerated
 from pyswarm.model.resources import NANO
 from pyswarm.model.states import Availability
 from pyswarm.scheduler.group import TaskGroup
@@ -25,7 +26,8 @@ class Filter(Protocol):
     """Decides whether a node can take a task.
 
     ``check`` must depend only on its arguments. Pending tasks are tried again only after a change
-    of a node or of the tasks on it, so nothing else may turn its answer from False to True.
+    of a node or of the tasks on it. If it reads other data, call ``cluster.reschedule()`` when that
+    changes. A plain function with the arguments of ``check`` is accepted as a filter too.
     """
 
     @property
@@ -46,7 +48,12 @@ class Filter(Protocol):
         ...
 
 
-def _counted(sentence: str, nodes: int) -> str:
+FilterFunction = Callable[[NodeInfo, TaskGroup], bool]
+"""A filter as a function that returns whether the node can take one more task of the group."""
+
+
+def counted(sentence: str, nodes: int) -> str:
+    """Fill the placeholder of ``sentence`` with a number of nodes."""
     return sentence.format("1 node" if nodes == 1 else f"{nodes} nodes")
 
 
@@ -71,7 +78,7 @@ class ReadyFilter(ShapeFilter):
         return attrgetter("ready")
 
     def explain(self, nodes: int) -> str:
-        return _counted("{} not available for new tasks", nodes)
+        return counted("{} not available for new tasks", nodes)
 
     def missing(self, node: NodeInfo, group: TaskGroup) -> str:
         reasons = []
@@ -108,7 +115,7 @@ class ResourceFilter(ShapeFilter):
         return shape.has_room if needs.nano_cpus or needs.memory_bytes or needs.generic else None
 
     def explain(self, nodes: int) -> str:
-        return _counted("insufficient resources on {}", nodes)
+        return counted("insufficient resources on {}", nodes)
 
     def missing(self, node: NodeInfo, group: TaskGroup) -> str:
         needs, lacks = group.shape.needs, []
@@ -139,7 +146,7 @@ class PluginFilter(ShapeFilter):
         return shape.has_plugins if shape.needs.plugins else None
 
     def explain(self, nodes: int) -> str:
-        return _counted("missing plugin on {}", nodes)
+        return counted("missing plugin on {}", nodes)
 
     def missing(self, node: NodeInfo, group: TaskGroup) -> str:
         wanted = [n for n in group.shape.needs.plugins if not has_plugin(node.node, n)]
@@ -155,7 +162,7 @@ class ConstraintFilter(ShapeFilter):
         return shape.meets_constraints if shape.needs.constraints or shape.party else None
 
     def explain(self, nodes: int) -> str:
-        return _counted("scheduling constraints not satisfied on {}", nodes)
+        return counted("scheduling constraints not satisfied on {}", nodes)
 
     def missing(self, node: NodeInfo, group: TaskGroup) -> str:
         failed = []
@@ -187,7 +194,7 @@ class PlatformFilter(ShapeFilter):
         return shape.has_platform if shape.needs.platforms else None
 
     def explain(self, nodes: int) -> str:
-        return _counted("unsupported platform on {}", nodes)
+        return counted("unsupported platform on {}", nodes)
 
     def missing(self, node: NodeInfo, group: TaskGroup) -> str:
         wanted = " or ".join(
@@ -207,12 +214,28 @@ class HostPortFilter(ShapeFilter):
         return shape.ports_free if shape.needs.ports else None
 
     def explain(self, nodes: int) -> str:
-        return _counted("host-mode port already in use on {}", nodes)
+        return counted("host-mode port already in use on {}", nodes)
 
     def missing(self, node: NodeInfo, group: TaskGroup) -> str:
         taken = [p for p in group.shape.needs.ports if node.ports and p in node.ports]
         shown = ", ".join(f"{number}/{protocol}" for protocol, number in taken)
         return f"needs port {shown}, in use on {node.name}"
+
+
+class TaintFilter(ShapeFilter):
+    """Passes nodes whose taints the task tolerates."""
+
+    name = "taints"
+
+    def test_for(self, shape: Shape) -> NodeTest | None:
+        return shape.tolerates
+
+    def explain(self, nodes: int) -> str:
+        return counted("untolerated taint on {}", nodes)
+
+    def missing(self, node: NodeInfo, group: TaskGroup) -> str:
+        taints = ", ".join(untolerated(node.labels, group.shape.needs.tolerations))
+        return f"needs a toleration for {taints}, a taint of {node.name}"
 
 
 class MaxReplicasFilter:
@@ -238,6 +261,58 @@ FILTERS: tuple[Filter, ...] = (
     ConstraintFilter(),
     PlatformFilter(),
     HostPortFilter(),
+    TaintFilter(),
     MaxReplicasFilter(),
 )
 """The built-in filters, in Swarm's order."""
+
+
+class FunctionFilter:
+    """A plain function as a filter."""
+
+    def __init__(self, function: FilterFunction) -> None:
+        self.name: str = getattr(function, "__name__", type(function).__name__).strip("<>")
+        self._function = function
+
+    def check(self, node: NodeInfo, group: TaskGroup) -> bool:
+        return self._function(node, group)
+
+    def explain(self, nodes: int) -> str:
+        return f"rejected by filter {self.name} on {counted('{}', nodes)}"
+
+    def missing(self, node: NodeInfo, group: TaskGroup) -> str:
+        return f"{self.name} rejects {node.name}"
+
+
+def as_filter(plugin: Filter | FilterFunction) -> Filter:
+    """Return a filter for an object or a function. Raises ``InvalidArgument``."""
+    if callable(plugin) and not isinstance(plugin, type) and not hasattr(plugin, "check"):
+        _check_synchronous(plugin, "filter")
+        return FunctionFilter(plugin)
+    check_interface(plugin, "filter", ("check", "explain", "missing"))
+    return cast("Filter", plugin)
+
+
+def check_interface(plugin: object, what: str, methods: tuple[str, ...]) -> None:
+    """Check an object when it is passed in, rather than in the first turn that uses it."""
+    is_class = isinstance(plugin, type)
+    lacks = [name for name in methods if not callable(getattr(plugin, name, None))]
+    if not isinstance(getattr(plugin, "name", None), str):
+        lacks.append("name")
+    if lacks or is_class:
+        why = "a class, not an object" if is_class else f"it lacks {', '.join(lacks)}"
+        raise InvalidArgument(
+            f"not a {what}: {plugin!r} ({why})", hint=f"see pyswarm.scheduler.{what.capitalize()}"
+        )
+    for name in methods:
+        _check_synchronous(getattr(plugin, name), what)
+
+
+def _check_synchronous(function: object, what: str) -> None:
+    if any(map(inspect.iscoroutinefunction, (function, type(function).__call__))):
+        raise InvalidArgument(
+            f"a {what} cannot be async, but {getattr(function, '__qualname__', function)} is a "
+            "coroutine function",
+            hint="fetch outside data in a task of your own, and call cluster.reschedule() when it "
+            "changes",
+        )

@@ -1,22 +1,35 @@
 """Groups of tasks that are placed together: pending tasks of one service and spec version.
 
-Filters and strategies get the group instead of a task, because its tasks do not differ for them.
+Filters and strategies get the group instead of a task, because its tasks usually do not differ for
+them. Where they do, as for sticky slots or a plug-in that reads the slot, each task is a group.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from pyswarm.model.objects import Task
+from pyswarm.model.policies import NO_POLICY, Policy
 from pyswarm.model.states import TaskOrigin
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.shape import Level, Shape, levels_of
+from pyswarm.scheduler.view import ClusterView
 
 GroupKey = tuple[str, int, str]
 """Service id and spec version; the task's own id is added if it has no spec version."""
+
+NO_CLUSTER = ClusterView({}, {})
 
 
 def group_key(task: Task) -> GroupKey:
     """Return the key of a task's group; a task without a spec version has a group of its own."""
     return (task.service_id, task.spec_version, "" if task.spec_version else task.id)
+
+
+def single_key(task: Task) -> GroupKey:
+    """Return the key of a group of ``task`` alone. Such keys sort in the order of placement."""
+    order = f"{not succeeds_stopped_task(task):d}{task.slot:09}{task.id}"
+    return (task.service_id, task.spec_version, order)
 
 
 def succeeds_stopped_task(task: Task) -> bool:
@@ -44,12 +57,24 @@ class TaskGroup:
         "text",
         "age",
         "oldest",
+        "policy",
+        "cluster",
     )
 
-    def __init__(self, key: GroupKey, task: Task, shape: Shape, counts: dict[int, int]) -> None:
+    def __init__(
+        self,
+        key: GroupKey,
+        task: Task,
+        shape: Shape,
+        counts: dict[int, int],
+        cluster: ClusterView = NO_CLUSTER,
+    ) -> None:
         placement = task.spec.placement
         self.key: GroupKey = key
         self.shape: Shape = shape
+        self.policy: Policy = NO_POLICY
+        self.cluster: ClusterView = cluster
+        """A read-only view of all nodes and their tasks."""
         self.max_replicas: int = placement.max_replicas
         self.levels: tuple[Level, ...] = ()
         if placement.preferences:
@@ -68,8 +93,23 @@ class TaskGroup:
         return self.key[0]
 
     @property
+    def service_name(self) -> str:
+        """The service's name. Unlike its id, it is the same in a plan and in a swarm."""
+        return self.task.service_name
+
+    @property
+    def service_labels(self) -> Mapping[str, str]:
+        """The service's current labels."""
+        return self.cluster.service_labels(self.task)
+
+    @property
+    def slot(self) -> int:
+        """The slot of the task that is being placed; 0 for a global service."""
+        return self.task.slot
+
+    @property
     def task(self) -> Task:
-        """Any task of the group, to read what all have in common."""
+        """The task that is being placed, or any task of the group if they do not differ."""
         return next(iter(self.tasks.values()))
 
     def count_on(self, node: NodeInfo) -> int:

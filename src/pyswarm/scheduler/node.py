@@ -13,7 +13,7 @@ class.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.resources import NANO, GenericResource, Resources
@@ -158,6 +158,11 @@ class NodeInfo:
     def name(self) -> str:
         """The host name, or the id if the node has not reported one."""
         return self.node.hostname or self.node.id
+
+    @property
+    def labels(self) -> Mapping[str, str]:
+        """The node's labels."""
+        return self.node.spec.labels
 
     @property
     def offer(self) -> Resources:

@@ -15,15 +15,18 @@ import attrs
 
 from pyswarm.errors import InvalidArgument, NotFound
 from pyswarm.model.objects import Endpoint, Network, NetworkAttachment, Node, Service, Task
+from pyswarm.model.policies import policy_of, untolerated, with_slot_nodes
+from pyswarm.model.replace import replace
 from pyswarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob, ServiceSpec
 from pyswarm.model.states import Availability, NodeState, TaskState
 from pyswarm.model.strings import printable_lines
 from pyswarm.notebook import table
 from pyswarm.scheduler.constraint import Constraint
 from pyswarm.scheduler.explain import Rejected, rejections_of, show_rejections
-from pyswarm.scheduler.filters import Filter
+from pyswarm.scheduler.filters import Filter, FilterFunction
 from pyswarm.scheduler.group import TaskGroup
 from pyswarm.scheduler.node import NodeInfo, is_invalid_node
+from pyswarm.scheduler.policy import check_policy
 from pyswarm.scheduler.rebalance import Move, rebalance
 from pyswarm.scheduler.scheduler import Scheduler
 from pyswarm.scheduler.strategy import STRATEGIES, Strategy
@@ -93,6 +96,7 @@ class Plan:
         tasks: Iterable[Task],
         services: Mapping[str, str],
         lost: Iterable[Task] = (),
+        evicted: Iterable[Task] = (),
     ) -> None:
         """Take ``tasks`` as the scheduler left them, and the names of ``services`` by id."""
         self.scheduler = scheduler  # the scheduler that made the plan, in its state afterwards
@@ -111,6 +115,8 @@ class Plan:
         self.pending: tuple[PendingTask, ...] = tuple(pending)
         self.lost: tuple[Assignment, ...] = tuple(map(self._assignment, lost))
         """The existing tasks on nodes that are down, drained or gone."""
+        self.evicted: tuple[Assignment, ...] = tuple(map(self._assignment, evicted))
+        """The existing tasks that were preempted, or stopped with their gang."""
 
     def _service_of(self, task: Task) -> str:
         return self._services.get(task.service_id) or task.service_name or task.service_id
@@ -175,6 +181,8 @@ class Plan:
         made = self.scheduler
         scheduler = Scheduler(strategy=made.strategy, filters=made.filters)
         scheduler.drivers = dict(made.drivers)
+        scheduler.policies, scheduler.slot_nodes = dict(made.policies), dict(made.slot_nodes)
+        scheduler.service_labels.update(made.service_labels)
         for info in made.by_id.values():
             scheduler.upsert_node(info.node)
         for task in made.tasks.values():
@@ -202,6 +210,7 @@ class Plan:
             (service, "(lost)", f"{count}  {reason}")
             for service, _, count, reason in self.lost_counts()
         ]
+        rows += [(one.service, "(evicted)", f"1  {one.task.err}") for one in self.evicted]
         more = len(rows) - 1 - ROWS_MAX
         widths = [max(len(row[column]) for row in rows) for column in (0, 1)]
         lines = [
@@ -259,8 +268,8 @@ def plan(
     existing: Iterable[Task] = (),
     networks: Iterable[Network] = (),
     now: float = 0.0,
-    strategy: Strategy = STRATEGIES["spread"],
-    filters: Sequence[Filter] = (),
+    strategy: Strategy | str = STRATEGIES["spread"],
+    filters: Sequence[Filter | FilterFunction] = (),
 ) -> Plan:
     """Place the tasks of ``services`` on ``nodes``, beside the ``existing`` tasks.
 
@@ -293,17 +302,44 @@ def plan(
     for order, service in enumerate(_as_services(services)):
         if service.id in names or service.spec.name in names.values():
             raise InvalidArgument(f"service {service.spec.name} is defined twice")
+        check_policy(service.spec)
         for text in service.spec.task.placement.constraints:
             Constraint.parse(text)
         names[service.id] = service.spec.name
+        scheduler.upsert_service(
+            _with_slot_nodes(service, [*lost, *by_service.get(service.id, [])])
+        )
         for task in _wanted(scheduler, service, by_service.get(service.id, []), float(order)):
             tasks[task.id] = task
             scheduler.upsert_task(task)
+    evicted = _settle(scheduler, tasks, now)
+    shown = [task for task in tasks.values() if not _is_idle(scheduler, task)]
+    return Plan(scheduler, shown, names, lost, evicted)
+
+
+def _settle(scheduler: Scheduler, tasks: dict[str, Task], now: float) -> list[Task]:
+    """Record decisions in ``tasks`` until there are no more; return the evicted tasks."""
+    evicted = []
     while decisions := scheduler.schedule(now):
         for decision in decisions:
-            tasks[decision.new.id] = decision.new
-    shown = [task for task in tasks.values() if not _is_idle(scheduler, task)]
-    return Plan(scheduler, shown, names, lost)
+            task = decision.new
+            if decision.evicted:
+                scheduler.remove_task(task.id)
+                if tasks.pop(task.id, None) is None:
+                    evicted.append(task)
+                waiting = {"node_id": "", "state": TaskState.PENDING, "assigned_generic": ()}
+                task = replace(decision.old, id=f"{task.id}.again", **waiting)
+                scheduler.upsert_task(task)
+            tasks[task.id] = task
+    return evicted
+
+
+def _with_slot_nodes(service: Service, existing: Iterable[Task]) -> Service:
+    """Return a sticky service with the nodes that the slots of its ``existing`` tasks have."""
+    if not policy_of(service.spec).is_sticky:
+        return service
+    own = (task for task in existing if task.service_id == service.id and _is_alive(task))
+    return replace(service, slot_nodes=with_slot_nodes(service.slot_nodes, own))
 
 
 def _is_idle(scheduler: Scheduler, task: Task) -> bool:
@@ -360,6 +396,7 @@ def _wants_global(node: Node, service: Service) -> bool:
     return (
         node.state is not NodeState.DOWN
         and node.spec.availability is Availability.ACTIVE
+        and not untolerated(node.spec.labels, policy_of(service.spec).tolerations)
         and all(Constraint.parse(text).matches(node) for text in constraints)
     )
 
@@ -379,6 +416,7 @@ def _task(service: Service, slot: int, node_id: str, order: float) -> Task:
         desired_state=TaskState.COMPLETE if is_job else TaskState.RUNNING,
         state=TaskState.PENDING,
         service_name=spec.name,
+        service_labels=spec.labels,
         networks=tuple(NetworkAttachment(network.target) for network in spec.task.networks),
         endpoint=Endpoint(endpoint, endpoint.ports) if endpoint and endpoint.ports else None,
     )

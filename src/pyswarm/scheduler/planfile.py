@@ -7,12 +7,14 @@ and the message names the place (``plan.yaml:7: services[0].ports[1]: …``). Se
 names are optional::
 
     {"nodes": [{"name", "id", "labels", "engine_labels", "cpus", "memory", "availability", "state",
-                "role", "os", "arch", "addr", "plugins": ["Volume/NAME"], "generic": {"gpu": 2}}],
+                "role", "os", "arch", "addr", "plugins": ["Volume/NAME"], "generic": {"gpu": 2},
+                "taints": [NAME]}],
      "existing": [{"service", "node", "count", reservations, "generic", "ports"}],
      "services": [{"name", "replicas", "mode", "constraints", "preferences": ["spread=LABEL"],
                    "reserve_cpu", "reserve_memory", "generic", "max_replicas_per_node",
                    "ports": ["8500:80/tcp@host"], "platforms": ["linux/amd64"], "log_driver",
-                   "volume_drivers": [NAME], "network_drivers": [NAME]}],
+                   "volume_drivers": [NAME], "network_drivers": [NAME], "labels", "priority",
+                   "gang", "sticky", "tolerations", "affinities": {CONSTRAINT: WEIGHT}}],
      "strategy": "spread"}
 
 A node offers only what the file lists: without ``cpus``, no task that reserves CPUs fits on it. A
@@ -38,6 +40,7 @@ from pyswarm.model.parse import (
     parse_ports,
     parse_preference,
 )
+from pyswarm.model.policies import TAINT_PREFIX, taint_name
 from pyswarm.model.resources import GenericResource, Platform, Resources
 from pyswarm.model.serializable import Json, to_json
 from pyswarm.model.specs import (
@@ -54,6 +57,7 @@ from pyswarm.model.value import INT_MAX
 from pyswarm.scheduler.constraint import Constraint, parse_ip
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.plan import Plan, plan
+from pyswarm.scheduler.policy import check_policy
 from pyswarm.scheduler.shape import level_of
 from pyswarm.scheduler.strategy import STRATEGIES
 
@@ -181,6 +185,12 @@ SERVICE_KEYS: dict[str, Callable[[Place], Any]] = {
     "log_driver": Place.text,
     "volume_drivers": Place.texts,
     "network_drivers": Place.texts,
+    "labels": Place.labels,
+    "priority": Place.text,
+    "gang": Place.flag,
+    "sticky": Place.flag,
+    "tolerations": Place.texts,
+    "affinities": Place.labels,
     **TASK_KEYS,
 }
 NODE_KEYS: dict[str, Callable[[Place], Any]] = {
@@ -197,6 +207,7 @@ NODE_KEYS: dict[str, Callable[[Place], Any]] = {
     "arch": Place.text,
     "addr": _address,
     "plugins": _each(_plugin),
+    "taints": _each(lambda place: TAINT_PREFIX + place.parse(taint_name)),
     "generic": _offer,
 }
 TOP_KEYS: dict[str, Callable[[Place], Any]] = {
@@ -302,7 +313,7 @@ def _node(place: Place) -> Node:
     return Node(
         id=given.get("id", given["name"]),
         spec=NodeSpec(
-            labels=given.get("labels", {}),
+            labels={**given.get("labels", {}), **dict.fromkeys(given.get("taints", ()), "true")},
             desired_role=role,
             availability=given.get("availability", Availability.ACTIVE),
         ),
@@ -357,6 +368,8 @@ def _service(place: Place) -> ServiceSpec:
     given["mounts"] = [Mount(f"/{one}", volume=VolumeOptions(driver=one)) for one in volumes]
     given["networks"] = [f"{DRIVER_NETWORK}{one}" for one in networks]
     try:
-        return service_spec(image=given["name"], **given)
+        spec = service_spec(image=given["name"], **given)
+        check_policy(spec)
     except InvalidArgument as error:
         raise place.refuse(error.message, error.hint) from None
+    return spec

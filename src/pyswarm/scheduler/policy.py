@@ -2,7 +2,7 @@
 
 Both are code, so they cannot be settings of the swarm: each manager gets them from the program that
 starts it. The leader uses its own, so all managers should have the same. They are called within a
-turn: they must not wait or use randomness, and if one raises, its manager loses the leadership.
+turn, so they must not wait or use randomness.
 """
 
 from __future__ import annotations
@@ -11,46 +11,35 @@ from collections.abc import Callable, Iterable
 from functools import partial
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.scheduler.filters import Filter
+from pyswarm.model.policies import parse_policy
+from pyswarm.model.specs import ServiceSpec
+from pyswarm.scheduler.constraint import Constraint
+from pyswarm.scheduler.filters import Filter, FilterFunction, as_filter
+from pyswarm.scheduler.neighbours import on_neighbours
 from pyswarm.scheduler.scheduler import Scheduler
-from pyswarm.scheduler.strategy import STRATEGIES, Strategy
+from pyswarm.scheduler.strategy import Strategy, strategy_of
 
 MakeScheduler = Callable[[], Scheduler]  # creates an empty scheduler
 
 
 def scheduler_maker(
-    strategy: Strategy | str | None = None, filters: Iterable[Filter] | None = None
+    strategy: Strategy | str | None = None, filters: Iterable[Filter | FilterFunction] | None = None
 ) -> MakeScheduler:
     """Create a factory of schedulers with this strategy (an object or a name) and these filters.
 
     Raises:
         InvalidArgument: one of them is not a strategy or filter.
     """
-    listed = tuple(filters or ())
-    for one in listed:
-        _check(one, "filter", ("check", "explain", "missing"))
-    return partial(Scheduler, strategy=_chosen(strategy), filters=listed)
+    listed = tuple(map(as_filter, filters or ()))
+    return partial(Scheduler, strategy=strategy_of(strategy), filters=listed)
 
 
-def _chosen(strategy: Strategy | str | None) -> Strategy:
-    if strategy is None:
-        return STRATEGIES["spread"]
-    if not isinstance(strategy, str):
-        _check(strategy, "strategy", ("score",))
-        return strategy
-    if strategy not in STRATEGIES:
-        raise InvalidArgument(f"strategy: {strategy!r} is not one of {', '.join(STRATEGIES)}")
-    return STRATEGIES[strategy]
-
-
-def _check(one: object, what: str, methods: tuple[str, ...]) -> None:
-    """Check an object now, rather than in the first turn that uses it."""
-    is_class = isinstance(one, type)
-    lacks = [name for name in methods if not callable(getattr(one, name, None))]
-    if not isinstance(getattr(one, "name", None), str):
-        lacks.append("name")
-    if lacks or is_class:
-        why = "a class, not an object" if is_class else f"it lacks {', '.join(lacks)}"
-        raise InvalidArgument(
-            f"not a {what}: {one!r} ({why})", hint=f"see pyswarm.scheduler.{what.capitalize()}"
-        )
+def check_policy(spec: ServiceSpec) -> None:
+    """Raise ``InvalidArgument`` if a service's scheduling labels are malformed."""
+    for text, _ in parse_policy(spec).affinities:
+        Constraint.parse(text)
+        if on_neighbours((text,)):
+            raise InvalidArgument(
+                f"the affinity {text!r} refers to other services, but must refer to nodes",
+                hint="use it as a constraint",
+            )

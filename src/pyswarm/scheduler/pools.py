@@ -50,7 +50,7 @@ class Pool:
     def fill(self, candidates: Iterable[NodeInfo | None], position: int) -> None:
         """Rebuild the pool from those of ``candidates`` that the shape admits."""
         shape, classes = self.shape, self.shape.classes
-        plain = not shape.node_constraints
+        plain = not shape.node_constraints and not shape.excluded
         admitted = [
             info
             for info in candidates

@@ -19,6 +19,7 @@ from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskState
 from pyswarm.scheduler.explain import GroupView
 from pyswarm.scheduler.node import NodeInfo
+from pyswarm.scheduler.placement import affinity
 from pyswarm.scheduler.scheduler import Scheduler
 
 ROUNDS_MAX = 4
@@ -50,6 +51,7 @@ def rebalance(
     The services that need the fewest moves come first. ``scheduler`` must have no waiting tasks; it
     is left as if all moves were made.
     """
+    scheduler.may_evict = False
     waiting = sorted(tasks, key=partial(_urgency, scheduler))
     found: dict[str, list[Move]] = {}
     for _ in range(ROUNDS_MAX):
@@ -108,7 +110,9 @@ def _advantage(scheduler: Scheduler, task: Task, here: NodeInfo, there: NodeInfo
     now, then = view.rank(here, None, levels), view.rank(there, None, levels)
     if then >= now:
         return ""
-    if not scheduler.spreads:
+    if affinity(there, group) > affinity(here, group):
+        return f"{there.name} has a higher affinity"
+    if not scheduler.spreads or group.policy.affinities:
         return f"{there.name} is better by the strategy {scheduler.strategy.name}"
     return _difference(now, then, here, there, view, levels)
 

@@ -8,12 +8,13 @@ replicas per node, answers alike for both.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 
 import attrs
 
 from pyswarm.model.objects import Network, Node, Task
 from pyswarm.model.platforms import runs
+from pyswarm.model.policies import untolerated
 from pyswarm.model.resources import GenericResource, Platform
 from pyswarm.model.session import OVERLAY_LABEL, TUNNEL_LABEL
 from pyswarm.model.specs import Preference, TaskSpec
@@ -26,7 +27,7 @@ BUILT_IN_NETWORKS = ("overlay", "bridge", "host", "null")
 """Network drivers that pyswarm's own nodes have without listing a plugin."""
 
 # The verdict on a class of nodes: it fits, or one bit for each thing that it lacks.
-FITS, NO_PLUGIN, NO_CONSTRAINT, NO_PLATFORM = 0, 1, 2, 4
+FITS, NO_PLUGIN, NO_CONSTRAINT, NO_PLATFORM, NO_TOLERATION = 0, 1, 2, 4, 8
 
 NodeTest = Callable[[NodeInfo], bool]
 
@@ -67,6 +68,7 @@ class Needs:
     ports: tuple[Port, ...] = ()
     party: Party | None = None
     """The service, if it has constraints on neighbours or is named in theirs."""
+    tolerations: tuple[str, ...] = ()
 
 
 NO_NEEDS = Needs()
@@ -161,10 +163,14 @@ class Shape:
         "party",
         "classes",
         "tests",
+        "excluded",
     )
 
-    def __init__(self, needs: Needs) -> None:
+    def __init__(self, needs: Needs, excluded: Collection[int] = ()) -> None:
         self.needs: Needs = needs
+        self.excluded: Collection[int] = excluded
+        """The indexes of the nodes that custom filters reject, which the scheduler keeps
+        current."""
         constraints = parse_all(needs.constraints) or ()
         self.constraints: tuple[Constraint, ...] = tuple(
             c for c in constraints if not c.names_nodes
@@ -201,6 +207,8 @@ class Shape:
         wanted = self.needs.platforms
         if wanted and not any(platform_matches(platform, node) for platform in wanted):
             lacks |= NO_PLATFORM
+        if untolerated(node.spec.labels, self.needs.tolerations):
+            lacks |= NO_TOLERATION
         return lacks
 
     def has_plugins(self, info: NodeInfo) -> bool:
@@ -210,6 +218,10 @@ class Shape:
     def has_platform(self, info: NodeInfo) -> bool:
         """Return whether the node has one of the task's platforms."""
         return not self.class_fit(info) & NO_PLATFORM
+
+    def tolerates(self, info: NodeInfo) -> bool:
+        """Return whether the task tolerates every taint of the node."""
+        return not self.class_fit(info) & NO_TOLERATION
 
     def meets_constraints(self, info: NodeInfo) -> bool:
         """Return whether the node and the tasks on it meet every placement constraint."""
@@ -229,7 +241,7 @@ class Shape:
 
     def admits(self, info: NodeInfo) -> bool:
         """Return whether the node passes all filters that do not depend on the tasks placed."""
-        if not info.ready or self.class_fit(info) != FITS:
+        if not info.ready or self.class_fit(info) != FITS or info.index in self.excluded:
             return False
         return not self.node_constraints or self.named(info)
 

@@ -9,18 +9,23 @@ resources: a filter's answer can have changed only for them.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 import attrs
 
-from pyswarm.model.objects import Network, Node, Task
+from pyswarm.model.objects import Network, Node, Service, Task
+from pyswarm.model.policies import NO_POLICY, Policy, policy_of
+from pyswarm.model.specs import GlobalJob
 from pyswarm.model.states import TaskState
 from pyswarm.scheduler.changelog import ChangeLog
 from pyswarm.scheduler.constraint import fold
 from pyswarm.scheduler.failures import Failures, is_failure
-from pyswarm.scheduler.group import GroupKey, TaskGroup, group_key
+from pyswarm.scheduler.group import GroupKey, TaskGroup, group_key, single_key
 from pyswarm.scheduler.neighbours import Party, may_mean, on_neighbours
 from pyswarm.scheduler.node import ClassKey, NodeInfo, class_key
 from pyswarm.scheduler.shape import NO_NEEDS, Needs, PluginNeed, Shape, needs_of, network_needs
 from pyswarm.scheduler.tree import Tree
+from pyswarm.scheduler.view import ClusterView
 
 ASSIGNED, RUNNING, COMPLETE = TaskState.ASSIGNED, TaskState.RUNNING, TaskState.COMPLETE
 
@@ -75,6 +80,60 @@ class ClusterState:
         self.fewer_tasks: dict[str, list[int]] = {}
         """By service, the nodes that lost tasks of it since the last decision. Tasks that a limit
         of replicas per node kept off these nodes may now fit."""
+        self.policies: dict[str, Policy] = {}  # only of the services that have any
+        self.lowest_priority: int = 0
+        self.slot_nodes: dict[str, tuple[str, ...]] = {}  # of sticky services
+        self.service_labels: dict[str, Mapping[str, str]] = {}
+        self.cluster: ClusterView = ClusterView(self.by_id, self.service_labels)
+        self._global_jobs: dict[str, None] = {}
+        self.by_task: bool = False  # whether every task is a group of its own
+
+    # Services
+
+    def upsert_service(self, service: Service) -> None:
+        """Add or update a service, whose labels hold its scheduling policies."""
+        self.service_labels[service.id] = service.spec.labels
+        if isinstance(service.spec.mode, GlobalJob):
+            self._global_jobs[service.id] = None
+        policy = policy_of(service.spec)
+        if policy is not NO_POLICY or service.id in self.policies:
+            self._set_policy(service.id, policy, service.slot_nodes if policy.is_sticky else ())
+
+    def remove_service(self, service_id: str) -> None:
+        """Forget a service's labels and policies. Its tasks are removed separately."""
+        self.service_labels.pop(service_id, None)
+        self._global_jobs.pop(service_id, None)
+        if service_id in self.policies:
+            self._set_policy(service_id, NO_POLICY, ())
+
+    def _set_policy(self, service_id: str, policy: Policy, slot_nodes: tuple[str, ...]) -> None:
+        old = self.policies.pop(service_id, NO_POLICY), self.slot_nodes.pop(service_id, ())
+        if policy != NO_POLICY:
+            self.policies[service_id] = policy
+        if slot_nodes:
+            self.slot_nodes[service_id] = slot_nodes
+        if old[0].priority != policy.priority:  # this changes whom other services may preempt
+            self.lowest_priority = min([0, *(one.priority for one in self.policies.values())])
+            self.regroup()
+        elif old != (policy, slot_nodes):
+            self.regroup(service_id)
+
+    def policy(self, service_id: str) -> Policy:
+        """Return the scheduling policies of a service."""
+        return self.policies.get(service_id, NO_POLICY)
+
+    def can_evict(self, task: Task) -> bool:
+        """Return whether a task can go elsewhere. That of a global service or job cannot."""
+        if task.job_iteration is None:
+            return task.slot > 0
+        return task.service_id not in self._global_jobs  # the slots of a job count from 0
+
+    def active_tasks_of(self, service_id: str) -> list[Task]:
+        """Return the tasks of a service that are on a node and should run, by slot."""
+        infos = (self.nodes[index] for index in self.services.get(service_id, ()))
+        tasks = (task for info in infos if info is not None for task in info.tasks.values())
+        own = (one for one in tasks if one.service_id == service_id)
+        return sorted((t for t in own if t.desired_state <= COMPLETE), key=lambda t: (t.slot, t.id))
 
     # Nodes
 
@@ -90,6 +149,7 @@ class ClusterState:
             self._name(info)
             for task in self.orphans.pop(node.id, {}).values():
                 self.count(info, task)
+            self._regroup_sticky()
         else:
             if info.class_id != class_id:
                 self.layout += 1
@@ -114,6 +174,12 @@ class ClusterState:
         self.touch_altered(info)
         self.nodes[info.index] = None
         self.layout += 1
+        self._regroup_sticky()
+
+    def _regroup_sticky(self) -> None:
+        """A sticky slot waits for its node only while that node is in the swarm."""
+        for service_id in self.slot_nodes if self.waiting else ():
+            self.regroup(service_id)
 
     def _enter_class(self, node: Node, index: int) -> int:
         """Add a node to its class and return the class id."""
@@ -348,16 +414,39 @@ class ClusterState:
                 group.tasks[task.id] = task
                 return
             self._leave_group(task.id)
-        key = group_key(task)
+        key = self.key_of(task) if self.policies or self.by_task else group_key(task)
         group = self.groups.get(key)
         if group is None:
-            counts = self.services.get(task.service_id, {})
-            group = TaskGroup(key, task, self.shape(task), counts)
-            self.groups[key] = group
+            group = self.groups[key] = self.new_group(key, task)
         else:
             group.put(task)
         self.waiting[task.id] = group
         self.make_due(group)
+
+    def key_of(self, task: Task) -> GroupKey:
+        """Return the key of the group that a task belongs to."""
+        is_single = self.by_task or self.policy(task.service_id).is_sticky
+        return single_key(task) if is_single else group_key(task)
+
+    def new_group(self, key: GroupKey, task: Task) -> TaskGroup:
+        """Return a group of one task."""
+        counts = self.services.get(task.service_id, {})
+        group = TaskGroup(key, task, self.shape(task), counts, self.cluster)
+        if self.policies:
+            group.policy = self.policy(task.service_id)
+        return group
+
+    def regroup(self, service_id: str = "") -> None:
+        """Form the groups of one service or of all services anew, and make their tasks due."""
+        for group in [one for one in self.groups.values() if service_id in ("", one.key[0])]:
+            tasks = list(group.tasks.values())
+            for task in tasks:
+                self._leave_group(task.id)
+            for task in tasks:
+                self._wait_in_group(task)
+        for task in self.preassigned.values():
+            if service_id in ("", task.service_id):
+                self.preassigned_due[task.id] = None
 
     @staticmethod
     def _same_needs(old: Task, new: Task) -> bool:
@@ -409,6 +498,8 @@ class ClusterState:
     def shape(self, task: Task) -> Shape:
         """Return the shape of a task; tasks with equal needs share one object."""
         needs = needs_of(task, self.drivers)
+        if self.policies and task.service_id in self.policies:
+            needs = self._with_policy(task, needs)
         if needs is NO_NEEDS and not self.on_neighbours:
             return self.plain
         if needs.constraints:
@@ -441,6 +532,16 @@ class ClusterState:
         self.shapes = {group.shape.needs: group.shape for group in self.groups.values()}
         self._shapes_size = 0
         return True
+
+    def _with_policy(self, task: Task, needs: Needs) -> Needs:
+        """Add the service's tolerations, and the node to which a sticky slot must return."""
+        homes = self.slot_nodes.get(task.service_id, ())
+        home = homes[task.slot - 1] if 0 < task.slot <= len(homes) else ""
+        pinned = (f"node.id=={home}",) if home in self.by_id else ()
+        tolerations = self.policies[task.service_id].tolerations
+        if not pinned and not tolerations:
+            return needs
+        return attrs.evolve(needs, constraints=needs.constraints + pinned, tolerations=tolerations)
 
     def _with_party(self, task: Task, needs: Needs) -> Needs:
         """Add the service to the needs if it constrains neighbours or is named by them."""

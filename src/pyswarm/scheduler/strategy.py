@@ -16,18 +16,22 @@ strategy is an object with a name and a score, such as ``binpack`` or::
 ``by_shape`` promises that a score depends only on the node and on what the task needs
 (``group.shape``), not on its service. The nodes are then kept in order for each shape, and only
 those whose load changed are scored again. Without the promise, every node that fits is scored once
-for each group, and again after it gets a task. The same happens with custom filters, and with
-placement preferences, which come first: the strategy then ranks the nodes within a branch.
+for each group, and again after it gets a task. The same happens with affinities, with filters that
+read a node's load, and with placement preferences, which come first: the strategy then ranks the
+nodes within a branch.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from heapq import heapify, heappop, heappush, heapreplace
+from math import isfinite
 from typing import Protocol
 
+from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import Task
 from pyswarm.scheduler.changelog import ChangeLog
+from pyswarm.scheduler.filters import check_interface
 from pyswarm.scheduler.group import TaskGroup
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.pools import SLACK
@@ -87,8 +91,45 @@ class BinPack:
         return (left, -node.active_tasks)
 
 
+class Weighted:
+    """Combines strategies: ``Weighted((Cheapest(), 2), ("spread", 1))``.
+
+    A node's score is the weighted sum of the first number of each strategy's score, so the weights
+    also convert between their units. The remaining numbers break ties, in the given order.
+    """
+
+    def __init__(self, *parts: tuple[Strategy | str, float]) -> None:
+        self._parts = [(strategy_of(strategy), weight) for strategy, weight in parts]
+        if not parts or not all(isinstance(w, int | float) and isfinite(w) for _, w in parts):
+            raise InvalidArgument("Weighted needs pairs of a strategy and a finite number")
+        self.name: str = " + ".join(f"{weight:g} × {one.name}" for one, weight in self._parts)
+        self.by_shape: bool = all(getattr(one, "by_shape", False) for one, _ in self._parts)
+
+    def score(self, node: NodeInfo, group: TaskGroup) -> Score:
+        scores = [(as_score(one.score(node, group)), weight) for one, weight in self._parts]
+        total = sum(score[0] * weight for score, weight in scores)
+        return (total, *(number for score, _ in scores for number in score[1:]))
+
+
 STRATEGIES: dict[str, Strategy] = {"spread": Spread(), "binpack": BinPack()}
 """The built-in strategies, by name."""
+
+
+def as_score(result: Score | float) -> Score:
+    """Return a strategy's result as a tuple; a single number is accepted in place of one."""
+    return tuple(result) if isinstance(result, tuple | list) else (result,)
+
+
+def strategy_of(strategy: Strategy | str | None) -> Strategy:
+    """Return a strategy for an object or a name; None is ``spread``. Raises ``InvalidArgument``."""
+    if strategy is None:
+        return STRATEGIES["spread"]
+    if not isinstance(strategy, str):
+        check_interface(strategy, "strategy", ("score",))
+        return strategy
+    if strategy not in STRATEGIES:
+        raise InvalidArgument(f"strategy: {strategy!r} is not one of {', '.join(STRATEGIES)}")
+    return STRATEGIES[strategy]
 
 
 class ScoredPool:
@@ -167,16 +208,16 @@ def paths_of(group: TaskGroup, info: NodeInfo) -> tuple[tuple[str, ...], ...]:
 
 
 def place_by_score(
-    strategy: Strategy,
+    score: Callable[[NodeInfo, TaskGroup], Score],
     group: TaskGroup,
     tasks: Sequence[Task],
     nodes: Sequence[NodeInfo | None],
     accepts: Callable[[NodeInfo], bool],
-    assign: Callable[[Task, NodeInfo], None],
+    assign: Callable[[Task, NodeInfo], bool],
 ) -> int:
-    """Place ``tasks`` one by one by the strategy's scores; returns how many found a node."""
+    """Place ``tasks`` one by one by their scores, until ``assign`` refuses; return how many."""
     levels = _count_levels(group, nodes)
-    leaves = _leaves(strategy, group, (i for i in nodes if i is not None and accepts(i)))
+    leaves = _leaves(score, group, (i for i in nodes if i is not None and accepts(i)))
     for number, task in enumerate(tasks):
         while leaves:
             leaf = min(leaves, key=lambda at: ([levels.get(p, 0) for p in at.path], at.heap[0]))
@@ -189,8 +230,9 @@ def place_by_score(
                 leaves.remove(leaf)
         else:
             return number
-        assign(task, info)
-        heapreplace(leaf.heap, (strategy.score(info, group), info.index))
+        if not assign(task, info):
+            return number
+        heapreplace(leaf.heap, (score(info, group), info.index))
         for path in leaf.path:
             levels[path] = levels.get(path, 0) + 1
     return len(tasks)
@@ -205,12 +247,14 @@ def _count_levels(group: TaskGroup, nodes: Sequence[NodeInfo | None]) -> dict[tu
     return levels
 
 
-def _leaves(strategy: Strategy, group: TaskGroup, infos: Iterable[NodeInfo]) -> list[Leaf]:
+def _leaves(
+    score: Callable[[NodeInfo, TaskGroup], Score], group: TaskGroup, infos: Iterable[NodeInfo]
+) -> list[Leaf]:
     leaves: dict[tuple[tuple[str, ...], ...], Leaf] = {}
     for info in infos:
         path = paths_of(group, info)
         leaf = leaves.setdefault(path, Leaf(path))
-        leaf.heap.append((strategy.score(info, group), info.index))
+        leaf.heap.append((score(info, group), info.index))
     for leaf in leaves.values():
         heapify(leaf.heap)
     return list(leaves.values())

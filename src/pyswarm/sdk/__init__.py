@@ -90,6 +90,7 @@ from pyswarm.sdk.swarm import (
     join_token as join_token,
     own_node as own_node,
     plan as plan,
+    reschedule as reschedule,
     rotate_join_token as rotate_join_token,
     swarm_object as swarm_object,
     update as update,

@@ -25,6 +25,7 @@ from pyswarm.model import (
     UpdateOrder,
 )
 from pyswarm.model.draining import DRAIN_ORDER
+from pyswarm.model.policies import TAINT_PREFIX, taint_name
 from pyswarm.model.requests import RemoveNode, UpdateNode
 from pyswarm.node.waiting import lasting_obstacles
 from pyswarm.orchestrator.moves import successors
@@ -146,6 +147,19 @@ class NodeHandle(Handle[Node], target="node"):
             return {"labels": {key: one for key, one in merged.items() if one is not None}}
 
         await self._put(kept)
+
+    @writes
+    async def taint(self, name: str) -> None:
+        """Keep new tasks off this node unless their service lists ``name`` in ``tolerations``.
+
+        Tasks that are already on the node stay.
+        """
+        await self.label(**{TAINT_PREFIX + taint_name(name): "true"})
+
+    @writes
+    async def untaint(self, name: str) -> None:
+        """Remove a taint. Nothing happens if the node does not have it."""
+        await self.label(**{TAINT_PREFIX + taint_name(name): None})
 
     @writes
     async def update(self, **fields: Unpack[NodeChanges]) -> None:

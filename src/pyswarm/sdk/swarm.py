@@ -162,6 +162,13 @@ async def update(member: Member, settings: Mapping[str, Any]) -> Swarm:
     return shown
 
 
+async def reschedule(member: Member) -> None:
+    """Have the leader's scheduler try every waiting task again."""
+    await change_swarm(
+        member, lambda swarm: UpdateSwarm(swarm.version, swarm.spec, reschedule=True)
+    )
+
+
 def _changed(spec: SwarmSpec, settings: Mapping[str, Any]) -> SwarmSpec:
     fields = dict(settings)
     raft = {name: fields.pop(name) for name in RAFT_SETTINGS if name in fields}

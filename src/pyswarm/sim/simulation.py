@@ -40,6 +40,7 @@ from pyswarm.sim.workloads.large import LargeWorkload
 from pyswarm.sim.workloads.lifecycle import LifeWorkload
 from pyswarm.sim.workloads.members import MemberWorkload
 from pyswarm.sim.workloads.placement import PlacementWorkload
+from pyswarm.sim.workloads.policies import PolicyWorkload
 from pyswarm.sim.workloads.production import Production, ProductionWorkload
 from pyswarm.sim.workloads.services import Setting, Workload
 from pyswarm.sim.workloads.stacks import StackWorkload
@@ -88,6 +89,7 @@ WORKLOADS: dict[str, type[Workload]] = {
     "timers": TimersWorkload,
     "placement": PlacementWorkload,
     "capacity": CapacityWorkload,
+    "policies": PolicyWorkload,
     "large": LargeWorkload,
 }
 """What the simulated users do: a little of everything, services' whole lives, members that join and

@@ -100,6 +100,11 @@ class DockerVerbs:
         _refuse("be left", "on the node itself: docker swarm leave")
 
     @writes
+    async def reschedule(self) -> None:
+        """Raise ``Unimplemented``."""
+        _refuse("be rescheduled", "Docker's scheduler has no plug-ins, and retries by itself")
+
+    @writes
     async def crash(self) -> None:
         """Raise ``Unimplemented``."""
         _refuse("be crashed", "pyswarm's simulator and LocalSwarm are for tests of failure")

@@ -1,0 +1,156 @@
+"""Scheduling policies: priorities, gangs, taints, sticky slots and affinities.
+
+They are stored as labels of services and nodes, so that the docker CLI and stack files can set
+them. This module has their names and syntax; :mod:`pyswarm.scheduler` applies them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+
+import attrs
+
+from pyswarm.errors import InvalidArgument, shown
+from pyswarm.model.objects import Task
+from pyswarm.model.specs import Global, GlobalJob, Replicated, ServiceSpec
+
+PRIORITY = "pyswarm.scheduling.priority"
+GANG = "pyswarm.scheduling.gang"
+STICKY = "pyswarm.scheduling.sticky"
+TOLERATIONS = "pyswarm.scheduling.tolerations"
+AFFINITIES = "pyswarm.scheduling.affinities"
+POLICY_LABELS = (PRIORITY, GANG, STICKY, TOLERATIONS, AFFINITIES)
+
+TAINT_PREFIX = "pyswarm.taint."
+"""A node with the label ``pyswarm.taint.NAME`` has the taint ``NAME``, whatever the value."""
+
+POLICIES_FORMAT = 3  # older managers would ignore these labels
+GANG_MAX = 1000  # a gang is placed in one turn, and so in one log entry
+
+_integer = re.compile(r"[-+]?[0-9]{1,9}")
+_taint = re.compile(r"[A-Za-z0-9][A-Za-z0-9_./-]*")
+
+
+@attrs.frozen
+class Policy:
+    """The scheduling policies of one service."""
+
+    priority: int = 0
+    is_gang: bool = False
+    gang_size: int = 0
+    """The tasks that must run together; 0 for a job, whose gang is all its unfinished tasks."""
+    is_sticky: bool = False
+    tolerations: tuple[str, ...] = ()
+    affinities: tuple[tuple[str, int], ...] = ()
+    """Constraints, each with its weight."""
+
+
+NO_POLICY = Policy()
+
+
+def policy_of(spec: ServiceSpec) -> Policy:
+    """Return a service's policies. Malformed labels, which an older version stored, count as
+    none."""
+    if spec.labels and any(label in spec.labels for label in POLICY_LABELS):
+        with suppress(InvalidArgument):
+            return parse_policy(spec)
+    return NO_POLICY
+
+
+def parse_policy(spec: ServiceSpec) -> Policy:
+    """Return a service's policies. Raises ``InvalidArgument``."""
+    labels, mode = spec.labels, spec.mode
+    is_gang = _flag(GANG, labels)
+    policy = Policy(
+        priority=_number(PRIORITY, labels.get(PRIORITY, "0")),
+        is_gang=is_gang,
+        gang_size=mode.replicas if is_gang and isinstance(mode, Replicated) else 0,
+        is_sticky=_flag(STICKY, labels),
+        tolerations=tuple(sorted(map(taint_name, _parts(labels.get(TOLERATIONS, ""), ",")))),
+        affinities=tuple(map(_affinity, _parts(labels.get(AFFINITIES, ""), ";"))),
+    )
+    if isinstance(mode, Global | GlobalJob):
+        if is_gang or policy.is_sticky or policy.affinities:
+            raise InvalidArgument(
+                "a global service has one task on each node, so it cannot be a gang, be sticky, "
+                "or have affinities",
+                hint="use a replicated service or job",
+            )
+    elif policy.is_sticky and not isinstance(mode, Replicated):
+        raise InvalidArgument("a job cannot be sticky", hint="pin it to a node with a constraint")
+    elif is_gang and (policy.gang_size or getattr(mode, "max_concurrent", 0)) > GANG_MAX:
+        raise InvalidArgument(f"a gang can have at most {GANG_MAX} tasks", hint="split it")
+    return policy
+
+
+def taint_name(name: str) -> str:
+    """Return ``name`` if it is valid for a taint. Raises ``InvalidArgument``."""
+    if not isinstance(name, str) or not _taint.fullmatch(name):
+        raise InvalidArgument(
+            f"{shown(name)} is not the name of a taint",
+            hint="use letters, digits and the characters _ . / -",
+        )
+    return name
+
+
+def untolerated(node_labels: Iterable[str], tolerations: tuple[str, ...]) -> list[str]:
+    """Return the taints among a node's labels that are not in ``tolerations``."""
+    taints = (key[len(TAINT_PREFIX) :] for key in node_labels if key.startswith(TAINT_PREFIX))
+    return [taint for taint in taints if taint not in tolerations]
+
+
+def with_slot_nodes(known: tuple[str, ...], tasks: Iterable[Task]) -> tuple[str, ...]:
+    """Return a sticky service's ``slot_nodes``, updated with the nodes that ``tasks`` are on."""
+    nodes = dict(enumerate(known, 1))
+    nodes |= {task.slot: task.node_id for task in tasks if task.slot and task.node_id}
+    return tuple([nodes.get(slot, "") for slot in range(1, max(nodes, default=0) + 1)])
+
+
+def flag_label(value: object) -> str:
+    """Convert the keyword ``gang`` or ``sticky`` to its label."""
+    if not isinstance(value, bool):
+        raise InvalidArgument(f"expected True or False, not {shown(value)}")
+    return str(value).lower()
+
+
+def tolerations_label(names: Iterable[str]) -> str:
+    """Convert the keyword ``tolerations`` to its label."""
+    if not isinstance(names, Iterable) or isinstance(names, str):
+        raise InvalidArgument(f"tolerations must be a list of names, not {shown(names)}")
+    return ",".join(map(taint_name, names))
+
+
+def affinities_label(weights: Mapping[str, int]) -> str:
+    """Convert the keyword ``affinities`` to its label."""
+    if not isinstance(weights, Mapping):
+        raise InvalidArgument(f"affinities must map constraints to weights, not {shown(weights)}")
+    return "; ".join(f"{weight}:{constraint}" for constraint, weight in weights.items())
+
+
+def _parts(text: str, separator: str) -> list[str]:
+    return [part.strip() for part in text.split(separator) if part.strip()]
+
+
+def _number(label: str, text: str) -> int:
+    if not _integer.fullmatch(text.strip()):
+        raise InvalidArgument(f"{label}: expected an integer of up to 9 digits, not {shown(text)}")
+    return int(text)
+
+
+def _flag(label: str, labels: Mapping[str, str]) -> bool:
+    text = labels.get(label, "false").strip().lower()
+    if text not in ("true", "false"):
+        raise InvalidArgument(f"{label}: expected true or false, not {shown(labels[label])}")
+    return text == "true"
+
+
+def _affinity(text: str) -> tuple[str, int]:
+    weight, colon, constraint = text.partition(":")
+    if not colon:
+        raise InvalidArgument(
+            f"{AFFINITIES}: expected WEIGHT:CONSTRAINT, not {shown(text)}",
+            hint="for example 50:node.labels.disk==ssd",
+        )
+    return constraint.strip(), _number(AFFINITIES, weight)

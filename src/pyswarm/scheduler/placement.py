@@ -1,0 +1,367 @@
+"""Places the tasks of one group, each on the node that is best at its turn.
+
+Among the nodes that pass the filters, :mod:`~pyswarm.scheduler.pools` decides which is best, or
+with placement preferences :mod:`~pyswarm.scheduler.tree`. Usually the least loaded nodes have no
+tasks of the service yet, and the pool of the group's shape is used. If that would skip too many
+nodes with tasks of the service, the service gets a pool of its own.
+
+Affinities, and plug-ins whose answers cannot be cached, need a score for every node instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from heapq import heappop, heappush
+from itertools import islice
+from typing import Any, NamedTuple, cast
+
+from pyswarm.model.fastcopy import copier_of
+from pyswarm.model.objects import Task
+from pyswarm.model.states import TaskState
+from pyswarm.scheduler.changelog import ChangeLog
+from pyswarm.scheduler.constraint import parse_all
+from pyswarm.scheduler.filters import FILTERS, Filter, FilterFunction, as_filter
+from pyswarm.scheduler.group import GroupKey, TaskGroup
+from pyswarm.scheduler.node import NodeInfo
+from pyswarm.scheduler.plugins import GuardedFilter, GuardedStrategy, Reads, Scope
+from pyswarm.scheduler.rankings import Rankings
+from pyswarm.scheduler.shape import Shape
+from pyswarm.scheduler.strategy import (
+    BinPack,
+    Score,
+    ScoredPool,
+    Spread,
+    Strategy,
+    place_by_score,
+    strategy_of,
+)
+from pyswarm.scheduler.verdicts import PASSES, REPLICAS, Verdicts, first_rejection
+
+MESSAGE_ASSIGNED = "scheduler assigned task to node"
+SKIPPED_MAX = 32  # nodes skipped in a shared pool before a service gets a pool of its own
+NO_LIMIT = 1 << 62
+ASSIGNED = TaskState.ASSIGNED
+copy: Callable[[Any], Any] = copier_of(Task)
+"""Makes a mutable copy of a task, to be turned back into a Task; faster than ``replace``."""
+
+NO_PENALTIES: dict[str, int] = {}
+
+
+def affinity(info: NodeInfo, group: TaskGroup) -> int:
+    """Return the sum of the weights of the group's affinities that a node meets."""
+    return sum(
+        weight
+        for text, weight in group.policy.affinities
+        if all(constraint.matches(info.node) for constraint in parse_all((text,)) or ())
+    )
+
+
+class Decision(NamedTuple):
+    """A task before and after a decision: assigned, pending with a new reason, or evicted."""
+
+    old: Task
+    new: Task
+
+    @property
+    def placed(self) -> bool:
+        """Whether the task was assigned to a node."""
+        return self.new.state is TaskState.ASSIGNED and not self.evicted
+
+    @property
+    def evicted(self) -> bool:
+        """Whether a task with a node must stop and be replaced. ``new.err`` says why."""
+        return self.new.desired_state is not self.old.desired_state
+
+
+class PendingShape:
+    """A shape for which no node was found: its verdicts, and the groups that wait with it."""
+
+    __slots__ = ("verdicts", "groups", "stale", "freed")
+
+    def __init__(self, shape: Shape) -> None:
+        self.verdicts: Verdicts = Verdicts(shape)
+        self.stale: bool = True  # whether a reason may have to be written again
+        self.freed: int = 0  # the position in the log `freed`, for custom filters
+        self.groups: dict[GroupKey, TaskGroup] = {}
+
+
+class GroupPlacement(Rankings):
+    """The part of the scheduler that chooses nodes."""
+
+    def __init__(
+        self, strategy: Strategy | str, filters: Iterable[Filter | FilterFunction]
+    ) -> None:
+        super().__init__()
+        self.strategy: Strategy = strategy_of(strategy)
+        self.filters: tuple[Filter, ...] = tuple(map(as_filter, filters))
+        self._filter_reads, self._strategy_reads = Reads(), Reads()
+        self.guarded_filters: tuple[Filter, ...] = tuple(
+            GuardedFilter(one, self._filter_reads) for one in self.filters
+        )
+        self.guarded_strategy: Strategy = self.strategy
+        if type(self.strategy) not in (Spread, BinPack):
+            self.guarded_strategy = GuardedStrategy(self.strategy, self._strategy_reads)
+        self.spreads: bool = type(self.strategy) is Spread
+        self.by_shape: bool = self.guarded_strategy.by_shape
+        self._has_plugins = bool(self.filters) or self.guarded_strategy is not self.strategy
+        self._watches_load = False  # whether a plug-in's answer can change when a task is placed
+        self.load_changed: ChangeLog = ChangeLog()
+        """Nodes that changed or whose load changed, for strategies with scores."""
+        self.pending: dict[Shape, PendingShape] = {}
+        self.now: float = 0.0
+        self.version: int | None = None
+
+    def group_of(self, task: Task) -> TaskGroup:
+        """Return the group that ``task`` belongs to; a new one if it has none."""
+        group = self.waiting.get(task.id)
+        if group is None:
+            group = self.new_group(self.key_of(task), task)
+        group.counts = self.services.get(task.service_id, {})
+        return group
+
+    def rejected_by(self, info: NodeInfo, group: TaskGroup) -> Filter | None:
+        """Return the first filter that rejects a node for tasks of ``group``; None if none does."""
+        verdict = first_rejection(info, group.shape)
+        if verdict != PASSES:
+            return FILTERS[verdict]
+        if group.max_replicas and not FILTERS[REPLICAS].check(info, group):
+            return FILTERS[REPLICAS]
+        for extra in self.guarded_filters:
+            if not extra.check(info, group):
+                return extra
+        return None
+
+    def score(self, info: NodeInfo, group: TaskGroup) -> Score:
+        """Return a node's score within its branch: first by affinities, then by the strategy."""
+        score = self.guarded_strategy.score(info, group)
+        if self.spreads:
+            score = (self.failures.penalties.get(group.key[:2], {}).get(info.id, 0), *score)
+        return (-affinity(info, group), *score) if group.policy.affinities else score
+
+    @property
+    def reads_tasks(self) -> bool:
+        """Whether a plug-in has told apart the tasks of one service."""
+        return Scope.TASK in (self._filter_reads.scope, self._strategy_reads.scope)
+
+    def _follow_reads(self) -> bool:
+        """Adapt to what the plug-ins have read; return whether the groups were formed anew."""
+        by_task = self.reads_tasks
+        watches_load = by_task or self._filter_reads.scope is Scope.LOAD
+        if (by_task, watches_load) == (self.by_task, self._watches_load):
+            return False
+        self.by_task, self._watches_load = by_task, watches_load
+        self.regroup()
+        return True
+
+    def _has_read_more(self) -> bool:
+        """Return whether the plug-ins depend on more than the current way of placing allows."""
+        scope = Scope.TASK if self.by_task else Scope(self._watches_load)
+        return self._filter_reads.scope > scope or self._strategy_reads.scope > max(scope, 1)
+
+    def _place_one(self, group: TaskGroup, decisions: list[Decision]) -> bool:
+        """Place a group of one ordinary task; False, with nothing done, if it needs :meth:`_place`.
+
+        The result is the same in a third of the time, which matters with many services of one task.
+        """
+        key, shape = group.key, group.shape
+        if not self.spreads or group.levels or key in self.views:
+            return False
+        penalties = self.failures.penalties
+        if penalties and key[:2] in penalties:
+            return False
+        info = self._pool(shape).top()
+        if info is None:
+            return False
+        counts = self.services.get(key[0])
+        if counts is not None and info.index in counts:
+            return False
+        (task,) = group.tasks.values()
+        new = self._assigned(task, info, shape, MESSAGE_ASSIGNED)
+        del self.waiting[task.id]
+        self.close(group)
+        if shape is self.plain and not self.trees and not self.on_neighbours:  # track(), inlined
+            self.tasks[new.id] = info.tasks[new.id] = new
+            info.active_tasks += 1
+            if counts is None:
+                self.services[key[0]] = {info.index: 1}
+            else:
+                counts[info.index] = 1
+        else:
+            self.track(new)
+        decisions.append(Decision(task, new))
+        return True
+
+    def _place(self, group: TaskGroup, decisions: list[Decision], limit: int) -> None:
+        group.counts = self.services.setdefault(group.key[0], {})
+        room = limit - len(decisions)
+        tasks = list(islice(group.in_order().values(), room))
+        shape = group.shape
+        if self.filters and not self._watches_load:
+            group.shape = self._filtered(group, self.guarded_filters, self._filter_reads)
+        if self._watches_load or group.policy.affinities or self._has_read_more():
+            placed = self._place_by_score(group, tasks, decisions)
+        elif self.spreads:
+            placed = self._spread(group, tasks, decisions)
+        elif self.by_shape and not group.levels:
+            placed = self._place_by_shape(group, tasks, decisions)
+        else:
+            placed = self._place_by_score(group, tasks, decisions)
+        group.shape = shape
+        if not group.counts:
+            del self.services[group.key[0]]
+        if not group.tasks:
+            self.close(group)
+        elif placed < len(tasks):
+            del self.due[group.key]
+            self._keep_pending(group)
+        # Otherwise the limit was reached: the group stays due.
+
+    def _place_by_shape(
+        self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
+    ) -> int:
+        shape, limit = group.shape, group.max_replicas or NO_LIMIT
+        pool = self.scored.pop(shape, None) or ScoredPool(self.nodes, shape, self.guarded_strategy)
+        self.scored[shape] = pool  # move it to the end: the dict is in order of use
+        full: list[tuple[tuple[float, ...], int]] = []
+        placed = 0
+        for task in tasks:
+            pool.catch_up(group, self.load_changed)
+            while (info := pool.top()) is not None and group.count_on(info) >= limit:
+                full.append(pool.set_aside())
+            if info is None or (self._has_plugins and self._has_read_more()):
+                break
+            self._assign(task, info, shape, MESSAGE_ASSIGNED, decisions)
+            placed += 1
+        pool.put_back(full)
+        return placed
+
+    def _place_by_score(
+        self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
+    ) -> int:
+        def accepts(info: NodeInfo) -> bool:
+            return self.rejected_by(info, group) is None
+
+        def assign(task: Task, info: NodeInfo) -> bool:
+            if self._has_read_more():
+                return False
+            self._assign(task, info, group.shape, MESSAGE_ASSIGNED, decisions)
+            return True
+
+        return place_by_score(self.score, group, tasks, self.nodes, accepts, assign)
+
+    def _spread(self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]) -> int:
+        penalties = self.failures.penalties.get(group.key[:2])
+        placed = 0
+        if not group.levels and not penalties and group.key not in self.views:
+            placed, exhausted = self._from_pool(group, tasks, decisions)
+            if exhausted:
+                return placed
+        view = self._view(group, penalties or NO_PENALTIES)
+        shape = group.shape
+        for task in tasks[placed:]:
+            info = view.top()
+            if info is None:
+                break
+            self._assign(task, info, shape, MESSAGE_ASSIGNED, decisions)
+            placed += 1
+        return placed
+
+    def _from_pool(
+        self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
+    ) -> tuple[int, bool]:
+        """Place tasks on nodes without tasks of the service; returns how many, and False if the
+        service needs its own pool for the rest."""
+        shape = group.shape
+        pool, counts = self._pool(shape), group.counts
+        heap = pool.heap
+        skipped: list[int] = []
+        placed, wanted = 0, len(tasks)
+        while placed < wanted:
+            info = pool.top()
+            if info is None or len(skipped) > SKIPPED_MAX:
+                break
+            if info.index in counts:
+                skipped.append(heappop(heap))
+                continue
+            self._assign(tasks[placed], info, shape, MESSAGE_ASSIGNED, decisions)
+            placed += 1
+        nothing_left = not heap and not skipped
+        for entry in skipped:
+            heappush(heap, entry)
+        return placed, placed == wanted or nothing_left
+
+    def _assign(
+        self, task: Task, info: NodeInfo, shape: Shape, message: str, decisions: list[Decision]
+    ) -> None:
+        new = self._assigned(task, info, shape, message)
+        self._leave_for_node(task.id)
+        self.track(new)
+        decisions.append(Decision(task, new))
+
+    def _assigned(self, task: Task, info: NodeInfo, shape: Shape, message: str) -> Task:
+        new = copy(task)
+        new.node_id = info.node.id
+        new.state = ASSIGNED
+        new.message = message
+        new.err = ""
+        new.status_at = self.now
+        if self.version is not None:  # as the store would set it, which saves it a copy
+            new.version = self.version
+            new.updated_at = self.now
+        generic = shape.needs.generic
+        if generic:
+            new.assigned_generic = info.claim(generic)
+        new.__class__ = Task
+        return cast("Task", new)
+
+    def _leave_for_node(self, task_id: str) -> None:
+        group = self.waiting.pop(task_id, None)
+        if group is not None:
+            group.drop(task_id)  # the caller closes the group
+        else:
+            self._leave(task_id)
+
+    # Pending groups
+
+    def _keep_pending(self, group: TaskGroup) -> None:
+        pending = self.pending.get(group.shape)
+        if pending is None:
+            pending = self.pending[group.shape] = PendingShape(group.shape)
+        pending.groups[group.key] = group
+        pending.stale = True
+        pending.freed = self.freed.end
+        group.text = None
+
+    def _forget_pending(self, group: TaskGroup) -> None:
+        if not self.pending:
+            return
+        pending = self.pending.get(group.shape)
+        if pending is not None:
+            pending.groups.pop(group.key, None)
+            if not pending.groups:
+                del self.pending[group.shape]
+
+    def touch_freed(self, info: NodeInfo) -> None:
+        super().touch_freed(info)
+        self._note_load_change(info)
+        if self.filters:
+            self.preassigned_due.update(self.preassigned_by_node.get(info.id, {}))
+
+    def count(self, info: NodeInfo, task: Task) -> None:
+        super().count(info, task)
+        self._note_load_change(info)
+        if self._watches_load:  # a custom filter may depend on a node's other tasks
+            self.touch_freed(info)
+
+    def _note_load_change(self, info: NodeInfo) -> None:
+        if not self.spreads:
+            self.load_changed.append(info.index)
+            self.load_changed.trim(len(self.by_id))
+
+    def close(self, group: TaskGroup) -> None:
+        self._forget_pending(group)
+        super().close(group)
+
+    def reshape(self, group: TaskGroup) -> None:
+        self._forget_pending(group)
+        super().reshape(group)

@@ -1,0 +1,180 @@
+"""Calls custom filters and strategies, contains their failures, and observes what they read.
+
+A plug-in gets proxies of the node and the group, which record the attributes that it uses. That
+tells the scheduler how long an answer stays valid (:class:`Scope`), without a declaration that
+could be wrong. A filter on node labels is asked once per node, and one that reads the slot is asked
+for every task. The scope only ever widens, and a wider scope gives the same placements more slowly.
+
+A filter that raises or returns no answer rejects that node. A strategy that does so ranks that node
+last. Explanations call the plug-in again to report the error.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Hashable
+from enum import IntEnum
+from numbers import Real
+from operator import attrgetter
+from typing import Any, cast
+
+from pyswarm.scheduler.filters import Filter, counted
+from pyswarm.scheduler.group import TaskGroup
+from pyswarm.scheduler.node import NodeInfo
+from pyswarm.scheduler.strategy import Score, Strategy, as_score
+
+ERROR_CHARACTERS_MAX = 300
+
+
+class Scope(IntEnum):
+    """What the answers of plug-ins have depended on so far."""
+
+    NODE = 0
+    """The node's own properties, and the parts of the service in ``Reads.service_parts``."""
+    LOAD = 1
+    """Also the tasks on that node."""
+    TASK = 2
+    """Also the single task, or other nodes."""
+
+
+_OF_NODE = {"node", "id", "name", "labels", "offer", "address", "index", "ready"}
+_OF_SERVICE = {
+    *("service_id", "service_name", "service_labels", "shape", "levels", "max_replicas"),
+    *("task.service_id", "task.service_name", "task.service_labels", "task.spec"),
+}
+_OF_TASK = {"cluster", "slot", "task.slot", "task.id", "task.name"}
+
+
+class Reads:
+    """The record of what some plug-ins have read."""
+
+    def __init__(self) -> None:
+        self.scope: Scope = Scope.NODE
+        self.service_parts: dict[str, Callable[[TaskGroup], Hashable]] = {}
+
+    def key(self, group: TaskGroup) -> Hashable:
+        """Return a value that is equal for groups that the plug-ins have not told apart."""
+        return tuple([part(group) for part in self.service_parts.values()])
+
+    def node(self, info: NodeInfo) -> NodeInfo:
+        """Return ``info``, behind a proxy if reading it could still widen the scope."""
+        return info if self.scope else cast("NodeInfo", _Proxy(info, self._read_node))
+
+    def group(self, group: TaskGroup) -> TaskGroup:
+        """Return ``group``, behind a proxy if reading it could still widen the scope."""
+        is_widest = self.scope is Scope.TASK
+        return group if is_widest else cast("TaskGroup", _Proxy(group, self._read_group))
+
+    def _read_node(self, name: str, value: object) -> object:
+        if name not in _OF_NODE:
+            self.scope = max(self.scope, Scope.LOAD)
+        return value
+
+    def _read_group(self, name: str, value: object) -> object:
+        if name == "task":
+            return _Proxy(value, lambda part, inner: self._read_group(f"task.{part}", inner))
+        if name not in _OF_SERVICE:
+            self.scope = max(self.scope, Scope.TASK if name in _OF_TASK else Scope.LOAD)
+        elif name not in self.service_parts:
+            self.service_parts[name] = attrgetter(name)
+        return value
+
+
+class _Proxy:
+    """A read-only view of an object that reports each attribute access."""
+
+    __slots__ = ("_target", "_on_read")
+
+    def __init__(self, target: object, on_read: Callable[[str, object], object]) -> None:
+        self._target, self._on_read = target, on_read
+
+    def __getattr__(self, name: str) -> object:
+        return self._on_read(name, getattr(self._target, name))
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:  # for ``isinstance`` in the plug-in
+        return self._target.__class__
+
+    def __repr__(self) -> str:
+        return repr(self._target)
+
+
+class GuardedFilter:
+    """A custom filter whose reads are recorded and whose methods never raise."""
+
+    def __init__(self, plugin: Filter, reads: Reads) -> None:
+        self.name: str = plugin.name
+        self._plugin, self._reads = plugin, reads
+
+    def check(self, node: NodeInfo, group: TaskGroup) -> bool:
+        try:
+            return self._answer(node, group)
+        except Exception:
+            return False
+
+    def _answer(self, node: NodeInfo, group: TaskGroup) -> bool:
+        answer: object = self._plugin.check(self._reads.node(node), self._reads.group(group))
+        if answer is not True and answer is not False:
+            _check_answer(answer, "True or False")
+        return bool(answer)
+
+    def explain(self, nodes: int) -> str:
+        try:
+            return str(self._plugin.explain(nodes))
+        except Exception:
+            return f"rejected by filter {self.name} on {counted('{}', nodes)}"
+
+    def missing(self, node: NodeInfo, group: TaskGroup) -> str:
+        try:
+            self._answer(node, group)
+            return str(self._plugin.missing(node, group))
+        except Exception as error:
+            return _failure(f"filter {self.name}", node, error)
+
+
+class GuardedStrategy:
+    """A custom strategy whose reads are recorded and whose scores can always be compared."""
+
+    def __init__(self, plugin: Strategy, reads: Reads) -> None:
+        self.name: str = plugin.name
+        self.by_shape: bool = getattr(plugin, "by_shape", False)
+        self._plugin, self._reads = plugin, reads
+
+    def score(self, node: NodeInfo, group: TaskGroup) -> Score:
+        try:
+            return self._score(node, group)
+        except Exception:
+            return (2,)
+
+    def _score(self, node: NodeInfo, group: TaskGroup) -> Score:
+        score: tuple[Any, ...] = as_score(self._plugin.score(node, self._reads.group(group)))
+        if all(one.__class__ in (int, float) and one == one for one in score):
+            return (0, *score)
+        for one in score:
+            _check_answer(one, "numbers")
+            if not isinstance(one, Real | str):
+                raise TypeError(f"the result contains a {type(one).__name__}, expected numbers")
+        if any(isinstance(one, str) for one in score):  # strings cannot be compared with numbers
+            return cast("Score", (1, *((isinstance(one, str), one) for one in score)))
+        return (0, *score)
+
+    def failure(self, node: NodeInfo, group: TaskGroup) -> str:
+        """Return why the strategy has no score for ``node``; "" if it has one."""
+        try:
+            self._score(node, group)
+        except Exception as error:
+            return _failure(f"strategy {self.name}", node, error)
+        return ""
+
+
+def _check_answer(answer: object, expected: str) -> None:
+    if inspect.iscoroutine(answer):
+        answer.close()
+        raise TypeError(f"the result is a coroutine, expected {expected}")
+    if answer is None or answer != answer:
+        raise TypeError(f"the result is {answer!r}, expected {expected}")
+
+
+def _failure(plugin: str, node: NodeInfo, error: Exception) -> str:
+    text = f"{type(error).__name__}: {error}"[:ERROR_CHARACTERS_MAX]
+    return f"{plugin} failed on {node.name}: {text}"

@@ -1,0 +1,176 @@
+"""The scheduler's caches: nodes in order for each shape and group, within a memory budget."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable, Sequence
+
+from pyswarm.model.objects import Node
+from pyswarm.scheduler.changelog import ChangeLog
+from pyswarm.scheduler.filters import Filter
+from pyswarm.scheduler.group import GroupKey, TaskGroup
+from pyswarm.scheduler.node import NodeInfo
+from pyswarm.scheduler.plugins import Reads
+from pyswarm.scheduler.pools import Pool, ServicePool
+from pyswarm.scheduler.shape import FITS, Needs, Shape, direct_key
+from pyswarm.scheduler.state import ClusterState
+from pyswarm.scheduler.strategy import ScoredPool
+from pyswarm.scheduler.tree import Tree
+
+POOL_ENTRIES_MIN = 1 << 18  # entries that all pools may hold (10 MB), or eight a node if more
+POOL_ENTRIES_PER_NODE = 8
+SHAPES_MAX = 4096  # kilobytes of cached shapes; most take one, and all are cheap to recompute
+NODES_PER_CLASS_MIN = 4  # below this average, looking at classes first saves nothing
+CLASSES_SLACK = 1024  # verdicts on deleted classes that a shape may keep
+EXCLUSIONS_MAX = 64  # kinds of services whose custom filters' answers are kept
+FILTERED_SHAPES_MAX = 256  # for each of these kinds
+
+
+class Exclusions:
+    """The nodes that custom filters reject for one kind of service, and the shapes without them."""
+
+    __slots__ = ("nodes", "position", "shapes")
+
+    def __init__(self) -> None:
+        self.nodes: dict[int, None] = {}
+        self.position: int = -1
+        self.shapes: dict[Needs, Shape] = {}
+
+
+class Rankings(ClusterState):
+    """The cluster's state, with the caches that can be derived from it."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.pools: dict[Shape, Pool] = {}
+        self.last_pool: Pool | None = None
+        self.views: dict[GroupKey, ServicePool | Tree] = {}
+        self.scored: dict[Shape, ScoredPool] = {}
+        self._exclusions: dict[Hashable, Exclusions] = {}
+        self._nodes_changed = ChangeLog()
+
+    def upsert_node(self, node: Node) -> None:
+        super().upsert_node(node)
+        self._nodes_changed.append(self.by_id[node.id].index)
+        self._nodes_changed.trim(len(self.by_id))
+
+    def _filtered(self, group: TaskGroup, filters: Sequence[Filter], reads: Reads) -> Shape:
+        """Return the group's shape without the nodes that ``filters`` reject.
+
+        The result is valid only if the scope of ``reads`` is still ``NODE`` afterwards.
+        """
+        parts = len(reads.service_parts)
+        found = self._exclusions.pop(reads.key(group), None) or Exclusions()
+        changed = self._nodes_changed.since(found.position)
+        found.position = self._nodes_changed.end
+        for index in range(len(self.nodes)) if changed is None else changed:
+            info = self.nodes[index]
+            if info is None or all(one.check(info, group) for one in filters):
+                found.nodes.pop(index, None)
+            else:
+                found.nodes[index] = None
+        if len(reads.service_parts) != parts:  # the filters tell more services apart than we knew
+            self._exclusions.clear()
+        self._exclusions[reads.key(group)] = found  # at the end: the dict is in order of use
+        if len(self._exclusions) > EXCLUSIONS_MAX:
+            del self._exclusions[next(iter(self._exclusions))]
+        needs = group.shape.needs
+        if needs not in found.shapes:
+            if len(found.shapes) >= FILTERED_SHAPES_MAX:
+                found.shapes.clear()
+            found.shapes[needs] = Shape(needs, found.nodes)
+        return found.shapes[needs]
+
+    def _candidates(self, shape: Shape) -> Iterable[NodeInfo | None]:
+        """Return the nodes to check: those a constraint names, or those of classes that fit."""
+        for constraint in shape.node_constraints:
+            key = direct_key(constraint)
+            if key is not None:
+                return [self.nodes[index] for index in self.named.get(key, ())]
+        if len(self.members) * NODES_PER_CLASS_MIN > len(self.by_id):
+            return self.nodes
+        found: list[NodeInfo | None] = []
+        for members in self.members.values():
+            sample = self.nodes[next(iter(members))]
+            if sample is not None and shape.class_fit(sample) == FITS:
+                found += [self.nodes[index] for index in members]
+        return found
+
+    def _pool(self, shape: Shape) -> Pool:
+        pool = self.pools.get(shape)
+        if pool is not None and pool is self.last_pool and pool.position == self.freed.end:
+            return pool
+        self.pools.pop(shape, None)  # move it to the end: the dict is in order of use
+        if pool is None:
+            pool = Pool(self.nodes, shape)
+            pool.fill(self._candidates(shape), self.freed.end)
+        elif not pool.catch_up(self.freed):
+            pool.fill(self._candidates(shape), self.freed.end)
+        self.pools[shape] = self.last_pool = pool
+        return pool
+
+    def _view(self, group: TaskGroup, penalties: dict[str, int]) -> ServicePool | Tree:
+        """Return the ranking for this group alone, created or brought up to date."""
+        view = self.views.pop(group.key, None)
+        current = (
+            view is not None
+            and view.shape is group.shape
+            and view.counts is group.counts
+            and view.penalties is penalties
+            and (
+                view.catch_up(self.freed)
+                if isinstance(view, ServicePool)
+                else view.catch_up(self.freed, self.layout)
+            )
+        )
+        if view is None or not current:
+            if isinstance(view, Tree):
+                self._drop_tree(group.service_id, view)
+            view = self._new_view(group, penalties)
+        self.views[group.key] = view
+        return view
+
+    def _new_view(self, group: TaskGroup, penalties: dict[str, int]) -> ServicePool | Tree:
+        admitted = self._pool(group.shape).live()
+        if not group.levels:
+            own = ServicePool(self.nodes, group.shape, group.counts, penalties, group.max_replicas)
+            own.fill_with(admitted)
+            own.position = self.freed.end
+            return own
+        tree = Tree(
+            self.nodes, group.shape, group.levels, group.counts, penalties, group.max_replicas
+        )
+        tree.fill(admitted, self.freed.end, self.layout)
+        self.trees.setdefault(group.service_id, []).append(tree)
+        return tree
+
+    def _drop_tree(self, service_id: str, tree: Tree) -> None:
+        trees = self.trees[service_id]
+        trees.remove(tree)
+        if not trees:
+            del self.trees[service_id]
+
+    def _evict(self) -> None:
+        """Drop the least recently used rankings if they take too much memory."""
+        budget = max(POOL_ENTRIES_MIN, POOL_ENTRIES_PER_NODE * len(self.by_id))
+        pools = sum(pool.members + 1 for pool in self.pools.values())
+        views = sum(view.members for view in self.views.values())
+        while pools > budget and len(self.pools) > 1:
+            shape = next(iter(self.pools))
+            pools -= self.pools.pop(shape).members + 1
+        scored = sum(len(pool.scores) for pool in self.scored.values())
+        while scored > budget and len(self.scored) > 1:
+            scored -= len(self.scored.pop(next(iter(self.scored))).scores)
+        latest = {key[0]: key for key in self.views}
+        for key, view in list(self.views.items()):
+            # A service's ranking is of no use once it has no tasks, or a newer spec was placed.
+            is_current = latest[key[0]] == key and view.counts is self.services.get(key[0])
+            if (views > budget and len(self.views) > 1) or not (is_current or key in self.groups):
+                views -= self.views.pop(key).members
+                if isinstance(view, Tree):
+                    self._drop_tree(key[0], view)
+        for shape in self.pools:
+            if len(shape.classes) > 2 * len(self.members) + CLASSES_SLACK:
+                shape.classes.clear()  # most belong to deleted classes
+        if self.trim_shapes(SHAPES_MAX):
+            self.pools = {one: pool for one, pool in self.pools.items() if self.is_cached(one)}
+            self.scored = {one: pool for one, pool in self.scored.items() if self.is_cached(one)}

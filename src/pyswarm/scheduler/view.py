@@ -1,0 +1,43 @@
+"""The read-only view of the cluster that custom filters and strategies get."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from pyswarm.model.objects import Task
+from pyswarm.model.states import TaskState
+from pyswarm.scheduler.node import NodeInfo
+
+
+class ClusterView:
+    """All nodes with their tasks, including the tasks that were placed a moment ago."""
+
+    __slots__ = ("_nodes", "_labels")
+
+    def __init__(
+        self, nodes: Mapping[str, NodeInfo], labels: Mapping[str, Mapping[str, str]]
+    ) -> None:
+        self._nodes = nodes
+        self._labels = labels
+
+    @property
+    def nodes(self) -> Collection[NodeInfo]:
+        """Every node, in the order in which they joined."""
+        return self._nodes.values()
+
+    def node(self, node_id: str) -> NodeInfo:
+        """Return the node with this id, such as a task's ``node_id``. Raises ``KeyError``."""
+        return self._nodes[node_id]
+
+    def tasks_of(self, service_name: str) -> list[Task]:
+        """Return the tasks of a service that have a node and are not being stopped."""
+        return [
+            task
+            for node in self._nodes.values()
+            for task in node.tasks.values()
+            if task.service_name == service_name and task.desired_state <= TaskState.COMPLETE
+        ]
+
+    def service_labels(self, task: Task) -> Mapping[str, str]:
+        """Return the current labels of a task's service."""
+        return self._labels.get(task.service_id, task.service_labels)

@@ -1,0 +1,12 @@
+"""Priorities, gangs, taints, sticky slots and affinities hold under faults."""
+
+from __future__ import annotations
+
+import pytest
+
+from pyswarm.sim import Simulation
+
+
+@pytest.mark.seeds("seed", range(4))
+def test_policies(seed: int) -> None:
+    assert Simulation(seed, workload="policies").run(30.0).violations == ()
