@@ -17,6 +17,7 @@ from typing import Any
 
 import griffe
 
+from pyswarm.model.formats import FORMAT
 from released.surface import definition, is_class
 
 
@@ -84,6 +85,8 @@ def by_griffe(then: Any, now: Any) -> Iterator[str]:
         if isinstance(value, griffe.Parameter):
             if value.kind is griffe.ParameterKind.var_keyword and _has_keywords(one.obj):
                 continue  # an untyped **options whose keywords are now declared one by one
+            if value.name == "format" and getattr(one.new_value, "default", "") == str(FORMAT):
+                continue  # the default still means "the format of this version"
             place = f"({value.name})"
             if one.kind is griffe.BreakageKind.PARAMETER_CHANGED_DEFAULT:
                 change = f": {one.old_value.default} -> {one.new_value.default}"

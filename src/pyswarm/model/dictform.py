@@ -112,6 +112,7 @@ def _converter() -> Converter:
     converter.register_structure_hook(bytes, _read_bytes)
     converter.register_unstructure_hook(bytes, lambda raw: base64.b64encode(raw).decode())
     converter.register_structure_hook_func(_is_enum, _checked)
+    converter.register_structure_hook(Enum, _checked)  # older cattrs prefers its own to the above
     converter.register_unstructure_hook_func(_is_enum, str)
     converter.register_structure_hook_func(_is_mapping, _checked)
     converter.register_unstructure_hook_func(_is_mapping, dict)

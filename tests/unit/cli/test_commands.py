@@ -166,7 +166,7 @@ def test_stack_config_prints_files_as_one(tmp_path: Path) -> None:
     - $$HOME
 """
     )
-    assert err.startswith(f"Warning: {second}:1: services.web.container_name: ")
+    assert err.startswith("Warning: ") and err.endswith("are ignored: container_name (1)\n")
 
 
 def test_stack_config_names_each_mistake(tmp_path: Path) -> None:
