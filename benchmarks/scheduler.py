@@ -334,6 +334,34 @@ def binpack_row() -> Row:
     }
 
 
+def filter_row() -> Row:
+    """A custom filter on a node label, beside the constraint that means the same."""
+
+    def seconds(spec: TaskSpec, *filters: Any) -> float:
+        scheduler = Scheduler(filters=filters)
+        for number in range(5_000):
+            scheduler.upsert_node(_node(number, False, 1, 0))
+        waiting = make_tasks(20_000, 2_000, spec)
+        gc.collect()
+        start = process_time()
+        for task in waiting:
+            scheduler.upsert_task(task)
+        assert all(decision.placed for decision in scheduler.schedule(NOW))
+        return process_time() - start
+
+    constrained = TaskSpec(placement=Placement(constraints=("node.labels.level0!=v0",)))
+    built_in = min(seconds(constrained) for _ in range(3))
+    custom = min(seconds(PLAIN, lambda node, _: node.labels["level0"] != "v0") for _ in range(3))
+    return {
+        "what": "a custom filter on a label, against a constraint",
+        "value": round(custom / built_in, 2),
+        "unit": "×",
+        "workload": "5000 nodes, 20000 tasks of 2000 services; no store",
+        "us_per_task": round(custom / 20_000 * 1e6, 2),
+        "full_collections": 0,
+    }
+
+
 def retry_row() -> Row:
     """10,000 tasks wait for what no node has, while others come and go."""
     world = World(1_000, cpus=4)
@@ -411,7 +439,7 @@ def measure(
         yield workload()
     yield decide_row(1_000, 100_000)
     yield write_row(100_000)
-    for workload in (binpack_row, retry_row, explain_row):
+    for workload in (binpack_row, filter_row, retry_row, explain_row):
         yield workload()
     yield from memory_rows()
 
