@@ -80,7 +80,10 @@ def test_victims(placed: dict[int, str], keep: int, victims: list[int]) -> None:
 
 def test_every_reason_is_in_the_table_and_every_entry_is_used() -> None:
     folder = Path(pyswarm.orchestrator.__file__).parent
-    paths = [*sorted(folder.glob("*.py")), folder.parent / "docker" / "api" / "client" / "mirror.py"]
+    paths = [
+        *sorted(folder.glob("*.py")),
+        folder.parent / "docker" / "api" / "client" / "mirror.py",
+    ]
     paths += sorted((folder.parent / "node").glob("*.py"))
     text = "".join(path.read_text() for path in paths if path.name != "reasons.py")
     quoted = set(re.findall(r'"([a-z]+(?:-[a-z]+)*)"', text))
