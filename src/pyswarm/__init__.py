@@ -32,13 +32,16 @@ if TYPE_CHECKING:
         Cancelled as Cancelled,
         Compacted as Compacted,
         DeadlineExceeded as DeadlineExceeded,
+        DuplicateIdentity as DuplicateIdentity,
         FailedPrecondition as FailedPrecondition,
+        ForeignPeer as ForeignPeer,
         Internal as Internal,
         InvalidArgument as InvalidArgument,
         Locked as Locked,
         NotFound as NotFound,
         NotStarted as NotStarted,
         OutOfSequence as OutOfSequence,
+        PeerUnreachable as PeerUnreachable,
         PermissionDenied as PermissionDenied,
         ResourceExhausted as ResourceExhausted,
         SwarmError as SwarmError,
@@ -46,6 +49,7 @@ if TYPE_CHECKING:
         Unavailable as Unavailable,
         Unimplemented as Unimplemented,
         UnknownKeyword as UnknownKeyword,
+        WrongSecret as WrongSecret,
     )
     from pyswarm.executors import (
         CallableExecutor as CallableExecutor,
@@ -139,6 +143,7 @@ if TYPE_CHECKING:
     from pyswarm.runtime.node_options import JoinOptions as JoinOptions, NodeOptions as NodeOptions
     from pyswarm.runtime.secret_drivers import DriverRequest as DriverRequest
     from pyswarm.runtime.tls.external import SigningRequest as SigningRequest
+    from pyswarm.runtime.tls.forming import new_secret as new_secret
     from pyswarm.runtime.tls.network import TlsNetwork as TlsNetwork
     from pyswarm.runtime.usage import TaskUsage as TaskUsage
     from pyswarm.scheduler import (
@@ -200,9 +205,10 @@ _NAMES_BY_MODULE = {
     "pyswarm.docker.registry.resolver": "ImageResolver ResolvedImage",
     "pyswarm.durations": "Histogram",
     "pyswarm.errors": """
-        AlreadyExists Cancelled Compacted DeadlineExceeded FailedPrecondition Internal
-        InvalidArgument Locked NotFound NotStarted OutOfSequence PermissionDenied ResourceExhausted
-        SwarmError Unauthenticated Unavailable Unimplemented UnknownKeyword
+        AlreadyExists Cancelled Compacted DeadlineExceeded DuplicateIdentity FailedPrecondition
+        ForeignPeer Internal InvalidArgument Locked NotFound NotStarted OutOfSequence
+        PeerUnreachable PermissionDenied ResourceExhausted SwarmError Unauthenticated Unavailable
+        Unimplemented UnknownKeyword WrongSecret
     """,
     "pyswarm.executors": "CallableExecutor Executor ProcessExecutor TaskContext",
     "pyswarm.executors.container": "ContainerExecutor",
@@ -232,6 +238,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.runtime.node_options": "JoinOptions NodeOptions",
     "pyswarm.runtime.secret_drivers": "DriverRequest",
     "pyswarm.runtime.tls.external": "SigningRequest",
+    "pyswarm.runtime.tls.forming": "new_secret",
     "pyswarm.runtime.tls.network": "TlsNetwork",
     "pyswarm.runtime.usage": "TaskUsage",
     "pyswarm.scheduler": "BinPack Explanation Filter Plan Spread Strategy plan",

@@ -170,6 +170,22 @@ class Internal(SwarmError):
     code = "internal"
 
 
+class WrongSecret(Unauthenticated):
+    """The peers in ``details["peers"]`` were given another secret for ``Cluster.form``."""
+
+
+class ForeignPeer(FailedPrecondition):
+    """The peers in ``details["peers"]`` belong to another swarm."""
+
+
+class PeerUnreachable(Unavailable):
+    """``Cluster.form`` timed out while it waited for the peers in ``details["peers"]``."""
+
+
+class DuplicateIdentity(FailedPrecondition):
+    """Another running replica has this replica's node id, address or name."""
+
+
 _BY_CODE: dict[str, type[SwarmError]] = {
     cls.code: cls
     for cls in (

@@ -34,7 +34,11 @@ def main() -> int:
         missed += found is None
         what = "NOT FOUND" if found is None else f"seed {found[0]}: {found[1]}"
         print(f"{name:45} {seconds:6.1f} s  {what}", flush=True)
-        if found is not None and options.shrink and BUGS[name].histories != "raft":
+        if (
+            found is not None
+            and options.shrink
+            and BUGS[name].histories not in ("raft", "formation")
+        ):
             shrinking = small(BUGS[name], found[0])
             plan, left = shrinking.plan, ", ".join(shrinking.plan.only or ("nothing",))
             print(

@@ -13,6 +13,7 @@ import pytest
 
 from pyswarm.sim import Simulation
 from pyswarm.sim.campaign import Plan
+from pyswarm.sim.formation import FormationSimulation
 from pyswarm.sim.shrinking import Shrinking
 from pyswarm.testing.raft.sim import run_seed
 
@@ -29,7 +30,7 @@ class Bug:
     name: str
     plant: Callable[[Patch], None]
     histories: str
-    """``raft``, or the workload of whole swarms whose histories show it."""
+    """``raft``, ``formation``, or the workload of whole swarms whose histories show it."""
     seed: int
     """A seed that finds it; others do after a change of the histories."""
     finds: str
@@ -69,6 +70,8 @@ def violation(bug: Bug, seed: int) -> str:
         try:
             if bug.histories == "raft":
                 run_seed(seed)
+            elif bug.histories == "formation":
+                FormationSimulation(seed).run()
             else:
                 Simulation(seed, workload=bug.histories).run(SECONDS)
         except Found as found:

@@ -1,0 +1,234 @@
+"""Decides whether a replica without state founds a swarm, joins one, or waits.
+
+A replica surveys its peers again and again, and passes each :class:`Survey` to a
+:class:`Formation`. It joins as soon as a manager answers. It founds a swarm only if all of these
+hold:
+
+1. **Every peer answers that it has no state.** A majority would not do, because the missing peer
+   may be the last member of a swarm whose other members lost their disks.
+2. **Every peer knows the same peers, and this replica has the lowest address.** So there is one
+   founder, even while a DNS name is still gaining addresses.
+3. **Two surveys in a row found the same runs.** The answers of one survey are given at different
+   times, during which a swarm can pass from a peer that answers late to one that answered early. A
+   replica does not answer while it founds or joins, and starts a new run after that or a restart.
+   Equal runs therefore prove that all peers were without state at one instant.
+
+No rule depends on time, and nothing is stored, so a lost disk cannot break a promise.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Literal
+
+import attrs
+
+from pyswarm.errors import DuplicateIdentity, ForeignPeer, PeerUnreachable, SwarmError, WrongSecret
+
+
+@attrs.frozen
+class PeerState:
+    """What a replica reports about itself to a peer that knows the secret."""
+
+    run: str
+    """A random id, which changes whenever the replica has stopped answering for a while."""
+    addr: str = ""
+    """The advertised address; "" if it is not known yet."""
+    name: str = ""
+    """The name that the user gave the node, if any."""
+    node_id: str = ""
+    swarm_id: str = ""
+    """Empty while the replica has no state."""
+    peers: tuple[str, ...] = attrs.field(default=(), converter=tuple[str, ...])
+    token: str = attrs.field(default="", repr=False)
+    """The workers' join token. Only a manager reports it."""
+    is_leader: bool = False
+    is_promoted: bool = False
+    """In the leader's answer to an admission: whether the asking node is to be a manager."""
+
+
+@attrs.frozen
+class NoAnswer:
+    """The reason why a peer did not report its state."""
+
+    cause: Literal["unreachable", "wrong-secret", "not-forming"]
+    detail: str = ""
+    is_member: bool = False
+
+
+Survey = Mapping[str, PeerState | NoAnswer]
+"""The answers of all peers, the asking replica included, by address."""
+
+
+@attrs.frozen
+class Found:
+    """The decision to found a swarm."""
+
+
+@attrs.frozen
+class Join:
+    """The decision to join the swarm of these managers."""
+
+    managers: tuple[str, ...]
+    token: str = attrs.field(repr=False)
+
+
+@attrs.frozen
+class Wait:
+    """The decision to survey again. ``reason`` is the error to raise if the time is up."""
+
+    reason: SwarmError
+
+
+class Formation:
+    """One run of a replica that has no state. ``managers`` replicas are needed to found a swarm."""
+
+    def __init__(self, own: PeerState, managers: int) -> None:
+        self.own = own
+        self._managers = managers
+        self._confirming: dict[str, str] = {}
+
+    def add_peers(self, addrs: Iterable[str]) -> None:
+        """Add addresses to survey. None is ever dropped: a DNS name may omit a replica that it
+        considers unhealthy, and that replica may have state."""
+        self.own = attrs.evolve(self.own, peers=tuple(sorted({*self.own.peers, *addrs})))
+
+    def step(self, survey: Survey) -> Found | Join | Wait:
+        """Decide on a survey of ``own.peers`` that began after the previous one had ended.
+
+        Raises ``DuplicateIdentity``, ``ForeignPeer`` and ``WrongSecret``.
+        """
+        previous, self._confirming = self._confirming, {}
+        check_unique(self.own, survey)
+        states = states_of(survey)
+        runs = {addr: one.run for addr, one in states.items()}
+        members = {addr: one.swarm_id for addr, one in states.items() if one.swarm_id}
+        if len(set(members.values())) > 1:
+            error = _foreign("the peers belong to different swarms", members)
+            self._confirming = {addr: runs[addr] for addr in members}
+            if self._confirming == previous:  # else one swarm may have ended during the survey
+                raise error
+            return Wait(error)
+        if tokens := {addr: one.token for addr, one in states.items() if one.token}:
+            return Join(tuple(tokens), next(iter(tokens.values())))
+        if all(one.run == self.own.run for one in states.values()):
+            _check_accepted(survey)
+        if (reason := self._obstacle(survey)) is not None:
+            return Wait(reason)
+        self._confirming = runs
+        if self._is_confirmed(previous):
+            return Found()
+        return Wait(_waiting("the peers to confirm that they have no state", ()))
+
+    def _is_confirmed(self, previous: dict[str, str]) -> bool:
+        return self._confirming == previous
+
+    def _obstacle(self, survey: Survey) -> SwarmError | None:
+        """Return the reason why this replica must not found a swarm, or None."""
+        if (silence := explain_silence(survey)) is not None:
+            return silence
+        states = states_of(survey)
+        if members := [addr for addr, one in states.items() if one.swarm_id]:
+            return _waiting("a manager of the swarm that these peers belong to", members)
+        if (count := len({one.run for one in states.values()})) < self._managers:
+            return _waiting(f"{self._managers} replicas, but the peers are only {count}", states)
+        if differing := [addr for addr, one in states.items() if one.peers != self.own.peers]:
+            return _waiting(f"these peers to list exactly {', '.join(self.own.peers)}", differing)
+        if states[founder := min(states)].run != self.own.run:
+            return _waiting("this peer to found the swarm", [founder])
+        return None
+
+
+def states_of(survey: Survey) -> dict[str, PeerState]:
+    """Return the peers that reported their state."""
+    return {addr: one for addr, one in survey.items() if isinstance(one, PeerState)}
+
+
+def check_unique(own: PeerState, survey: Survey) -> None:
+    """Raise ``DuplicateIdentity`` if another running replica claims this one's identity."""
+    for addr, other in states_of(survey).items():
+        for what, ours, theirs, hint in (
+            ("node id", own.node_id, other.node_id, "empty the state directory that is a copy"),
+            ("address", own.addr, other.addr, "give each replica its own address"),
+            ("name", own.name, other.name, "give each replica its own name"),
+        ):
+            if other.run != own.run and ours and ours == theirs:
+                raise DuplicateIdentity(
+                    f"the replica at {addr} is running with this replica's {what}, {ours}",
+                    hint=hint,
+                    details={"peers": [addr]},
+                )
+
+
+def check_member(own: PeerState, survey: Survey) -> ForeignPeer | None:
+    """Check the survey of a replica that has state; return an error about peers of another swarm.
+
+    The error is raised if they are half of the peers or more, so that one stray replica cannot stop
+    the others. Also raises ``DuplicateIdentity``.
+    """
+    check_unique(own, survey)
+    states = states_of(survey).items()
+    others = {addr: one.swarm_id for addr, one in states if one.swarm_id not in ("", own.swarm_id)}
+    if not others:
+        return None
+    error = _foreign(f"this replica belongs to swarm {own.swarm_id}, but peers do not", others)
+    if 2 * len(others) >= len(survey):
+        raise error
+    return error
+
+
+def explain_silence(survey: Survey) -> SwarmError | None:
+    """Return an error that names the peers which reported no state, or None if all did."""
+    if addrs := list(_silent(survey, "wrong-secret")):
+        return WrongSecret(
+            f"these peers have a different secret: {', '.join(addrs)}",
+            hint="give every replica the same secret",
+            details={"peers": addrs},
+        )
+    if addrs := list(_silent(survey, "not-forming")):
+        return ForeignPeer(
+            f"these peers are nodes that were not started with Cluster.form: {', '.join(addrs)}",
+            hint="correct the peers, or restart those nodes with Cluster.form",
+            details={"peers": addrs},
+        )
+    if silent := _silent(survey, "unreachable"):
+        listed = ", ".join(f"{addr} ({one.detail})" for addr, one in silent.items())
+        return PeerUnreachable(
+            f"waiting for these peers to answer: {listed}",
+            hint="start them, and check their addresses and the firewall",
+            details={"peers": list(silent)},
+        )
+    return None
+
+
+def _check_accepted(survey: Survey) -> None:
+    """Raise an error if this replica, which no peer accepts, is the misconfigured one: it is
+    rejected by a swarm, or by at least half of the peers."""
+    rejections = _silent(survey, "wrong-secret") | _silent(survey, "not-forming")
+    is_by_swarm = any(one.is_member for one in rejections.values())
+    error = explain_silence(rejections)
+    if error is not None and (is_by_swarm or 2 * len(rejections) >= len(survey)):
+        raise error
+
+
+def _silent(survey: Survey, cause: str) -> dict[str, NoAnswer]:
+    return {
+        addr: one
+        for addr, one in survey.items()
+        if isinstance(one, NoAnswer) and one.cause == cause
+    }
+
+
+def _waiting(what: str, peers: Iterable[str]) -> PeerUnreachable:
+    addrs = list(peers)
+    listed = f": {', '.join(addrs)}" if addrs else ""
+    return PeerUnreachable(f"waiting for {what}{listed}", details={"peers": addrs})
+
+
+def _foreign(message: str, swarms: Mapping[str, str]) -> ForeignPeer:
+    listed = ", ".join(f"{addr} is in swarm {swarm_id}" for addr, swarm_id in swarms.items())
+    return ForeignPeer(
+        f"{message}: {listed}",
+        hint="correct the peers, or empty the state directories that belong to the wrong swarm",
+        details={"peers": list(swarms)},
+    )
