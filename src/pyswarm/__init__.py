@@ -37,6 +37,7 @@ if TYPE_CHECKING:
         ForeignPeer as ForeignPeer,
         Internal as Internal,
         InvalidArgument as InvalidArgument,
+        LeaseLost as LeaseLost,
         Locked as Locked,
         NotFound as NotFound,
         NotStarted as NotStarted,
@@ -160,6 +161,7 @@ if TYPE_CHECKING:
     from pyswarm.sdk.dashboard import Page as Page
     from pyswarm.sdk.events import Event as Event, Position as Position
     from pyswarm.sdk.handles import Collection as Collection, Handle as Handle
+    from pyswarm.sdk.locks import Lease as Lease, Locks as Locks
     from pyswarm.sdk.logs import LogOptions as LogOptions, TaskLine as TaskLine
     from pyswarm.sdk.networks import NetworkHandle as NetworkHandle, Networks as Networks
     from pyswarm.sdk.nodes import NodeHandle as NodeHandle, Nodes as Nodes
@@ -184,6 +186,7 @@ if TYPE_CHECKING:
     from pyswarm.sdk.resolution import Resolved as Resolved
     from pyswarm.sdk.scaling import Autoscaler as Autoscaler, by_cpu as by_cpu
     from pyswarm.sdk.services import ServiceHandle as ServiceHandle, Services as Services
+    from pyswarm.sdk.singletons import Singleton as Singleton
     from pyswarm.sdk.sources import PayloadReader as PayloadReader
     from pyswarm.sdk.stacks import (
         StackHandle as StackHandle,
@@ -206,7 +209,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.durations": "Histogram",
     "pyswarm.errors": """
         AlreadyExists Cancelled Compacted DeadlineExceeded DuplicateIdentity FailedPrecondition
-        ForeignPeer Internal InvalidArgument Locked NotFound NotStarted OutOfSequence
+        ForeignPeer Internal InvalidArgument LeaseLost Locked NotFound NotStarted OutOfSequence
         PeerUnreachable PermissionDenied ResourceExhausted SwarmError Unauthenticated Unavailable
         Unimplemented UnknownKeyword WrongSecret
     """,
@@ -247,6 +250,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.sdk.dashboard": "Page",
     "pyswarm.sdk.events": "Event Position",
     "pyswarm.sdk.handles": "Collection Handle",
+    "pyswarm.sdk.locks": "Lease Locks",
     "pyswarm.sdk.logs": "LogOptions TaskLine",
     "pyswarm.sdk.networks": "NetworkHandle Networks",
     "pyswarm.sdk.nodes": "NodeHandle Nodes",
@@ -261,6 +265,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.sdk.scaling": "Autoscaler by_cpu",
     "pyswarm.sdk.services": "ServiceHandle Services",
     "pyswarm.sdk.sources": "PayloadReader",
+    "pyswarm.sdk.singletons": "Singleton",
     "pyswarm.sdk.stacks": "StackHandle StackOutcome Stacks",
     "pyswarm.sdk.status": "ManagerState Status",
     "pyswarm.sdk.streams": "Stream",

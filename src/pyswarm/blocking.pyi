@@ -10,6 +10,7 @@ threads may use one object. Ctrl-C cancels the call that is waiting.
 """
 
 import builtins
+from collections.abc import Callable
 from collections.abc import Collection as Collection_
 from collections.abc import Mapping
 from collections.abc import Sequence
@@ -26,6 +27,7 @@ from pyswarm.model.build import ServiceOptions
 from pyswarm.model.change import ServiceChanges
 from pyswarm.model.objects import Config
 from pyswarm.model.objects import Endpoint
+from pyswarm.model.objects import Lock
 from pyswarm.model.objects import ManagerStatus
 from pyswarm.model.objects import Network as Network_
 from pyswarm.model.objects import NetworkAttachment
@@ -182,6 +184,40 @@ class Rotation(SyncProxy):
     def progress_after(self, known: RotationProgress) -> RotationProgress:
         """Return the next progress that differs from ``known``."""
 
+class Locks(SyncProxy):
+    """The swarm's locks. :meth:`Cluster.lock` acquires one."""
+    def list(self, name: str | None = None, *, stale: bool = False) -> builtins.list[Lock]:
+        """Return the holders and waiters of all locks, or of the lock ``name``.
+
+        The result is sorted by name. A lock's holder comes first, followed by its waiters in order
+        of arrival. A lock that nobody holds is not listed.
+        """
+
+class Lease(SyncProxy):
+    """A lock that this process holds. It is renewed in the background until its block ends."""
+    @property
+    def name(self) -> str:
+        """The lock's name."""
+    @property
+    def ttl(self) -> float:
+        """The seconds after which the swarm frees the lock if the lease is not renewed."""
+    @property
+    def token(self) -> int:
+        """A fencing token: a 64-bit integer that is greater than that of every earlier holder.
+
+        Send it with writes to an outside system that rejects tokens below the highest seen.
+        """
+    @property
+    def is_held(self) -> bool:
+        """Whether the lock is still held. Once false, it stays false. This compares the clock with
+        the last renewal, so it is also right immediately after a pause of the process.
+        """
+    @property
+    def cluster(self) -> Cluster:
+        """The cluster, with fenced writes. Once the lock is released or has expired, the leader
+        refuses writes through it, and through the handles that it returned, with ``LeaseLost``.
+        """
+
 class Autoscaler(SyncProxy):
     """A service that is scaled by a rule. ``last`` describes the latest decision or error."""
     service: ServiceHandle
@@ -190,6 +226,15 @@ class Autoscaler(SyncProxy):
         """Ask the rule repeatedly, until the service is removed."""
     def measure(self) -> Load:
         """Measure the load for the rule. CPU use is known from the second time on."""
+
+class Singleton(SyncProxy):
+    """This process's part in a singleton, from :meth:`Cluster.singleton`."""
+    name: str
+    failures: int
+    last_error: Exception | None
+    @property
+    def is_active(self) -> bool:
+        """Whether this process is the one that runs the function now."""
 
 class Cluster(Block[Cluster]):
     """One node of a swarm, and through it the swarm. The class methods create it."""
@@ -200,6 +245,7 @@ class Cluster(Block[Cluster]):
     secrets: Secrets
     configs: Configs
     stacks: Stacks
+    locks: Locks
     @classmethod
     def init(
         cls,
@@ -422,6 +468,40 @@ class Cluster(Block[Cluster]):
         tasks that use 70 % of their CPU (:func:`by_cpu`). The rule is called every ``every``
         seconds, and a change is followed by ``cooldown`` seconds without one. Events report each
         change with its reason. If the rule raises, this is logged and the service stays as it is.
+        """
+    def lock(
+        self,
+        name: str,
+        *,
+        ttl: float | str = 10.0,
+        timeout: float | None = None,
+    ) -> Startable[Lease]:
+        """Hold a swarm-wide lock during the block: ``async with cluster.lock("migrate") as lease``.
+
+        Callers get the lock in order of arrival; it is not reentrant. Entering raises
+        ``DeadlineExceeded`` after ``timeout`` seconds, and with 0 at once if the lock is held.
+
+        The lease is renewed in the background. If this process dies, the swarm frees the lock after
+        ``ttl`` seconds. If renewals fail, the block is cancelled before then, and raises
+        ``LeaseLost``. Blocking code cannot be cancelled, and polls ``lease.is_held``. Writes
+        through ``lease.cluster`` are refused once the lock is lost. See docs/locks.md.
+        """
+    def singleton(
+        self,
+        name: str,
+        function: Callable[[Lease], object],
+        *,
+        ttl: float | str = 10.0,
+    ) -> Startable[Singleton]:
+        """Run ``await function(lease)`` in one of the processes that have entered this block.
+
+        The block begins at once. The function runs in the background, under the :meth:`lock`
+        ``name``. It is cancelled when the block ends or the lock is lost, and another process then
+        takes over. If it raises, the error is logged and reported in the events, and the function
+        is restarted with back-off. If it returns, this process keeps the lock until the block ends.
+
+        In blocking code, a plain function runs in a thread, and must return when ``lease.is_held``
+        becomes false. A worker stands by until it is promoted.
         """
     def collector(self) -> Collector:
         """Return a collector of this node's metrics for a program's own ``prometheus_client``

@@ -60,6 +60,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         self.secrets: sdk.Secrets = sdk.Secrets(member)
         self.configs: sdk.Configs = sdk.Configs(member)
         self.stacks: sdk.Stacks = sdk.Stacks(member)
+        self.locks: sdk.Locks = sdk.Locks(member)
 
     # -- constructors
 
@@ -431,6 +432,42 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         how = sdk.scaling.Scaling(rule, min, max, cooldown, every)
         block = sdk.scaling.autoscaled(self.services, service, how)
         return Startable("Autoscaler", block, self._member.loop)
+
+    @checks_keywords
+    def lock(
+        self, name: str, *, ttl: float | str = 10.0, timeout: float | None = None
+    ) -> Startable[sdk.Lease]:
+        """Hold a swarm-wide lock during the block: ``async with cluster.lock("migrate") as lease``.
+
+        Callers get the lock in order of arrival; it is not reentrant. Entering raises
+        ``DeadlineExceeded`` after ``timeout`` seconds, and with 0 at once if the lock is held.
+
+        The lease is renewed in the background. If this process dies, the swarm frees the lock after
+        ``ttl`` seconds. If renewals fail, the block is cancelled before then, and raises
+        ``LeaseLost``. Blocking code cannot be cancelled, and polls ``lease.is_held``. Writes
+        through ``lease.cluster`` are refused once the lock is lost. See docs/locks.md.
+        """
+        block = sdk.locks.held(self, name, sdk.locks.checked_ttl(self, name, ttl), timeout)
+        return Startable("Lease", block, self._member.loop)
+
+    @checks_keywords
+    def singleton(
+        self, name: str, function: Callable[[sdk.Lease], object], *, ttl: float | str = 10.0
+    ) -> Startable[sdk.Singleton]:
+        """Run ``await function(lease)`` in one of the processes that have entered this block.
+
+        The block begins at once. The function runs in the background, under the :meth:`lock`
+        ``name``. It is cancelled when the block ends or the lock is lost, and another process then
+        takes over. If it raises, the error is logged and reported in the events, and the function
+        is restarted with back-off. If it returns, this process keeps the lock until the block ends.
+
+        In blocking code, a plain function runs in a thread, and must return when ``lease.is_held``
+        becomes false. A worker stands by until it is promoted.
+        """
+        sdk.singletons.check_function(function)
+        seconds = sdk.locks.checked_ttl(self, name, ttl)
+        block = sdk.singletons.singleton(self, name, function, seconds)
+        return Startable("Singleton", block, self._member.loop)
 
     def collector(self) -> Collector:
         """Return a collector of this node's metrics for a program's own ``prometheus_client``

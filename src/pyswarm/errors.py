@@ -89,6 +89,12 @@ class NotStarted(FailedPrecondition, AttributeError):
     """A cluster was used before ``async with``, ``with`` or ``start()`` started it."""
 
 
+class LeaseLost(FailedPrecondition):
+    """A lock is no longer held, so its block was cancelled or a write through it was refused."""
+
+    code = "lease_lost"
+
+
 class OutOfSequence(SwarmError):
     """The object has changed since the caller read it: read it again and retry."""
 
@@ -204,6 +210,7 @@ _BY_CODE: dict[str, type[SwarmError]] = {
         Unimplemented,
         Locked,
         Internal,
+        LeaseLost,
     )
 }
 

@@ -107,6 +107,7 @@ HARMLESS = {
 }
 # fmt: on
 STDLIB_EXCEPTIONS = {
+    ("sdk", "pyswarm.Cluster"): "for annotations only: a lease gives access to a cluster",
     ("exports", "importlib.import_module"): "names that are imported when first used",
     ("keywords", "inspect"): "the signatures of functions",
     ("model", "os.PathLike"): "a path is accepted in place of a string",

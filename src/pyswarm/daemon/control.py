@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -36,6 +37,8 @@ from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.operations import TARGETS, has_state, remote_methods
 from pyswarm.model import Node
 from pyswarm.model.formats import FORMAT
+from pyswarm.model.requests import RequestScope
+from pyswarm.sdk.events import EVENT_KINDS
 from pyswarm.sdk.handles import Handle
 
 CONNECTIONS_MAX = 32  # further ones wait until one ends; the clients are people and scripts
@@ -171,10 +174,22 @@ class _Client:
         )
 
     async def _call(
-        self, number: int, target: Any, verb: Any, own: Any, args: Any, kwargs: Any
+        self,
+        number: int,
+        target: Any,
+        verb: Any,
+        own: Any,
+        args: Any,
+        kwargs: Any,
+        scope: Any = None,
     ) -> list[Any]:
-        thing, method = self._resolve(target, verb, own)
-        value = await method(*self._wire.decode(args), **self._wire.decode(kwargs))
+        wire = self._wire
+        if (scope := wire.decode(scope)) is not None:
+            if not isinstance(scope, RequestScope):
+                raise InvalidArgument("the scope of a call is malformed", hint=OTHER_VERSION)
+            wire = wire.with_handles(partial(self._handle, scope=scope))
+        thing, method = self._resolve(target, verb, own, scope)
+        value = await method(*wire.decode(args), **wire.decode(kwargs))
         state = self._wire.encode(thing) if isinstance(thing, Handle) else None
         return [await self._encoded(value), state, self._news()]
 
@@ -187,7 +202,11 @@ class _Client:
         try:
             target, verb, own, args, kwargs = question
             _, method = self._resolve(target, verb, own)
-            stream = method(*self._wire.decode(args), **self._wire.decode(kwargs))
+            options = self._wire.decode(kwargs)
+            if verb == "events" and self._wire.peer_format < 3 and options.get("kinds") is None:
+                # An older client cannot decode a lock.
+                options["kinds"] = [kind for kind in EVENT_KINDS if kind != "lock"]
+            stream = method(*self._wire.decode(args), **options)
             if not isinstance(stream, sdk.Stream):
                 raise InvalidArgument(f"{target}.{verb} gives no stream")
         except Exception as problem:
@@ -210,7 +229,9 @@ class _Client:
             return [None]
         return [[self._wire.encode(item) for item in items]]
 
-    def _resolve(self, target: Any, name: Any, own: Any) -> tuple[Any, Callable[..., Any]]:
+    def _resolve(
+        self, target: Any, name: Any, own: Any, scope: RequestScope | None = None
+    ) -> tuple[Any, Callable[..., Any]]:
         """Return the object that a method is called on, and the method. Raises ``InvalidArgument``
         if either is unknown, and the reason if this node cannot answer for the swarm."""
         if (target, name) == ("cluster", "leave"):
@@ -224,19 +245,21 @@ class _Client:
         if cls is HostVerbs:
             thing = self._verbs
         elif has_state(cls):
-            thing = self._wire.decode(own)
+            thing = self._wire.with_handles(partial(self._handle, scope=scope)).decode(own)
             if not isinstance(thing, cls):
                 raise InvalidArgument(f"a method of a {target} needs a handle of one")
         else:
             member = (self._host.node() if operation.on_workers else None) or self._host.member()
+            member = member if scope is None else member.scoped(scope)
             thing = self._make_cluster(member) if target == "cluster" else cls(member)
         return thing, getattr(thing, name)
 
-    def _handle(self, target: str, state: Any) -> Any:
+    def _handle(self, target: str, state: Any, scope: RequestScope | None = None) -> Any:
         cls: Any = TARGETS[target]
         if not has_state(cls):
             raise InvalidArgument(f"{target} is not a kind of handle")
-        return cls(self._host.member(), state)
+        member = self._host.member()
+        return cls(member if scope is None else member.scoped(scope), state)
 
     async def _encoded(self, value: Any) -> Any:
         """Encode the value; a long list in slices, so that the node continues meanwhile."""

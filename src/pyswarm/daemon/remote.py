@@ -37,6 +37,7 @@ from pyswarm.ioutil.operations import TARGETS, ApiObject, Operation, has_state
 from pyswarm.model import Node
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.limits import invalid_string
+from pyswarm.model.requests import RequestScope
 from pyswarm.model.strings import trimmed
 from pyswarm.sdk.handles import Handle, Handles
 from pyswarm.sdk.member import MAY_WRITE, READ_ONLY
@@ -62,6 +63,8 @@ class Connection:
     Handles use it as they use a ``Member`` in the node's own process. Its attributes are those that
     the daemon last reported for its node.
     """
+
+    scope: RequestScope | None = None
 
     def __init__(self, frames: Frames) -> None:
         self._frames = frames
@@ -107,6 +110,15 @@ class Connection:
         """The node as the daemon last saw it."""
         return Node("") if self._about is None else cast("Node", self.wire.decode(self._about[4]))
 
+    @property
+    def has_stopped(self) -> bool:
+        """Whether the connection has ended, so that no further call can succeed."""
+        return self._is_broken
+
+    def scoped(self, scope: RequestScope | None) -> ScopedConnection:
+        """Return a view of this connection whose requests carry ``scope``."""
+        return ScopedConnection(self, scope)
+
     def as_member(self) -> sdk.Member:
         """Return this connection as the ``member`` that API objects take. They use only the
         attributes above, since the bodies of their methods run in the daemon."""
@@ -128,10 +140,14 @@ class Connection:
         if operation.kind == "writes" and not self.may_write:
             raise PermissionDenied(READ_ONLY, hint=MAY_WRITE)
         question = self._encode_call(operation, target, bound)
+        member, wire = target._member, self.wire
+        if member.scope is not None:
+            question = (*question, wire.encode(member.scope))
+            wire = wire.with_handles(functools.partial(Connection._handle, member))
         value, state, _ = await self.answer(self.ask(Op.CALL, *question))
         if state is not None:
             _refresh(target, self.wire.decode(state))
-        found = self.wire.decode(value)
+        found = wire.decode(value)
         is_list = isinstance(found, list) and all(isinstance(one, Handle) for one in found)
         return Handles(found) if is_list else found
 
@@ -241,6 +257,17 @@ class Connection:
             )
         self._about = handshake[2]
         self.wire.peer_format = peer_format(handshake[3:])
+
+
+class ScopedConnection:
+    """A connection as the ``member`` of a ``lease.cluster`` and of its handles."""
+
+    def __init__(self, connection: Connection, scope: RequestScope | None) -> None:
+        self._connection = connection
+        self.scope = scope
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._connection, name)
 
 
 @asynccontextmanager

@@ -11,6 +11,7 @@ payloads and the swarm's keys are blanked.
 
 from __future__ import annotations
 
+import copy
 import os
 from collections.abc import Callable, Mapping
 from datetime import datetime
@@ -60,6 +61,12 @@ class Wire:
         self._model, self._others = wire_classes.MODEL, wire_classes.VALUES
         self._names = wire_classes.NAMES
         self.peer_format: int = FORMAT
+
+    def with_handles(self, handle: Callable[[str, Any], Any]) -> Wire:
+        """Return the same codec with another function that creates handles."""
+        wire = copy.copy(self)
+        wire._handle = handle
+        return wire
 
     # -- to plain data
 

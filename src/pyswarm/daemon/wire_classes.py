@@ -18,6 +18,7 @@ from pyswarm.invariants.state import Violation
 from pyswarm.machine import Reason
 from pyswarm.model import container, objects, progress, resources, specs, states, trust
 from pyswarm.model.differences import Difference
+from pyswarm.model.requests import Fence, RequestScope
 from pyswarm.node import whatif
 from pyswarm.node.stack_diff import StackChange, StackDiff
 from pyswarm.node.stacks import DeployedStack
@@ -43,6 +44,7 @@ _VALUES: tuple[type, ...] = (
     *(HostState, HostStatus, RemoteManager),
     *(Status, ManagerState, LogStatus, Follower, Histogram, Violation, Backup, RotationProgress),
     *(Event, Position, Reason, TaskLine, TaskUsage, Resolved),
+    *(RequestScope, Fence),
     *(Converged, Failed, Blocked, Progress, SlotStep, UpdateStep),
     *(Stack, External, DeployedStack, ExportedStack, StackOutcome),
     *(StackDiff, StackChange, Difference),

@@ -88,6 +88,14 @@ PLATFORMS = Limit("platforms", 1024)
 ALIAS_CHARACTERS = Limit("characters in network aliases", 64 * KIB)
 LOG_DRIVER_BYTES = Limit("bytes in log driver options", 64 * KIB)
 
+LOCKS = Limit("holders and waiters of locks", 100_000, "use fewer locks at the same time")
+"""Each of them writes to the log four times per ``ttl``."""
+LOCK_QUEUE = Limit("callers of one lock", 4096, "let the tasks of a process share one lease")
+"""Each request about a lock reads its whole queue."""
+LOCK_NAME_CHARACTERS = Limit("characters in a lock's name", 255)
+LOCK_SECONDS = Limit("seconds in a lock's ttl", 86_400, "a lease is renewed, so it can be short")
+"""Nobody can take the lock of a dead holder for this long."""
+
 CERTIFICATE_SECONDS = Limit("seconds of certificate validity", 1000 * 365 * 86_400)
 """A thousand years: the dates in a certificate end with the year 9999."""
 

@@ -472,6 +472,30 @@ class Resource(Serializable):
     updated_at: float = 0.0
 
 
+@value
+@attrs.frozen(weakref_slot=False)
+class Lock(Serializable):
+    """The holder of the lock ``name``, or one of its waiters: process ``pid``, which asked through
+    the node ``node_id``. It is removed if it is not renewed for ``ttl`` seconds."""
+
+    id: str
+    name: str
+    ttl: float
+    node_id: str = ""
+    pid: int = 0
+    token: int = 0
+    """The holder's fencing token; 0 for a waiter."""
+    renewals: int = 0
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+
+    @property
+    def is_held(self) -> bool:
+        """True for the holder, false for a waiter."""
+        return self.token > 0
+
+
 @trusted_value
 @attrs.frozen(weakref_slot=False)
 class RequestRecord(Serializable):
@@ -501,6 +525,7 @@ StoreObject = (
     | Extension
     | Resource
     | RequestRecord
+    | Lock
 )
 
 KINDS: dict[str, type[StoreObject]] = {
@@ -515,5 +540,6 @@ KINDS: dict[str, type[StoreObject]] = {
     "extension": Extension,
     "resource": Resource,
     "request": RequestRecord,
+    "lock": Lock,
 }
 """Kind → class. The store has one table for each, in this order."""

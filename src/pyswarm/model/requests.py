@@ -256,6 +256,37 @@ class LeaveNode:
     force: bool = False
 
 
+@value
+@attrs.frozen(weakref_slot=False)
+class AcquireLock:
+    """Take the lock ``name``. If it is held, join its queue, or fail unless ``wait`` is set.
+
+    The caller draws ``id``, so that it can withdraw even if it never gets an answer.
+    """
+
+    id: str = attrs.field(default="", metadata=since(3))
+    name: str = attrs.field(default="", metadata=since(3))
+    ttl: float = attrs.field(default=0.0, metadata=since(3))
+    node_id: str = attrs.field(default="", metadata=since(3))
+    pid: int = attrs.field(default=0, metadata=since(3))
+    wait: bool = attrs.field(default=True, metadata=since(3))
+
+
+@value
+@attrs.frozen(weakref_slot=False)
+class RenewLock:
+    id: str = attrs.field(default="", metadata=since(3))
+
+
+@value
+@attrs.frozen(weakref_slot=False)
+class ReleaseLock:
+    """Release a lock, or leave its queue. ``error`` is the exception that ended a singleton."""
+
+    id: str = attrs.field(default="", metadata=since(3))
+    error: str = attrs.field(default="", metadata=since(3))
+
+
 Step = (
     CreateNetwork
     | RemoveNetwork
@@ -346,9 +377,31 @@ UserBody = (
     | JoinNode
     | LeaveNode
     | Together
+    | AcquireLock
+    | RenewLock
+    | ReleaseLock
 )
 InternalBody = RegisterNode | RecordStatuses | SetNodeStates
 Body = UserBody | InternalBody
+
+
+@value
+@attrs.frozen(weakref_slot=False)
+class Fence:
+    """The condition that the lock ``name`` is still held under ``token``."""
+
+    name: str
+    token: int
+
+
+@value
+@attrs.frozen(weakref_slot=False)
+class RequestScope:
+    """What applies to every request of a ``lease.cluster``: the ``fences`` that must hold in its
+    turn, and the ``owner`` of the objects that it creates."""
+
+    fences: tuple[Fence, ...] = ()
+    owner: str = ""
 
 
 @value
@@ -359,3 +412,4 @@ class Request:
     id: str
     body: Body
     identity: Identity | None = None
+    scope: RequestScope | None = attrs.field(default=None, metadata=since(3))

@@ -8,6 +8,7 @@ import attrs
 
 from pyswarm.env import Rng
 from pyswarm.model import ServiceSpec
+from pyswarm.model.requests import RequestScope
 from pyswarm.orchestrator.allocate import Allocator
 from pyswarm.orchestrator.leases import Leases
 from pyswarm.store import Transaction
@@ -25,6 +26,8 @@ class Context:
     wall: Callable[[float], float] = float
     """The wall clock's time at a moment of cluster time; without a leader's clock, both are the
     same."""
+    scope: RequestScope | None = None
+    """The scope of the request, if it came through a lease."""
 
     def check_ports(self, tx: Transaction, spec: ServiceSpec, service_id: str) -> None:
         """Refuse ports that a service other than ``service_id`` publishes ("" for a new one)."""

@@ -18,6 +18,7 @@ from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.limits import REQUEST_BYTES, STEPS, check_spec, size_of
 from pyswarm.node import (
     extensions,
+    locks,
     networks,
     nodes,
     payloads,
@@ -97,6 +98,9 @@ CONTROL: dict[type, Callable[[Transaction, Any, Context], Any]] = {
     requests.CreateResource: extensions.create_resource,
     requests.UpdateResource: extensions.update_resource,
     requests.RemoveResource: extensions.remove_resource,
+    requests.AcquireLock: locks.acquire_lock,
+    requests.RenewLock: locks.renew_lock,
+    requests.ReleaseLock: locks.release_lock,
     requests.UpdateNode: nodes.update_node,
     requests.RemoveNode: nodes.remove_node,
     requests.JoinNode: nodes.join_node,

@@ -26,11 +26,18 @@ from pyswarm.machine import Reason
 from pyswarm.model import Identity, ManagerStatus, Node, NodeSpec, NodeState, Request, Role, replace
 from pyswarm.model.defaults import heartbeat_period
 from pyswarm.model.formats import check_within
-from pyswarm.model.requests import RecordStatuses, RegisterNode, SetNodeStates, Together
+from pyswarm.model.requests import (
+    RecordStatuses,
+    RegisterNode,
+    RequestScope,
+    SetNodeStates,
+    Together,
+)
 from pyswarm.node import control, replacement
 from pyswarm.node.clock import ClusterClock, Times, earlier
 from pyswarm.node.config import NodeConfig
 from pyswarm.node.context import Context
+from pyswarm.node.locks import LockTimers, check_fences, expire_lock
 from pyswarm.node.membership import RaftMembership, check_demotion, manager_addresses
 from pyswarm.node.networks import create_predefined
 from pyswarm.node.outbox import Outbox
@@ -83,6 +90,7 @@ class Leadership:
         now: float,
         wall: float,
         times: Times,
+        lock_timers: LockTimers | None = None,
     ) -> None:
         self.term: int = replica.term
         self._times = times
@@ -102,6 +110,8 @@ class Leadership:
         self._quiet_until = float("-inf")
         self._now = now
         self._schedules = Schedules(store.services())
+        self._lock_timers = lock_timers or LockTimers()
+        self._lock_timers.align(store, now)
         self.dispatcher: Dispatcher | None = None
         self.seats: RaftMembership | None = None
         if store.has_swarm:
@@ -166,6 +176,8 @@ class Leadership:
         run: Any = control.in_slices if isinstance(body, Together) else control.run
         if replaced:
             run = partial(self._run_replacing, replaced)
+        if request.scope is not None:
+            run = partial(_run_in_scope, run, request.scope)
         self._queue.append(
             Work(
                 lambda tx: run(tx, body, self._context),
@@ -227,6 +239,8 @@ class Leadership:
             return
         if self.dispatcher is not None and (silent := self.dispatcher.expired(self._store, now)):
             self.do(SetNodeStates(silent))
+        for id, renewals in self._lock_timers.take_expired(now):
+            self._queue.append(Work(partial(expire_lock, id=id, renewals=renewals), _nobody))
         if self._supervisor.unbuilt:
             self._build(now)
             return
@@ -446,6 +460,8 @@ class Leadership:
             first = earlier(first, self.clock.monotonic(max(at, self._quiet_until)))
         if self._schedules.are_used and (due := self._schedules.next()) is not None:
             first = earlier(first, self.clock.monotonic_at(due))
+        if (expiry := self._lock_timers.wake_at()) is not None:
+            first = earlier(first, expiry)
         return first
 
     def close(self, reason: str) -> None:
@@ -480,6 +496,14 @@ class Leadership:
             Reason("found"),
         )
         create_predefined(tx, self._context)
+
+
+def _run_in_scope(
+    run: Callable[..., Any], scope: RequestScope, tx: Transaction, body: Any, context: Context
+) -> Any:
+    """Run a request that came through a lease, if its locks are still held."""
+    check_fences(tx, scope)
+    return run(tx, body, attrs.evolve(context, scope=scope))
 
 
 def _nobody(value: Any, error: SwarmError | None) -> None:

@@ -23,6 +23,7 @@ from pyswarm.node.config import NodeConfig, RecoveredLog
 from pyswarm.node.effects import PersistLog, Published, WrapKeys
 from pyswarm.node.inputs import KeysWrapped, Persisted, SnapshotSaved
 from pyswarm.node.leadership import Leadership
+from pyswarm.node.locks import LockTimers
 from pyswarm.node.membership import context, holder
 from pyswarm.node.messages import RaftPacket
 from pyswarm.node.outbox import Outbox
@@ -112,6 +113,7 @@ class Manager:
             self.replica, out, log.snapshot.index if log.snapshot else 0
         )
         self.times: Times = Times()
+        self._lock_timers = LockTimers()
         self._wrap_keys()
         if len(self.replica.configuration.voters) == 1:
             self.replica.campaign()
@@ -360,7 +362,9 @@ class Manager:
             self.out.add(Published(commit))
             leadership.settled(commit, self._now)
         else:
-            self.out.add(Published(self.store.apply(entry.index, entry.data)))
+            commit = self.store.apply(entry.index, entry.data)
+            self.out.add(Published(commit))
+        self._lock_timers.note(commit.changes, self._now)
 
     # -- leadership -----------------------------------------------------------------------------
 
@@ -396,6 +400,7 @@ class Manager:
             now=self._now,
             wall=self._now + self._wall_ahead,
             times=self.times,
+            lock_timers=self._lock_timers,
         )
         self.has_changed = True
         self.out.observe("leader.elected", term=term)

@@ -68,6 +68,14 @@ CODES: dict[str, str] = {
     # failures of the reconcilers
     "set-aside": "the service is set aside, because reconciling it failed: {0}",
     "resumed": "the service can be reconciled again",
+    # locks
+    "lock-granted": "the lock was granted",
+    "lock-awaited": "the caller waits for the lock, behind {0} in the queue",
+    "lock-renewed": "the lease was renewed",
+    "lock-released": "the holder released the lock",
+    "lock-abandoned": "the caller stopped waiting for the lock",
+    "lock-expired": "the lease was not renewed for {0} s",
+    "singleton-failed": "the singleton's function raised {0}",
     # swarms of Docker engines
     "seen": "the engine tells so",
     # certificates

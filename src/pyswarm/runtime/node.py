@@ -44,6 +44,7 @@ from pyswarm.ioutil.observe import Counters, Observer, SafeObserver, log_event
 from pyswarm.ioutil.waiter import RepeatingEvent, Waiter
 from pyswarm.machine import Effect
 from pyswarm.model import Request, Sealed
+from pyswarm.model.requests import RequestScope
 from pyswarm.model.session import Assignments, Driven, Plain
 from pyswarm.network import NetworksView
 from pyswarm.node import (
@@ -213,7 +214,12 @@ class RunningNode:
             self._waiters.pop(token, None)
 
     async def request(
-        self, body: Any, *, request_id: str = "", timeout_s: float = REQUEST_TIMEOUT_S
+        self,
+        body: Any,
+        *,
+        request_id: str = "",
+        timeout_s: float = REQUEST_TIMEOUT_S,
+        scope: RequestScope | None = None,
     ) -> Any:
         """Have the leader carry out a request, whichever node leads. Retries share a request id, so
         it is applied once. Without a leader this retries, with back-off, while enough managers can
@@ -222,7 +228,7 @@ class RunningNode:
             self._next_request += 1
             request_id = f"{self._request_ids}.{self._next_request}"
         began = self.clock.monotonic()
-        answer = await self._insist(Request(request_id, body), timeout_s)
+        answer = await self._insist(Request(request_id, body, scope=scope), timeout_s)
         if (manager := self.machine.manager) is not None:
             manager.times.writes.add(self.clock.monotonic() - began)
         return answer

@@ -42,7 +42,13 @@ from pyswarm.runtime.bootstrap import (
 from pyswarm.runtime.network import Network as Network
 from pyswarm.runtime.node_options import JoinOptions as JoinOptions, NodeOptions as NodeOptions
 from pyswarm.runtime.recovery import resuming as resuming
-from pyswarm.sdk import authority as authority, resolution as resolution, scaling as scaling
+from pyswarm.sdk import (
+    authority as authority,
+    locks as locks,
+    resolution as resolution,
+    scaling as scaling,
+    singletons as singletons,
+)
 from pyswarm.sdk.autolock import rotate_unlock_key as rotate_unlock_key, unlock_key as unlock_key
 from pyswarm.sdk.backup import Backup as Backup, backup as backup
 from pyswarm.sdk.convergence import (
@@ -60,6 +66,7 @@ from pyswarm.sdk.events import (
     Position as Position,
     events as events,
 )
+from pyswarm.sdk.locks import Lease as Lease, Locks as Locks
 from pyswarm.sdk.logs import TaskLine as TaskLine
 from pyswarm.sdk.member import Member as Member
 from pyswarm.sdk.networks import NetworkHandle as NetworkHandle, Networks as Networks
@@ -73,6 +80,7 @@ from pyswarm.sdk.payloads import (
 )
 from pyswarm.sdk.rebalancing import Rebalanced as Rebalanced, rebalanced as rebalanced
 from pyswarm.sdk.services import ServiceHandle as ServiceHandle, Services as Services
+from pyswarm.sdk.singletons import Singleton as Singleton
 from pyswarm.sdk.stacks import Stacks as Stacks
 from pyswarm.sdk.startup import (
     Wait as Wait,

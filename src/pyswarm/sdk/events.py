@@ -20,6 +20,7 @@ from pyswarm.machine import Reason
 from pyswarm.model import (
     Config,
     Extension,
+    Lock,
     Network,
     Node,
     Resource,
@@ -31,6 +32,7 @@ from pyswarm.model import (
     Volume,
 )
 from pyswarm.model.serializable import Json, Serializable, to_json
+from pyswarm.node.locks import RENEWED
 from pyswarm.orchestrator.reasons import sentence
 from pyswarm.sdk.member import Member
 from pyswarm.sdk.streams import Stream
@@ -97,10 +99,11 @@ EventKind = Literal[
     "volume",
     "extension",
     "resource",
+    "lock",
 ]
 """The kinds of objects that events are about."""
 EventObject = (
-    Swarm | Node | Service | Task | Network | Secret | Config | Volume | Extension | Resource
+    Swarm | Node | Service | Task | Network | Secret | Config | Volume | Extension | Resource | Lock
 )
 
 EVENT_KINDS: tuple[EventKind, ...] = get_args(EventKind)
@@ -169,7 +172,11 @@ class Event(Serializable):
 
 def events_of(commit: Commit, epoch: int = 0) -> list[Event]:
     """Return the events of one log entry, in order."""
-    changes = [change for change in commit.changes if change.kind != "request"]
+    changes = [
+        change
+        for change in commit.changes
+        if change.kind != "request" and change.because.code != RENEWED
+    ]
     last = len(changes) - 1
     return [_event(commit, change, place == last, epoch) for place, change in enumerate(changes)]
 

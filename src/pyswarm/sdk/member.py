@@ -7,6 +7,7 @@ one version of the whole store.
 
 from __future__ import annotations
 
+import copy
 import os
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -21,6 +22,7 @@ from pyswarm.ioutil.loops import TrioLoop
 from pyswarm.ioutil.operations import Remote
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Config, NetworkSpec, Node, Sealed, Secret, ServiceSpec
+from pyswarm.model.requests import RequestScope
 from pyswarm.model.strings import trimmed
 from pyswarm.node.ignored import ignored_in_network, ignored_in_service, ignored_limits
 from pyswarm.node.lookup import find, list_objects
@@ -62,6 +64,7 @@ class Member:
     """One running node and the loop it runs in."""
 
     remote: Remote | None = None  # the methods of the public API run in this process
+    scope: RequestScope | None = None  # sent with every request
 
     def __init__(
         self, node: RunningNode, loop: TrioLoop, nursery: trio.Nursery, disk: Disk
@@ -166,6 +169,12 @@ class Member:
 
     # -- asking for changes
 
+    def scoped(self, scope: RequestScope | None) -> Member:
+        """Return a view of this member whose requests carry ``scope``."""
+        view = copy.copy(self)
+        view.scope = scope
+        return view
+
     async def request(self, body: Any, *, timeout: float | None = None) -> Any:
         """Send a request to the leader. Raises the leader's typed error."""
         limit = REQUEST_TIMEOUT_S if timeout is None else timeout
@@ -175,7 +184,7 @@ class Member:
         )
 
     def _request(self, body: Any, timeout_s: float) -> Awaitable[Any]:
-        return self.node.request(body, timeout_s=timeout_s)
+        return self.node.request(body, timeout_s=timeout_s, scope=self.scope)
 
     async def call(self, body: Any) -> Any:
         """Send the machine a call that is not a request, such as ``Leave``."""

@@ -204,5 +204,6 @@ LAZY_INDEXES: dict[tuple[str, str], Keys] = {
     ("task", "desired"): lambda task: (task.desired_state,),
     ("service", "uses"): _service_uses,
     ("node", "hostname"): _hostname,
+    ("lock", "queue"): lambda lock: (lock.name,),
 }
 """Indexes that are built on first use."""

@@ -52,6 +52,8 @@ class SnapshotWriter:
     def chunks(self) -> Iterator[bytes]:
         """Yield the chunks in order, each encoded when it is requested."""
         counts = {kind: len(objects) for kind, objects in self._objects.items()}
+        if not counts.get("lock"):
+            counts.pop("lock", None)  # managers of formats 1 and 2 refuse a kind that they lack
         yield MAGIC + bytes([FORMAT]) + msgpack.packb([self.version, self.stamp, counts])
         writer = TaskWriter(self._services.get)
         pack = msgpack.Packer().pack

@@ -200,3 +200,50 @@ def test_start_and_close_without_a_block(caller: Caller) -> None:
             await done(cluster.services.list())
 
     caller.drive(main)
+
+
+def test_a_lease_fences_writes_and_handles(caller: Caller) -> None:
+    async def behaviour(cluster) -> None:
+        async with entered(cluster.lock("migrate")) as lease:
+            config = await done(lease.cluster.configs.create("schema", b"1"))
+            (lock,) = await done(cluster.locks.list())
+            assert lease.is_held and (lock.name, lock.token) == ("migrate", lease.token)
+        assert not lease.is_held
+        with pytest.raises(pyswarm.LeaseLost):
+            await done(lease.cluster.configs.create("late", b"2"))
+        with pytest.raises(pyswarm.LeaseLost):
+            await done(config.remove())
+        assert await done(lease.cluster.configs.list()) == [config]
+        await done((await done(cluster.configs.get("schema"))).remove())
+
+    caller.run(behaviour)
+
+
+def test_a_lost_lease_ends_its_block(caller: Caller) -> None:
+    async def behaviour(cluster) -> None:
+        with pytest.raises(pyswarm.LeaseLost):
+            async with entered(cluster.lock("migrate", ttl=0.5)) as lease:
+                await done(cluster.crash())
+                while lease.is_held or caller.style != "blocking":
+                    await caller.sleep(0.01)
+
+    caller.run(behaviour)
+
+
+def test_a_singleton_runs_in_the_callers_style(caller: Caller) -> None:
+    async def job(lease) -> None:
+        await caller.sleep(0)
+        await lease.cluster.configs.create("ran", b"1")
+
+    def blocking_job(lease) -> None:
+        lease.cluster.configs.create("ran", b"1")
+
+    async def behaviour(cluster) -> None:
+        function = blocking_job if caller.style == "blocking" else job
+        async with entered(cluster.singleton("billing", function)) as singleton:
+            while not (singleton.failures or await done(cluster.configs.list())):
+                await caller.sleep(0.01)
+            assert singleton.is_active and singleton.last_error is None
+        assert await done(cluster.locks.list()) == []
+
+    caller.run(behaviour)

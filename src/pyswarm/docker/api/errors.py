@@ -26,6 +26,7 @@ class Refused(SwarmError):
 _CODES: dict[str, tuple[int, str]] = {
     "invalid_argument": (400, "InvalidArgument"),
     "failed_precondition": (400, "FailedPrecondition"),
+    "lease_lost": (400, "FailedPrecondition"),
     "unauthenticated": (401, "Unauthenticated"),
     "permission_denied": (403, "PermissionDenied"),
     "not_found": (404, "NotFound"),

@@ -1,0 +1,314 @@
+"""Locks as an application sees them: waiting for one, renewing its lease, and losing it.
+
+The lease is kept in the caller's process, also over ``Cluster.connect``, so that it ends when that
+process dies or pauses. :mod:`pyswarm.node.locks` has the leader's side.
+"""
+
+from __future__ import annotations
+
+import builtins
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from functools import cached_property
+from math import inf
+from typing import TYPE_CHECKING
+
+import attrs
+import trio
+
+from pyswarm.env import system_entropy
+from pyswarm.errors import DeadlineExceeded, LeaseLost, SwarmError, Unavailable, Unimplemented
+from pyswarm.exports import exported_by
+from pyswarm.ioutil.errorgroups import plain_errors
+from pyswarm.ioutil.observe import log_event
+from pyswarm.ioutil.operations import ApiObject, reads, writes
+from pyswarm.ioutil.waiter import checked_timeout
+from pyswarm.model import Lock
+from pyswarm.model.limits import truncated
+from pyswarm.model.parse import parse_duration
+from pyswarm.model.requests import AcquireLock, Fence, ReleaseLock, RenewLock, RequestScope
+from pyswarm.node.locks import ERROR_CHARACTERS_MAX, HELD_SHARE, RENEW_SHARE, check_lock
+from pyswarm.sdk.member import Member, with_timeout
+from pyswarm.store import Store
+
+if TYPE_CHECKING:
+    from pyswarm import Cluster
+
+RETRY_S = 0.1
+"""The pause before a request is repeated while the swarm has no leader."""
+
+RELEASE_TIMEOUT_S = 5.0
+"""How long the end of a block waits for a leader. After that, the lease is left to expire."""
+
+
+@exported_by("pyswarm")
+class Locks(ApiObject, target="locks"):
+    """The swarm's locks. :meth:`Cluster.lock` acquires one."""
+
+    _member: Member
+
+    def __init__(self, member: Member) -> None:
+        self._member = member
+
+    @reads
+    async def list(self, name: str | None = None, *, stale: bool = False) -> builtins.list[Lock]:
+        """Return the holders and waiters of all locks, or of the lock ``name``.
+
+        The result is sorted by name. A lock's holder comes first, followed by its waiters in order
+        of arrival. A lock that nobody holds is not listed.
+        """
+        _check_supported(self._member)
+
+        def look(store: Store) -> builtins.list[Lock]:
+            found = (one for one in store.all("lock") if name in (None, one.name))
+            return sorted(found, key=lambda one: one.name)
+
+        return await self._member.read(look, stale=stale)
+
+    @writes
+    async def _acquire(self, id: str, name: str, ttl: float, pid: int, wait: bool) -> Lock | None:
+        body = AcquireLock(id, name, ttl, self._member.node_id, pid, wait)
+        lock: Lock | None = await self._member.request(body)
+        return lock
+
+    @writes
+    async def _renew(self, id: str) -> None:
+        if await self._member.request(RenewLock(id)) is None:  # a retry, answered from its record
+            raise LeaseLost("the lease has expired")
+
+    @writes
+    async def _release(self, id: str, error: str) -> None:
+        await self._member.request(ReleaseLock(id, error))
+
+    @reads
+    async def _wait_granted(self, id: str, version: int) -> int:
+        """Wait until the waiter that ``version`` created has a token; return 0 if it expires."""
+
+        def look(store: Store) -> int | None:
+            lock: Lock | None = store.get("lock", id)
+            if lock is None:
+                return 0 if store.version >= version else None
+            return lock.token or None
+
+        return await self._member.wait_until(look)
+
+    def __repr__(self) -> str:
+        return "<Locks>"
+
+
+@exported_by("pyswarm")
+class Lease(ApiObject):
+    """A lock that this process holds. It is renewed in the background until its block ends."""
+
+    def __init__(self, cluster: Cluster, name: str, ttl: float) -> None:
+        self._member = cluster._member
+        self._cluster = cluster
+        self._name = name
+        self._ttl = ttl
+        entropy = self._member.node.entropy if self._member.remote is None else system_entropy
+        self._id = entropy(12).hex()
+        self._token = 0
+        self._clock = trio.lowlevel.current_clock()
+        self._renewed_at = self._clock.current_time()
+        self._is_over = self._is_lost = False
+
+    @property
+    def name(self) -> str:
+        """The lock's name."""
+        return self._name
+
+    @property
+    def ttl(self) -> float:
+        """The seconds after which the swarm frees the lock if the lease is not renewed."""
+        return self._ttl
+
+    @property
+    def token(self) -> int:
+        """A fencing token: a 64-bit integer that is greater than that of every earlier holder.
+
+        Send it with writes to an outside system that rejects tokens below the highest seen.
+        """
+        return self._token
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the lock is still held. Once false, it stays false. This compares the clock with
+        the last renewal, so it is also right immediately after a pause of the process."""
+        return not self._is_over and not self._has_expired()
+
+    @property
+    def cluster(self) -> Cluster:
+        """The cluster, with fenced writes. Once the lock is released or has expired, the leader
+        refuses writes through it, and through the handles that it returned, with ``LeaseLost``."""
+        return self._fenced
+
+    @cached_property
+    def _fenced(self) -> Cluster:
+        return self._cluster_for(self._outer_scope.owner)
+
+    @property
+    def _outer_scope(self) -> RequestScope:
+        return self._member.scope or RequestScope()
+
+    def _cluster_for(self, owner: str) -> Cluster:
+        """Return the fenced cluster, whose new objects belong to ``owner``."""
+        fences = (*self._outer_scope.fences, Fence(self._name, self._token))
+        scope = attrs.evolve(self._outer_scope, fences=fences, owner=owner)
+        return type(self._cluster)(self._member.scoped(scope))
+
+    @property
+    def _deadline(self) -> float:
+        return self._renewed_at + self._ttl * HELD_SHARE
+
+    def _has_expired(self) -> bool:
+        if self._clock.current_time() >= self._deadline:
+            self._is_lost = True
+        return self._is_lost
+
+    def __repr__(self) -> str:
+        return f"<Lease {self._name} token={self._token} {'held' if self.is_held else 'ended'}>"
+
+
+def checked_ttl(cluster: Cluster, name: str, ttl: float | str) -> float:
+    """Check the arguments of a lock or singleton, and return ``ttl`` in seconds."""
+    _check_supported(cluster._member)
+    seconds = parse_duration(ttl)
+    check_lock(name, seconds)
+    return seconds
+
+
+def _check_supported(member: Member) -> None:
+    if member.remote is None and not member.tells_all:
+        raise Unimplemented(
+            "a Docker swarm has no locks",
+            hint="run a pyswarm node in the application, or connect to a pyswarm daemon",
+        )
+
+
+@asynccontextmanager
+async def held(
+    cluster: Cluster, name: str, ttl: float, timeout: float | None, *, reports_errors: bool = False
+) -> AsyncIterator[Lease]:
+    """Hold a lock during this block; see :meth:`Cluster.lock`. With ``reports_errors``, the event
+    of the release names the exception that ended the block."""
+    # Renewals and the release must also work after an enclosing lease has been lost.
+    member = cluster._member
+    locks = Locks(member if member.scope is None else member.scoped(None))
+    lease = await _acquire(cluster, locks, name, ttl, timeout)
+    block, error = trio.CancelScope(), ""
+    try:
+        async with _renewing(locks, lease, block):
+            with block:
+                yield lease
+    except Exception as problem:
+        if reports_errors:
+            error = truncated(f"{type(problem).__name__}: {problem}", ERROR_CHARACTERS_MAX)
+        raise
+    finally:
+        is_lost, lease._is_over = lease._has_expired(), True
+        if is_lost:
+            # A caller in another thread may still be in its block, so the lease is left to expire.
+            log_event(member.node_id, "lock.lost", "warning", {"lock": name, "token": lease.token})
+        else:
+            await _release(locks, lease, error)
+    if is_lost:
+        raise LeaseLost(
+            f"lock {name} was lost: its lease of {ttl:g} s could not be renewed in time",
+            hint="this process was paused or could not reach a majority of the managers; "
+            "acquire the lock again, or use a longer ttl",
+            details={"lock": name, "token": lease.token},
+        )
+
+
+async def _acquire(
+    cluster: Cluster, locks: Locks, name: str, ttl: float, timeout: float | None
+) -> Lease:
+    """Wait for a lock. A waiter that loses its place, as in a partition, joins the queue again."""
+    wait = timeout is None or checked_timeout(timeout) > 0
+
+    async def insist() -> Lease:
+        while True:
+            lease = Lease(cluster, name, ttl)
+            try:
+                if await _queue(locks, lease, wait=wait):
+                    return lease
+            except (Unavailable, DeadlineExceeded) as error:
+                if isinstance(error, Unavailable) or "outcome" in error.details:
+                    await _release(locks, lease)
+                if not wait or locks._member.has_stopped:
+                    raise
+                await trio.sleep(RETRY_S)
+            except BaseException:
+                await _release(locks, lease)
+                raise
+            else:
+                await _release(locks, lease)
+
+    def late() -> DeadlineExceeded:
+        return DeadlineExceeded(f"lock {name} was not acquired within {timeout:g} s")
+
+    return await with_timeout(insist, timeout if wait else None, late)
+
+
+async def _queue(locks: Locks, lease: Lease, *, wait: bool) -> bool:
+    """Join a lock's queue; return whether the lock was granted before the lease expired."""
+    lock = await locks._acquire(lease._id, lease.name, lease.ttl, os.getpid(), wait)
+    if lock is None:
+        return False
+    lease._token = lock.token
+    if not lock.is_held:
+        waiting = trio.CancelScope()
+        async with _renewing(locks, lease, waiting):
+            with waiting:
+                lease._token = await locks._wait_granted(lock.id, lock.version)
+    return bool(lease.token) and lease.is_held
+
+
+async def _release(locks: Locks, lease: Lease, error: str = "") -> None:
+    with trio.move_on_after(min(lease.ttl, RELEASE_TIMEOUT_S), shield=True), suppress(SwarmError):
+        await locks._release(lease._id, error)
+
+
+@asynccontextmanager
+async def _renewing(locks: Locks, lease: Lease, block: trio.CancelScope) -> AsyncIterator[None]:
+    """Renew a lease in the background, and cancel ``block`` if it is lost."""
+    # The shield keeps the lease alive while a cancelled block cleans up.
+    renewing = trio.CancelScope(shield=True)
+
+    async def renew() -> None:
+        with renewing:
+            await _renew_until_lost(locks, lease, block)
+            lease._is_lost = True
+            block.cancel()
+
+    with plain_errors():
+        async with trio.open_nursery() as nursery:
+            block.deadline = lease._deadline
+            nursery.start_soon(renew)
+            try:
+                yield
+            finally:
+                renewing.cancel()
+                block.deadline = inf
+
+
+async def _renew_until_lost(locks: Locks, lease: Lease, block: trio.CancelScope) -> None:
+    while True:
+        await trio.sleep_until(lease._renewed_at + lease.ttl * RENEW_SHARE)
+        sent_at = trio.current_time()
+        try:
+            # A request can be lost without notice, so one attempt must not use up the lease.
+            with trio.move_on_at(min(lease._deadline, sent_at + lease.ttl * RENEW_SHARE * 2)):
+                await locks._renew(lease._id)
+                if not lease._has_expired():
+                    lease._renewed_at = sent_at
+                    block.deadline = lease._deadline
+        except LeaseLost:
+            return
+        except SwarmError:
+            if locks._member.has_stopped:
+                return
+            await trio.sleep(RETRY_S)
+        if lease._has_expired():
+            return

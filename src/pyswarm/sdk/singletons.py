@@ -1,0 +1,159 @@
+"""Singletons: a function that runs on one of the nodes that offer it, under a lock.
+
+Every node that enters the block waits for the lock, and its holder calls the function. After an
+exception, the holder releases the lock and backs off, so that a fault of one node moves the
+function to another.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from pyswarm.backoff import backoff
+from pyswarm.errors import FailedPrecondition, InvalidArgument, PermissionDenied, SwarmError, shown
+from pyswarm.exports import exported_by
+from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.loops import call_user, is_async, user_loop
+from pyswarm.ioutil.observe import log_event
+from pyswarm.ioutil.operations import ApiObject
+from pyswarm.sdk.locks import Lease, held
+from pyswarm.sdk.sync import to_blocking
+
+if TYPE_CHECKING:
+    from pyswarm import Cluster
+
+BACKOFF_FIRST_S = 0.1
+BACKOFF_MAX_S = 30.0
+"""The longest pause after a failure. A run that lasts this long resets the back-off."""
+
+STANDBY_S = 1.0
+"""How often a node that cannot take locks, such as a worker, tries again."""
+
+
+@exported_by("pyswarm")
+class Singleton(ApiObject):
+    """This process's part in a singleton, from :meth:`Cluster.singleton`."""
+
+    def __init__(
+        self, cluster: Cluster, name: str, run: Callable[[Lease], Any], ttl: float
+    ) -> None:
+        self._member = cluster._member
+        self._cluster = cluster
+        self._run = run
+        self._ttl = ttl
+        self._lease: Lease | None = None
+        self.name = name
+        self.failures: int = 0
+        """How often the function has raised an exception in this process."""
+        self.last_error: Exception | None = None
+        """The last exception of the function in this process."""
+
+    @property
+    def is_active(self) -> bool:
+        """Whether this process is the one that runs the function now."""
+        lease = self._lease
+        return lease is not None and lease.is_held
+
+    async def _serve(self) -> None:
+        """Compete for the lock and run the function, until cancelled."""
+        retries, obstacle = 0, ""
+        while True:
+            self._lease, began = None, 0.0
+            try:
+                block = held(self._cluster, self.name, self._ttl, None, reports_errors=True)
+                async with block as self._lease:
+                    began, obstacle = trio.current_time(), ""
+                    self._log("singleton.started", "info", token=self._lease.token)
+                    await self._run(self._lease)
+                    await trio.sleep_forever()  # the work is done, and no other node repeats it
+            except Exception as error:
+                if self._lease is None:
+                    obstacle = await self._stand_by(error, obstacle)
+                elif not self._lease._is_lost:
+                    retries = 0 if trio.current_time() - began >= BACKOFF_MAX_S else retries
+                    await self._back_off(error, backoff(BACKOFF_FIRST_S, BACKOFF_MAX_S, retries))
+                    retries += 1
+
+    async def _back_off(self, error: Exception, pause: float) -> None:
+        self.failures, self.last_error = self.failures + 1, error
+        text = f"{type(error).__name__}: {error}"
+        self._log("singleton.failed", "error", error=text, retry_s=pause, exc=error)
+        await trio.sleep(pause)
+
+    async def _stand_by(self, error: Exception, reported: str) -> str:
+        """Wait after the lock could not be requested; return the reason. Raises ``error`` if a
+        later attempt cannot succeed either."""
+        if isinstance(error, InvalidArgument | PermissionDenied) or not isinstance(
+            error, SwarmError
+        ):
+            raise error
+        if self._member.has_stopped:
+            await trio.sleep_forever()  # the application learns this from its own calls
+        if error.message != reported:
+            level = "info" if isinstance(error, FailedPrecondition) else "warning"
+            self._log("singleton.standby", level, reason=error.message)
+        await trio.sleep(STANDBY_S)
+        return error.message
+
+    def _log(self, event: str, level: str, **fields: object) -> None:
+        log_event(self._member.node_id, event, level, {"singleton": self.name, **fields})
+
+    def __repr__(self) -> str:
+        return f"<Singleton {self.name} {'active' if self.is_active else 'standby'}>"
+
+
+def check_function(function: object) -> None:
+    """Raise ``InvalidArgument`` unless ``function`` can be called."""
+    if not callable(function):
+        raise InvalidArgument(
+            f"a singleton needs a function that takes the lease, not {shown(function)}",
+            hint="pass the function itself, without calling it",
+        )
+
+
+@asynccontextmanager
+async def singleton(
+    cluster: Cluster,
+    name: str,
+    function: Callable[[Lease], Any],
+    ttl: float,
+    *,
+    in_node_loop: bool = False,
+) -> AsyncIterator[Singleton]:
+    """Take part in a singleton during this block; see :meth:`Cluster.singleton`. With
+    ``in_node_loop``, ``function`` is pyswarm's own trio code rather than the application's."""
+    run = function if in_node_loop else partial(_call, function)
+    candidate = Singleton(cluster, name, run, ttl)
+    async with beside(candidate._serve):
+        yield candidate
+
+
+async def _call(function: Callable[[Any], Any], lease: Lease) -> None:
+    """Call the application's function. Blocking code gets a thread and a blocking lease."""
+    if user_loop() is not None or is_async(function):
+        await call_user(function, lease)
+        return
+    loop, began, ended = lease._member.loop, threading.Event(), trio.Event()
+
+    def run() -> object:
+        began.set()
+        try:
+            return function(to_blocking(loop, lease)) if lease.is_held else None
+        finally:
+            loop.soon(ended.set)
+
+    try:
+        await call_user(run)
+    except trio.Cancelled:
+        # A thread cannot be cancelled. It is told to stop, and keeps the lock while it does.
+        lease._is_over = True
+        if began.is_set():
+            with trio.move_on_after(lease.ttl, shield=True):
+                await ended.wait()
+        raise
