@@ -109,6 +109,8 @@ HARMLESS = {
 STDLIB_EXCEPTIONS = {
     ("sdk", "pyswarm.Cluster"): "for annotations only: a lease gives access to a cluster",
     ("exports", "importlib.import_module"): "names that are imported when first used",
+    ("scheduler", "inspect"): "whether a plug-in is a coroutine function",
+    ("scheduler", "numbers.Real"): "whether a score is a number",
     ("keywords", "inspect"): "the signatures of functions",
     ("model", "os.PathLike"): "a path is accepted in place of a string",
     ("env", "os"): "system_entropy, for parts used alone",

@@ -13,6 +13,7 @@ from contextlib import suppress
 import attrs
 
 from pyswarm.errors import InvalidArgument, shown
+from pyswarm.exports import exported_by
 from pyswarm.model.objects import Task
 from pyswarm.model.specs import Global, GlobalJob, Replicated, ServiceSpec
 
@@ -33,6 +34,7 @@ _integer = re.compile(r"[-+]?[0-9]{1,9}")
 _taint = re.compile(r"[A-Za-z0-9][A-Za-z0-9_./-]*")
 
 
+@exported_by("pyswarm.scheduler")
 @attrs.frozen
 class Policy:
     """The scheduling policies of one service."""
