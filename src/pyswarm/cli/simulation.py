@@ -1,4 +1,5 @@
-"""``pyswarm simulate``: runs histories on several processes, resumes them, shrinks failing ones."""
+"""``pyswarm simulate``: runs seeded histories in several processes, resumes campaigns, and shrinks
+failing histories."""
 
 from __future__ import annotations
 

@@ -62,7 +62,7 @@ class OneLeaderPerTerm:
 
 
 class SameCommits:
-    """State machine safety: the changes at an index are the same on every member, for ever.
+    """State machine safety: the changes at an index are the same on every member, forever.
 
     Whole stores are compared too, by digest, at every ``digest_every``-th version.
     """
@@ -268,7 +268,7 @@ def _no_task_on_lost_nodes(view: Reader) -> Iterator[Violation]:
 
 
 def check_twins(store: Store, now: float, live: Iterable[Any], rng: Rng) -> list[Violation]:
-    """Check law 15: a reconciler rebuilt from the store decides like the long-lived one.
+    """Check that a reconciler rebuilt from the store decides like the long-lived one.
 
     Call this when the live ones have nothing to do: then the rebuilt ones have nothing to write
     either, and no deadline that the live ones would miss. (A live one may wake for an obsolete
@@ -305,7 +305,7 @@ def _leaks(live: Iterable[Any], twins: Iterable[Any]) -> list[Violation]:
 
 
 def unsettled_services(store: Store) -> list[str]:
-    """Return what has not converged: updates under way, and tasks that should run or stop."""
+    """Return what has not converged: updates in progress, and tasks that should run or stop."""
     found = []
     for service in store.services():
         status = service.update_status
@@ -326,7 +326,7 @@ def unsettled_services(store: Store) -> list[str]:
 
 
 def waits_for_room(view: Reader, service: Service) -> bool:
-    """Return whether an update is under way and no node can take one of its new tasks."""
+    """Return whether an update is in progress and no node can take one of its new tasks."""
     status = service.update_status
     return (status is not None and status.state.is_under_way) and any(
         is_unplaceable(task)

@@ -16,7 +16,7 @@ from pyswarm.node.messages import ForwardRequest
 from pyswarm.raft.message import AppendReply, VoteReply
 
 
-def watching(host_at: Callable[[str], Any]) -> Mapping[type, tuple[Checker, ...]]:
+def checkers_by_effect(host_at: Callable[[str], Any]) -> Mapping[type, tuple[Checker, ...]]:
     """Return new checkers by the type of the effect, or of the message if it sends one.
     ``host_at`` finds the host with an address."""
     promises, can_read = PromisesAreOnDisk(), OldOnesCanRead(host_at)

@@ -55,7 +55,7 @@ def policies_in(body: object) -> Iterator[str]:
 
 
 def pause_after(spec: ServiceSpec) -> int:
-    """Return the number of slots after which an update pauses; 0 if it does not. Unreadable texts
+    """Return the number of slots after which an update pauses; 0 if it does not. Unreadable strings
     count as 0, as a manager of an older version may have accepted them."""
     text = spec.labels.get(PAUSE_AFTER, "")
     is_number = text.isascii() and text.isdecimal() and len(text) <= DIGITS_MAX
@@ -111,7 +111,7 @@ def _check_schedule(spec: ServiceSpec) -> None:
     if said == "allow" and is_slow:
         raise InvalidArgument(
             f"{OVERLAP}: runs can overlap only if all tasks of a run start together",
-            hint="let max_concurrent be the number of replicas",
+            hint="set max_concurrent to the number of replicas",
         )
 
 

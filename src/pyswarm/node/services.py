@@ -152,7 +152,7 @@ def _rescaled(
     if attrs.evolve(spec, mode=before) != service.spec:
         if request.version < service.spec_written:
             raise OutOfSequence("update out of sequence")
-        raise InvalidArgument("a reason is for changes of nothing but the number of replicas")
+        raise InvalidArgument("a reason can only be given for a change of the number of replicas")
     if len(request.reason) > REASON_MAX:
         raise InvalidArgument(f"a reason has at most {REASON_MAX} characters")
     because = scaled(before.replicas, after.replicas, request.reason)
@@ -195,7 +195,7 @@ def _with_spec(
     seen: int,
     context: Context,
 ) -> Service:
-    """Write ``spec`` and keep the present one as the previous; the caller saw version ``seen``."""
+    """Write ``spec`` and keep the current one as the previous; the caller saw version ``seen``."""
     changed = replace(
         service,
         spec=spec,
@@ -230,7 +230,7 @@ def _job_status(
 
 def _expected(service: Service, seen: int) -> int:
     """Return the version to expect from a caller that has read version ``seen``. That is the
-    present version if only the orchestrator has written since (an update's progress, an address):
+    current version if only the orchestrator has written since (an update's progress, an address):
     its writes are kept, and no other caller's spec is lost."""
     knows_spec = 0 < service.spec_written <= seen <= service.version
     return service.version if knows_spec else seen
@@ -256,7 +256,7 @@ def _rolled_back(tx: Transaction, service: Service, version: int, context: Conte
 def _with_present_names(
     tx: Transaction, spec: ServiceSpec, *earlier: ServiceSpec | None
 ) -> ServiceSpec:
-    """Return ``spec`` with the present names of the secrets and configs that an ``earlier`` spec
+    """Return ``spec`` with the current names of the secrets and configs that an ``earlier`` spec
     has too, because their versions may have swapped names."""
     stated = names_in(spec.task)
     known = [names_in(one.task).items() for one in earlier if one is not None]

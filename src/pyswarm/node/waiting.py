@@ -1,9 +1,9 @@
-"""Decides whether tasks without a place will get one by themselves, or only after a change.
+"""Decides whether unplaced tasks will be placed eventually, or only after a user changes something.
 
-A task has no place while it lacks an address (NEW) or a node (PENDING). It may still get one
-without anybody's help, from a task that is *leaving*: one that is being stopped, belongs to a job,
-or is about to be replaced by an update or a rebalance. Everything that waits for tasks asks here,
-so that none of it gives up too early or waits in silence.
+A task is unplaced while it lacks an address (NEW) or a node (PENDING). It may still get one without
+intervention, from a task that is *leaving*: one that is being stopped, belongs to a job, or is
+about to be replaced by an update or a rebalance. All code that waits for tasks uses this module, so
+that no wait gives up too early or hangs without a reason.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def _has_stopping_task(view: Reader, service_id: str) -> bool:
 
 
 class _Leaving:
-    """Tells which tasks will release their node and addresses without anybody's help."""
+    """Determines which tasks will release their node and addresses without intervention."""
 
     def __init__(self, view: Reader) -> None:
         self._view = view
@@ -94,7 +94,7 @@ class _Leaving:
         return outdated is not None and outdated(task, view)
 
     def _advances(self, service: Service) -> bool:
-        """Return whether an update is under way, and is not itself waiting for a place."""
+        """Return whether an update is in progress, and is not itself waiting for a place."""
         if service.update_status is None or not service.update_status.state.is_under_way:
             return False
         tasks = self._view.tasks_of_service(service.id)

@@ -18,7 +18,7 @@ from pyswarm.model.replace import replace
 from pyswarm.model.states import Availability, TaskState
 from pyswarm.orchestrator.fit import meets
 from pyswarm.orchestrator.reasons import because
-from pyswarm.scheduler.node import Free, offered
+from pyswarm.scheduler.node import Free, offered_resources
 from pyswarm.store import Change, Changes, Reader, Transaction
 
 MESSAGE = "task rejected by constraint enforcer"
@@ -133,7 +133,7 @@ class _FreeResources:
             resources = node.description.resources
             self.nano_cpus = resources.nano_cpus
             self.memory_bytes = resources.memory_bytes
-            self.generic = offered(resources)
+            self.generic = offered_resources(resources)
 
     def take(self, task: Task) -> bool:
         """Subtract what the task holds; False, with nothing subtracted, if it does not fit."""

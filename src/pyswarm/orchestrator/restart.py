@@ -50,7 +50,7 @@ from pyswarm.orchestrator.task import (
     waits_for_successor,
     with_desired,
 )
-from pyswarm.scheduler.failures import remembered
+from pyswarm.scheduler.failures import failures_to_record
 from pyswarm.store import Change, Changes, Reader, Transaction
 
 
@@ -193,7 +193,9 @@ class Restarts:
             origin=TaskOrigin.RESTARTED,
             start_after=now + delay,
             replaces="" if stopped else task.id,
-            failures=() if is_pinned(service) else remembered(siblings, service.spec_version, now),
+            failures=()
+            if is_pinned(service)
+            else failures_to_record(siblings, service.spec_version, now),
             failed_before=failed,
         )
         reason = ("retry", failed, round(delay)) if failed > 1 else ("restart", task.id)

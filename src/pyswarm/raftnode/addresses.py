@@ -84,7 +84,7 @@ class MemberAddresses:
     address that the peer itself reports takes precedence.
     """
 
-    __slots__ = ("_configuration", "_given", "_left", "_listed", "_told")
+    __slots__ = ("_configuration", "_given", "_left", "_listed", "_reported")
 
     def __init__(self, founders: Mapping[MemberID, str]) -> None:
         self._given = dict(founders)

@@ -31,7 +31,7 @@ class MemberSnapshots:
         "_grown",
         "_is_saving",
         "_machine",
-        "_news",
+        "_on_compacted",
         "_phase",
         "_replica",
         "_restoring",

@@ -1,19 +1,19 @@
 """Placement constraints: their syntax, and which nodes satisfy them.
 
-Swarm's own forms are ``key == value`` and ``key != value``. The text is split at the first ``==``
-or, without one, at the first ``!=``. Keys of the node itself (``node.id``, ``node.role``, …) and
-all values ignore case; the name of a label after ``node.labels.`` or ``engine.labels.`` does not. A
-missing label compares as the empty text, so it satisfies every ``!=``. An unknown key is accepted
-and matches no node, with either operator.
+Swarm's own forms are ``key == value`` and ``key != value``. A constraint is split at the first
+``==`` or, without one, at the first ``!=``. Keys of the node itself (``node.id``, ``node.role``, …)
+and all values ignore case; the name of a label after ``node.labels.`` or ``engine.labels.`` does
+not. A missing label compares as the empty string, so it satisfies every ``!=``. An unknown key is
+accepted and matches no node, with either operator.
 
-pyswarm adds ``in (a, b)``, with ``*`` for any text, and ``exists``, each also after ``not``; ``<``,
-``<=``, ``>`` and ``>=`` for numbers and versions; ``or`` between whole comparisons; and the key
-``services``, for the other services with tasks on the node. Such a constraint has a ``test`` or
-``others``. A text that Swarm accepts keeps Swarm's meaning: after ``==``, a ``*`` is a literal
-star.
+pyswarm adds ``in (a, b)``, with ``*`` as a wildcard, and ``exists``, each also after ``not``;
+``<``, ``<=``, ``>`` and ``>=`` for numbers and versions; ``or`` between whole comparisons; and the
+key ``services``, for the other services with tasks on the node. Such a constraint has a ``test`` or
+``others``. A constraint that Swarm accepts keeps Swarm's meaning: after ``==``, a ``*`` is a
+literal star.
 
-If Swarm refuses a text too, the error has Swarm's message. Its hint marks the position and gives
-the nearest valid form.
+If Swarm rejects a constraint too, the error has Swarm's message. Its hint marks the position and
+gives the nearest valid form.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ from pyswarm.model.objects import Node
 from pyswarm.scheduler.nearest import nearest
 from pyswarm.scheduler.values import (
     PARSED_MAX,
-    Address,
+    InNetworks,
     IPAddress as IPAddress,
     IPNetwork as IPNetwork,
     OneOf,
     Ordered,
     Present,
-    Test,
+    ValueTest,
     fold as fold,
     parse_cidr as parse_cidr,
     parse_ip as parse_ip,
@@ -84,7 +84,7 @@ class Constraint:
     label: str = ""
     folded_key: str = ""
     folded_value: str = ""
-    test: Test | None = None
+    test: ValueTest | None = None
     others: tuple[Constraint, ...] = ()
     text: str = ""
     """The whole constraint, if its form is not one of Swarm's."""
@@ -210,7 +210,7 @@ _MORE = re.compile(r"[<>|&(]|\b(in|or|and|not|exists?)\b", re.IGNORECASE)
 """Characters and words that suggest a form that Swarm does not know."""
 
 _ADVICE_CHARS_MAX = 500
-"""Longer texts are refused without advice, which takes time quadratic in their length."""
+"""Longer constraints are rejected without advice, which takes time quadratic in their length."""
 
 _FORMS = "a constraint is KEY==VALUE, KEY!=VALUE, KEY in (A, B), KEY>=NUMBER or KEY exists"
 
@@ -305,8 +305,8 @@ def _read_one(part: str, start: int) -> Constraint:
     return attrs.evolve(made, test=_one_of(made, tuple(_listed(rest, at))))
 
 
-def _one_of(made: Constraint, values: tuple[str, ...]) -> Test:
-    return Address(values) if made.folded_key == "node.ip" else OneOf(values)
+def _one_of(made: Constraint, values: tuple[str, ...]) -> ValueTest:
+    return InNetworks(values) if made.folded_key == "node.ip" else OneOf(values)
 
 
 def _listed(rest: str, at: int) -> Iterator[str]:
@@ -330,7 +330,7 @@ def _first_bad(text: str, pattern: re.Pattern[str]) -> int:
 
 
 def _read_comparison(part: str, start: int) -> Constraint:
-    """Parse a comparison of Swarm's language, or refuse it in Swarm's words."""
+    """Parse a comparison of Swarm's language, or reject it with Swarm's message."""
     for operator in OPERATORS:
         at = part.find(operator)
         if at < 0:
@@ -361,7 +361,7 @@ def _resolve(key: str, equal: bool, value: str) -> Constraint:
 
 
 def parse_all(texts: Sequence[str]) -> tuple[Constraint, ...] | None:
-    """Parse all of ``texts``; None if one is malformed, which turns the filter off, as in Swarm.
+    """Parse all of ``strings``; None if one is malformed, which turns the filter off, as in Swarm.
 
     New services with a malformed constraint are refused, so one can only come from elsewhere.
     """

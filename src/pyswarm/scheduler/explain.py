@@ -1,8 +1,8 @@
 """Explanations: what each node lacks for a pending task, or how the nodes rank for a placed one.
 
-An explanation is computed on request, from every node. The main sentence is Swarm's; the rejections
+An explanation is computed on request, from every node. The main message is Swarm's; the rejections
 are an addition. Each node is listed under the first filter that rejects it, so the lists agree with
-the numbers in the sentence. :attr:`Rejected.also` has the later filters that it fails.
+the numbers in the message. :attr:`Rejected.also` has the later filters that it fails.
 """
 
 from __future__ import annotations
@@ -72,10 +72,10 @@ class Candidate:
 
 @attrs.frozen
 class Explanation(Serializable):
-    """The place of a task, and the reasons for it. ``reason`` is empty if the task is placed.
+    """The placement of a task, and the reasons for it. ``reason`` is empty if the task is placed.
 
-    ``note`` says why a task that has its place does not start or run yet, and why earlier ones
-    failed there; ``lacks`` what it goes without there.
+    ``note`` says why a placed task does not start or run yet, and why earlier ones failed there;
+    ``lacks`` names what is unavailable to it on that node.
     """
 
     task_id: str
@@ -105,7 +105,7 @@ class Explanation(Serializable):
 
 
 class Explanations(tuple[Explanation, ...]):
-    """The explanations of a service's tasks; ``str()`` lists them one after the other."""
+    """The explanations of a service's tasks; ``str()`` lists them one after another."""
 
     __slots__ = ()
 
@@ -267,7 +267,7 @@ class Explainer:
         self._views: dict[GroupKey, GroupView] = {}
 
     def explain(self, task: Task) -> Explanation:
-        """Explain where ``task`` runs, or why it is pending, from the scheduler's present state.
+        """Explain where ``task`` runs, or why it is pending, from the scheduler's current state.
 
         The ranking may therefore differ from the one at the time of the decision.
         """

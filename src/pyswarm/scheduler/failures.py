@@ -7,7 +7,7 @@ count.
 
 All of this is derived from the tasks. A failed task shows its state and its time. Since a slot
 keeps fewer tasks than may fail in five minutes, each successor also records the failures before it
-(:func:`remembered`). So every manager counts the same.
+(:func:`failures_to_record`). So every manager counts the same.
 """
 
 from __future__ import annotations
@@ -39,7 +39,9 @@ def is_failure(task: Task) -> bool:
     )
 
 
-def remembered(slot_tasks: Iterable[Task], spec_version: int, now: float) -> tuple[Failure, ...]:
+def failures_to_record(
+    slot_tasks: Iterable[Task], spec_version: int, now: float
+) -> tuple[Failure, ...]:
     """Return the failures that a new task of a slot must record: those that count at ``now``,
     oldest first.
 

@@ -1,4 +1,4 @@
-"""The filters that decide whether a node can take a task, in Swarm's order and words.
+"""The filters that decide whether a node can take a task, in Swarm's order and with its messages.
 
 A node is rejected by the first filter it fails, and counted only there. Most built-in filters
 depend only on a task's shape, so the scheduler skips those that the shape does not concern and
@@ -32,7 +32,7 @@ class Filter(Protocol):
 
     @property
     def name(self) -> str:
-        """A short name, for people and programs."""
+        """A short name that identifies the filter in explanations."""
         ...
 
     def check(self, node: NodeInfo, group: TaskGroup) -> bool:
@@ -40,7 +40,7 @@ class Filter(Protocol):
         ...
 
     def explain(self, nodes: int) -> str:
-        """Return the part of Swarm's sentence for the ``nodes`` nodes that this filter rejected."""
+        """Return the part of Swarm's message for the ``nodes`` nodes that this filter rejected."""
         ...
 
     def missing(self, node: NodeInfo, group: TaskGroup) -> str:

@@ -1,4 +1,4 @@
-"""Advice on a refused constraint: the nearest valid form.
+"""Suggests the nearest valid form of a rejected constraint.
 
 Each rule corrects one common mistake: another language's operator, quotes, a singular. It is tried
 alone, then after all rules before it. The first valid result is the advice.

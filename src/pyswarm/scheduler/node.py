@@ -61,7 +61,7 @@ def is_up(node: Node) -> bool:
 
 
 def class_key(node: Node) -> ClassKey:
-    """Return the properties that a node may share with others; see the module's text on classes."""
+    """Return the properties that a node may share with others; see the module's docstring."""
     description = node.description
     if description is None:
         return (node.role, tuple(sorted(node.spec.labels.items())))
@@ -78,7 +78,7 @@ def class_key(node: Node) -> ClassKey:
     )
 
 
-def offered(resources: Resources) -> dict[str, Free]:
+def offered_resources(resources: Resources) -> dict[str, Free]:
     """Return a node's generic resources by kind."""
     free: dict[str, Free] = {}
     for resource in resources.generic:
@@ -93,7 +93,7 @@ def offered(resources: Resources) -> dict[str, Free]:
 
 def left_of(resources: Resources, tasks: Iterable[Task]) -> dict[str, Free]:
     """Return the generic resources of a node that ``tasks`` leave free."""
-    free = offered(resources)
+    free = offered_resources(resources)
     for task in tasks:
         for held in task.assigned_generic:
             have = free.get(held.kind)

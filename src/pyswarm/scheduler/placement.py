@@ -144,7 +144,7 @@ class GroupPlacement(Rankings):
         return Scope.TASK in (self._filter_reads.scope, self._strategy_reads.scope)
 
     def _follow_reads(self) -> bool:
-        """Adapt to what the plug-ins have read; return whether the groups were formed anew."""
+        """Adapt to what the plug-ins have read; return whether the groups were formed again."""
         by_task = self.reads_tasks
         watches_load = by_task or self._filter_reads.scope is Scope.LOAD
         if (by_task, watches_load) == (self.by_task, self._watches_load):

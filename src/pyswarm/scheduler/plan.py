@@ -62,7 +62,7 @@ class GroupRejections:
 
 
 class PendingTask:
-    """A task that no node can take. ``reason`` is Swarm's sentence."""
+    """A task that no node can take. ``reason`` is Swarm's message."""
 
     __slots__ = ("service", "slot", "reason", "task", "_why")
 

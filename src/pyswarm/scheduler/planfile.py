@@ -80,7 +80,7 @@ def _amount(parse: Callable[[Any], int]) -> Callable[[Place], int]:
     def read(place: Place) -> int:
         amount = place.parse(parse)
         if not 0 <= amount <= INT_MAX:
-            raise place.wrong("an amount from 0 on, within 64 bits")
+            raise place.wrong("a non-negative amount that fits in 64 bits")
         return amount
 
     return read

@@ -34,7 +34,7 @@ class Room:
 
 
 class Preemption:
-    """Finds room for waiting tasks one after the other, and collects the ``victims``."""
+    """Finds room for waiting tasks one after another, and collects the ``victims``."""
 
     def __init__(self, state: ClusterState, accepts: Callable[[NodeInfo, TaskGroup], bool]) -> None:
         self.victims: dict[str, Task] = {}

@@ -134,6 +134,6 @@ def _difference(
         new = view.candidate(there, None, levels).branches[place][0]
         return f"{new!r} has {fewer} other tasks of the service, {old!r} has {more}"
     if place == branches:
-        return f"its tasks failed {more} times on {here.name} of late"
+        return f"its tasks failed {more} times on {here.name} recently"
     of = " of the service" if place == branches + 1 else ""
     return f"{there.name} has {fewer} other tasks{of}, {here.name} has {more}"

@@ -341,7 +341,7 @@ class Scheduler(GroupPlacement):
                     decisions.append(Decision(task, new))
 
     def reason(self, group: TaskGroup, verdicts: Verdicts) -> str:
-        """Return Swarm's sentence for a group that no node can take."""
+        """Return Swarm's message for a group that no node can take."""
         if self.filters:
             counts: dict[Filter, int] = dict.fromkeys((*FILTERS, *self.guarded_filters), 0)
             for info in self.by_id.values():

@@ -437,7 +437,7 @@ class ClusterState:
         return group
 
     def regroup(self, service_id: str = "") -> None:
-        """Form the groups of one service or of all services anew, and make their tasks due."""
+        """Form the groups of one service or of all services again, and make their tasks due."""
         for group in [one for one in self.groups.values() if service_id in ("", one.key[0])]:
             tasks = list(group.tasks.values())
             for task in tasks:

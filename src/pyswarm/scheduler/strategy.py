@@ -45,7 +45,7 @@ class Strategy(Protocol):
 
     @property
     def name(self) -> str:
-        """A short name, for people and programs."""
+        """A short name that identifies the strategy in explanations."""
         ...
 
     @property

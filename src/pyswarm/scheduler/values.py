@@ -1,4 +1,4 @@
-"""Tests of values in constraints: texts, patterns, addresses, numbers and versions."""
+"""Tests of values in constraints: strings, patterns, addresses, numbers and versions."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def parse_version(text: str) -> Version | None:
     return tuple(parts), not is_early
 
 
-class Test(Protocol):
+class ValueTest(Protocol):
     """A constraint's test of a value, other than for equality."""
 
     def holds(self, actual: str) -> bool:
@@ -87,7 +87,7 @@ class Test(Protocol):
 
 @attrs.frozen
 class OneOf:
-    """Passes a value that is one of these, regardless of case; ``*`` stands for any text."""
+    """Passes a value that is one of these, regardless of case; ``*`` is a wildcard."""
 
     values: tuple[str, ...]
 
@@ -102,8 +102,9 @@ def _pattern(values: Sequence[str]) -> re.Pattern[str]:
 
 
 def _expression(value: str) -> str:
-    """Return a regular expression for the value. What is between two stars is matched where it
-    comes first, for good: else the time would grow with a power of the stars."""
+    """Return a regular expression for the value. What is between two stars is matched at its first
+    occurrence, without backtracking: otherwise the time would grow exponentially with the number of
+    stars."""
     first, *rest = map(re.escape, fold(value).split("*"))
     if not rest:
         return first
@@ -112,7 +113,7 @@ def _expression(value: str) -> str:
 
 
 @attrs.frozen
-class Address:
+class InNetworks:
     """Passes an address that is one of these, or in one of these networks."""
 
     values: tuple[str, ...]

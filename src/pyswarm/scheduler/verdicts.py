@@ -76,6 +76,6 @@ class Verdicts:
 
 
 def sentence(counts: Sequence[tuple[Filter, int]]) -> str:
-    """Return Swarm's sentence: the filter with most rejections first, ties in filter order."""
+    """Return Swarm's message: the filter with most rejections first, ties in filter order."""
     ordered = sorted((c for c in counts if c[1]), key=lambda count: -count[1])
     return "; ".join(rejecter.explain(number) for rejecter, number in ordered)

@@ -1,4 +1,4 @@
-"""Nodes: availability, role, labels, removal."""
+"""The API for nodes: availability, role, labels and removal."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ class NodeHandle(Handle[Node], target="node"):
         both name the tasks, and the node stays drained.
         """
         if timeout is not None and not wait:
-            raise InvalidArgument("drain: timeout is for wait=True")
+            raise InvalidArgument("drain: timeout requires wait=True")
         if order is not None and not self._member.tells_all:
             raise FailedPrecondition("Docker's managers stop the tasks of a drained node at once")
         told = {} if order is None else {DRAIN_ORDER: str(order)}
@@ -273,6 +273,6 @@ def _obstacles(
     found = {}
     for unplaced in filter(None, waiting.values()):
         if reasons := [one.reason for one in lasting_obstacles(view, unplaced, make_scheduler)]:
-            text = f"stays, as its successor has no place: {'; '.join(reasons)}"
+            text = f"stays, as its replacement cannot be placed: {'; '.join(reasons)}"
             found.update({one.takes_over: text for one in unplaced})
     return found

@@ -1,4 +1,5 @@
-"""The swarm as a whole: readiness, tokens, settings, what-if, explanations, checks."""
+"""Operations on the swarm as a whole: readiness, tokens, settings, what-if, explanations,
+checks."""
 
 from __future__ import annotations
 
@@ -139,7 +140,7 @@ async def rotate_join_token(member: Member, role: Role | str) -> str:
             return UpdateSwarm(swarm.version, swarm.spec, rotate_manager_token=text)
         return UpdateSwarm(swarm.version, swarm.spec, rotate_worker_token=text)
 
-    root = (await change_swarm(member, make)).root_ca  # Docker's managers draw another one
+    root = (await change_swarm(member, make)).root_ca  # Docker's managers generate another one
     return root.manager_token if wanted is Role.MANAGER else root.worker_token
 
 
@@ -229,7 +230,7 @@ async def replace_settings(
     says what to rotate. A root in the settings begins a rotation, and so does a changed counter of
     forced ones. Returns the changed swarm object.
 
-    Raises ``OutOfSequence`` if ``version`` is not the present one, and ``InvalidArgument``.
+    Raises ``OutOfSequence`` if ``version`` is not the current one, and ``InvalidArgument``.
     """
     current = await member.read(lambda store: store.swarm)
     if version != current.version:

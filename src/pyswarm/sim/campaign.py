@@ -17,7 +17,7 @@ from pyswarm.sim.workloads import Production
 
 ANY = "any"  # the workload of histories whose seed chooses everything
 KINDS = ("mixed", "life", "members", "rotations", "stacks", "timers", "placement", "capacity")
-HURRY = 4.0  # such histories are short: faults and requests are so many times as frequent
+HURRY = 4.0  # such histories are short: faults and requests are this many times as frequent
 
 
 @attrs.frozen(kw_only=True)

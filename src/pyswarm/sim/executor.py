@@ -34,7 +34,7 @@ class ExecutorFaults:
     rejects: float = 0.0
     """Chance that a task cannot be prepared."""
     fails_to_start: float = 0.0
-    mean_life_s: float = 0.0
+    mean_lifetime_s: float = 0.0
     """Tasks crash by themselves after between 0 and twice this; 0: never."""
 
 
@@ -94,8 +94,8 @@ class SimulatedExecutor:
             case Operation.PREPARE if event.error is None:
                 self._prepared[task_id] = None
             case Operation.START if event.error is None:
-                life = 2 * self.faults.mean_life_s * self._rng.random()
-                ends_at = now + life if self.faults.mean_life_s else None
+                life = 2 * self.faults.mean_lifetime_s * self._rng.random()
+                ends_at = now + life if self.faults.mean_lifetime_s else None
                 self._running[task_id] = _Running(self._count, ends_at, 1)
             case Operation.WAIT | Operation.SHUTDOWN | Operation.TERMINATE:
                 self._running.pop(task_id, None)

@@ -72,7 +72,7 @@ class Faults:
             executor=ExecutorFaults(
                 rejects=rng.choice((0.0, 0.0, 0.05)),
                 fails_to_start=rng.choice((0.0, 0.0, 0.05)),
-                mean_life_s=rng.choice((0.0, 0.0, 30.0)),
+                mean_lifetime_s=rng.choice((0.0, 0.0, 30.0)),
             ),
             crash_every_s=often(30.0, 5.0, 0.7),
             partition_every_s=often(30.0, 6.0, 0.6),
@@ -109,7 +109,7 @@ CONSTANT: dict[str, tuple[str, str, float]] = {
     "stalls": ("disk", "stall", 0.0),
     "rejections": ("executor", "rejects", 0.0),
     "failed-starts": ("executor", "fails_to_start", 0.0),
-    "ends": ("executor", "mean_life_s", 0.0),
+    "ends": ("executor", "mean_lifetime_s", 0.0),
     "short-logs": ("", "log_entries", 0),
     "skews": ("", "clock_skew_max_s", 0.0),
     "old-versions": ("", "old", 0.0),

@@ -26,7 +26,7 @@ from pyswarm.invariants.state import (
 )
 from pyswarm.invariants.tasks import check_lives
 from pyswarm.invariants.waits import check_waits
-from pyswarm.invariants.watch import watching
+from pyswarm.invariants.watch import checkers_by_effect
 from pyswarm.machine import Effect
 from pyswarm.model import Role
 from pyswarm.model.formats import FORMAT
@@ -37,7 +37,7 @@ from pyswarm.sim.faults import Faults
 from pyswarm.sim.workloads.capacity import CapacityWorkload
 from pyswarm.sim.workloads.certificates import CertificateWorkload, RotationWorkload
 from pyswarm.sim.workloads.large import LargeWorkload
-from pyswarm.sim.workloads.lifecycle import LifeWorkload
+from pyswarm.sim.workloads.lifecycle import LifecycleWorkload
 from pyswarm.sim.workloads.members import MemberWorkload
 from pyswarm.sim.workloads.placement import PlacementWorkload
 from pyswarm.sim.workloads.policies import PolicyWorkload
@@ -55,7 +55,7 @@ CONVERGE_MAX_S = 240.0
 """How long the swarm may take to converge after the faults: agents find the leader again within
 30 s, then tasks of lost nodes are replaced, and an update monitors each of 8 slots for a second."""
 
-MEND_EVERY_S = 2.0
+REPAIR_EVERY_S = 2.0
 """The interval at which the simulated users repair what cannot converge."""
 
 CATCH_UP_MAX_S = 20.0
@@ -65,8 +65,8 @@ VIEW_EVERY_S = 2.0
 """The interval at which the leader's whole store is checked."""
 
 TWINS_EVERY = 2
-"""One in so many of these checks also compares the leader's reconcilers with rebuilt ones. The seed
-decides which one, so that many seeds cover all moments."""
+"""One in this many of these checks also compares the leader's reconcilers with rebuilt ones. The
+seed decides which one, so that many seeds cover all moments."""
 
 SETTLED_EVERY_S = 0.25
 """The interval at which convergence is checked."""
@@ -81,7 +81,7 @@ leaves, so that it runs less than once a history. They take some 10 MB."""
 
 WORKLOADS: dict[str, type[Workload]] = {
     "mixed": Workload,
-    "life": LifeWorkload,
+    "life": LifecycleWorkload,
     "members": MemberWorkload,
     "certificates": CertificateWorkload,
     "rotations": RotationWorkload,
@@ -92,9 +92,9 @@ WORKLOADS: dict[str, type[Workload]] = {
     "policies": PolicyWorkload,
     "large": LargeWorkload,
 }
-"""What the simulated users do: a little of everything, services' whole lives, members that join and
+"""What the simulated users do: a little of everything, service life cycles, members that join and
 leave, certificates that expire and roots that are replaced, stacks that are deployed, updates that
-wait for a person, services that choose their neighbours, services that do not fit, or specs of
+wait for approval, services that choose their neighbours, services that do not fit, or specs of
 megabytes."""
 
 
@@ -166,7 +166,7 @@ class Simulation:
             self.workload.production = workload
         self._rng = rng.child("adversary")
         self._rules = RulesOfNodes()
-        self._checkers = watching(self.world.host_at)
+        self._checkers = checkers_by_effect(self.world.host_at)
         self._trace = trace
         self._texts: dict[int, tuple[object, str]] = {}
         self._digest = hashlib.sha256()
@@ -178,7 +178,7 @@ class Simulation:
         self._looks = seed
 
     def _add_hosts(self, number: int) -> None:
-        """Add the first hosts. The founder has the oldest version, which all others can join."""
+        """Add the first hosts. The first one has the oldest version, which all others can join."""
         skew = self.faults.clock_skew_max_s
         old_format = self._rng.child("old-format").choice(range(1, FORMAT))
         for place in range(1, number + 1):
@@ -257,7 +257,7 @@ class Simulation:
         )
         world.disk_faults = attrs.evolve(world.disk_faults, stall=0.0)
         world.executor_faults = attrs.evolve(
-            world.executor_faults, rejects=0.0, fails_to_start=0.0, mean_life_s=0.0
+            world.executor_faults, rejects=0.0, fails_to_start=0.0, mean_lifetime_s=0.0
         )
         for host in world.hosts.values():
             host.disk.is_full = False
@@ -282,14 +282,14 @@ class Simulation:
         leader = self.world.leader()
         assert leader is not None and leader.machine is not None
         self._check_twins(leader)
-        self._check_lives(leader)
+        self._check_lifecycles(leader)
         version = leader.machine.store.version
         store = leader.machine.store
         if not self.world.run_until(lambda: self._all_hold(version, store), CATCH_UP_MAX_S * pace):
             self._violated(Violation("convergence", f"a manager never held version {version}"))
         self._check_members(leader)
 
-    def _check_lives(self, leader: SimulatedHost) -> None:
+    def _check_lifecycles(self, leader: SimulatedHost) -> None:
         """Check what nodes hold, and what services wait for. Agents make up for lost messages after
         their next heartbeat."""
 
@@ -354,7 +354,7 @@ class Simulation:
             return False
         store = leader.machine.store
         if self._mend_at <= self.world.now and self.workload.mend(leader, store):
-            self._mend_at = self.world.now + MEND_EVERY_S * self.world.pace
+            self._mend_at = self.world.now + REPAIR_EVERY_S * self.world.pace
             return False
         return not (
             unsettled_services(store)

@@ -74,7 +74,7 @@ def test_a_drain_without_a_gap(cli: Cli) -> None:
     with Cluster.connect(cli.folder / "n2" / "control.sock") as cluster:
         cluster.services.get("steady").wait_converged(timeout=PATIENCE_S)  # else it does not stay
         node = cluster.nodes.get("node-3")
-        with pytest.raises(FailedPrecondition, match=r"steady\.1 stays, as its successor has no"):
+        with pytest.raises(FailedPrecondition, match=r"steady\.1 stays, as its replacement cannot"):
             node.drain(wait=True, timeout=PATIENCE_S)
         (old,) = cluster.tasks.running(service="steady")
         cli("n2", "node update --label-add gpu=yes node-2")

@@ -428,9 +428,9 @@ async def test_tokens_and_keys_are_docker_s(dockerd: EngineProcess) -> None:
 
 async def test_what_docker_cannot_do_is_refused_by_name(dockerd: EngineProcess) -> None:
     async with Cluster.connect(dockerd.address, write=True) as swarm:
-        with pytest.raises(Unimplemented, match="cannot be backed up"):
+        with pytest.raises(Unimplemented, match=r"backup\(\) is not supported"):
             await swarm.backup("/nowhere")
-        with pytest.raises(Unimplemented, match="cannot be left"):
+        with pytest.raises(Unimplemented, match=r"leave\(\) is not supported"):
             await swarm.leave()
         with pytest.raises(Unimplemented, match="functions as drivers"):
             swarm.secrets.register_driver("vault", lambda *_: b"")

@@ -11,7 +11,7 @@ import attrs
 
 from pyswarm import Cluster, Daemon, LocalSwarm, Status, sdk
 from pyswarm.daemon.wire_classes import MODEL, NAMES
-from pyswarm.docker.swarm.methods import DockerVerbs
+from pyswarm.docker.swarm.methods import DockerMethods
 from pyswarm.document import Place
 from pyswarm.ioutil.operations import TARGETS, ApiObject, operation_of, remote_methods
 from pyswarm.store import Change
@@ -26,7 +26,7 @@ def api_classes() -> list[type]:
     for cls in classes:
         classes += cls.__subclasses__()
     assert {Cluster, Daemon, LocalSwarm} <= set(classes)
-    return [cls for cls in (*classes, DockerVerbs) if cls.__module__.startswith("pyswarm")]
+    return [cls for cls in (*classes, DockerMethods) if cls.__module__.startswith("pyswarm")]
 
 
 def test_every_async_method_and_stream_is_declared() -> None:
@@ -46,7 +46,7 @@ def test_a_class_with_remote_methods_has_a_name_on_the_socket() -> None:
     unnamed = [
         cls.__name__
         for cls in api_classes()
-        if remote_methods(cls) and not cls.__subclasses__() and cls is not DockerVerbs
+        if remote_methods(cls) and not cls.__subclasses__() and cls is not DockerMethods
         if not issubclass(cls, tuple(TARGETS.values()))
     ]
     assert not unnamed, 'declare it as `class Things(Collection[Thing], target="things")`'

@@ -158,7 +158,7 @@ def test_a_task_may_end_by_itself(command: tuple[str, ...], code: int, delay: fl
 
 
 def test_tasks_fail_as_often_as_asked() -> None:
-    faults = ExecutorFaults(rejects=0.5, fails_to_start=0.5, mean_life_s=10.0)
+    faults = ExecutorFaults(rejects=0.5, fails_to_start=0.5, mean_lifetime_s=10.0)
     executor, one = SimulatedExecutor(faults, Rng(1)), task("run")
     rejected = failed = 0
     for _ in range(100):

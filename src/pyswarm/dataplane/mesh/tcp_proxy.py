@@ -263,7 +263,7 @@ class TcpProxy:
 class PendingClient:
     """One client that waits for a task. Tasks are tried in turn until one accepts."""
 
-    __slots__ = ("client", "deadline", "gate", "target", "tried")
+    __slots__ = ("client", "deadline", "proxy", "target", "tried")
 
     def __init__(self, proxy: TcpProxy, client: socket.socket) -> None:
         self.proxy: TcpProxy = proxy

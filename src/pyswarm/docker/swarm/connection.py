@@ -74,7 +74,7 @@ async def docker_swarm(cls: type[T], address: EngineAddress, *, write: bool) -> 
     from pyswarm.docker.api.client import EVERYTHING
     from pyswarm.docker.swarm.engine import SwarmEngine
     from pyswarm.docker.swarm.member import DockerMember, checked_state
-    from pyswarm.docker.swarm.methods import DockerVerbs
+    from pyswarm.docker.swarm.methods import DockerMethods
 
     engine = SwarmEngine(address)
     try:
@@ -85,7 +85,7 @@ async def docker_swarm(cls: type[T], address: EngineAddress, *, write: bool) -> 
                 member = DockerMember(engine, info, nursery, write=write)
                 await member.fetch(EVERYTHING)
                 nursery.start_soon(member.news.run)
-                made: Any = type(cls.__name__, (DockerVerbs, cls), {"__doc__": cls.__doc__})
+                made: Any = type(cls.__name__, (DockerMethods, cls), {"__doc__": cls.__doc__})
                 try:
                     yield made(member)
                 finally:

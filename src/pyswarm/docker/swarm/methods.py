@@ -19,10 +19,10 @@ from pyswarm.sdk.autolock import change_swarm
 
 
 def _refuse(what: str, hint: str) -> NoReturn:
-    raise Unimplemented(f"a Docker swarm cannot {what} from here", hint=hint)
+    raise Unimplemented(f"{what} is not supported on a Docker swarm", hint=hint)
 
 
-class DockerVerbs:
+class DockerMethods:
     """A mixin for a ``Cluster`` whose member is a manager of a Docker swarm."""
 
     _member: DockerMember
@@ -81,7 +81,7 @@ class DockerVerbs:
 
     @writes
     async def rotate_unlock_key(self) -> str:
-        """Have Docker draw a new unlock key and return it; "" while autolock is off."""
+        """Have Docker generate a new unlock key and return it; "" while autolock is off."""
 
         def make(swarm: Swarm) -> UpdateSwarm:
             return UpdateSwarm(swarm.version, swarm.spec, rotate_unlock_key=b"a new one")
@@ -91,39 +91,39 @@ class DockerVerbs:
 
     @reads
     async def wait_stopped(self) -> str:
-        """Raise ``Unimplemented``: an engine that ends may come back."""
-        _refuse("be waited for to stop", "wait for what you need: service.wait_converged()")
+        """Raise ``Unimplemented``: a stopped engine may be restarted."""
+        _refuse("wait_stopped()", "wait for what you need: service.wait_converged()")
 
     @writes
     async def leave(self, *, force: bool = False) -> None:
         """Raise ``Unimplemented``: this process is not a node of the swarm."""
-        _refuse("be left", "on the node itself: docker swarm leave")
+        _refuse("leave()", "on the node itself: docker swarm leave")
 
     @writes
     async def reschedule(self) -> None:
         """Raise ``Unimplemented``."""
-        _refuse("be rescheduled", "Docker's scheduler has no plug-ins, and retries by itself")
+        _refuse("reschedule()", "Docker's scheduler has no plug-ins, and retries by itself")
 
     @writes
     async def crash(self) -> None:
         """Raise ``Unimplemented``."""
-        _refuse("be crashed", "pyswarm's simulator and LocalSwarm are for tests of failure")
+        _refuse("crash()", "use LocalSwarm or the simulator to test failures")
 
     @writes
     async def rotate_ca(self, **_: Any) -> Any:
         """Raise ``Unimplemented``."""
-        _refuse("get another root certificate", "docker swarm ca --rotate")
+        _refuse("rotate_ca()", "docker swarm ca --rotate")
 
     @reads
     async def ca_rotation(self) -> Any:
         """Raise ``Unimplemented``."""
-        _refuse("tell of a rotation of its root", "docker swarm ca --rotate, without --detach")
+        _refuse("ca_rotation()", "docker swarm ca --rotate, without --detach")
 
     @writes
     async def backup(self, path: Any, *, stale: bool = False) -> Any:
         """Raise ``Unimplemented``."""
         _refuse(
-            "be backed up",
+            "backup()",
             "stop a manager's engine and copy /var/lib/docker/swarm; pyswarm --on docker export",
         )
 

@@ -27,7 +27,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.references import with_container
 from pyswarm.model.requests import CreateSecret, CreateService, UpdateService
-from pyswarm.sim.workloads.lifecycle import LifeWorkload
+from pyswarm.sim.workloads.lifecycle import LifecycleWorkload
 from pyswarm.sim.workloads.services import changed
 from pyswarm.sim.world import SimulatedHost, World
 from pyswarm.store import Store
@@ -39,7 +39,7 @@ LOG_DRIVER = LogDriver("json-file", {"tag": "x" * 60_000})  # every task has its
 PAYLOAD = Sealed(1, b"", bytes(500_000), 500_000, b"")
 
 
-class LargeWorkload(LifeWorkload):
+class LargeWorkload(LifecycleWorkload):
     """Random changes to all services at once, ``every_s`` seconds apart on average."""
 
     def __init__(self, world: World, rng: Rng, *, every_s: float = 2.0) -> None:

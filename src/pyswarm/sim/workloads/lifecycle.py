@@ -54,7 +54,7 @@ PAYLOADS_MAX = 5  # secrets, and as many configs
 BAD_SHARE = 0.3  # the share of updates that give a service a failing program
 
 
-class LifeWorkload(Workload):
+class LifecycleWorkload(Workload):
     """Random changes to services, ``every_s`` seconds apart on average."""
 
     def __init__(self, world: World, rng: Rng, *, every_s: float = 0.6) -> None:
