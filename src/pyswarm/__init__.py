@@ -48,6 +48,7 @@ if TYPE_CHECKING:
         SwarmError as SwarmError,
         Unauthenticated as Unauthenticated,
         Unavailable as Unavailable,
+        UndecodableObject as UndecodableObject,
         Unimplemented as Unimplemented,
         UnknownKeyword as UnknownKeyword,
         WrongSecret as WrongSecret,
@@ -157,6 +158,7 @@ if TYPE_CHECKING:
         plan as plan,
     )
     from pyswarm.sdk.authority import Rotation as Rotation, RotationProgress as RotationProgress
+    from pyswarm.sdk.controllers import Requeue as Requeue
     from pyswarm.sdk.convergence import Chained as Chained
     from pyswarm.sdk.dashboard import Page as Page
     from pyswarm.sdk.events import Event as Event, Position as Position
@@ -165,6 +167,11 @@ if TYPE_CHECKING:
     from pyswarm.sdk.logs import LogOptions as LogOptions, TaskLine as TaskLine
     from pyswarm.sdk.networks import NetworkHandle as NetworkHandle, Networks as Networks
     from pyswarm.sdk.nodes import NodeHandle as NodeHandle, Nodes as Nodes
+    from pyswarm.sdk.objects import (
+        ObjectChange as ObjectChange,
+        ObjectHandle as ObjectHandle,
+        Objects as Objects,
+    )
     from pyswarm.sdk.options import (
         ListFilters as ListFilters,
         NetworkFilters as NetworkFilters,
@@ -196,6 +203,13 @@ if TYPE_CHECKING:
     from pyswarm.sdk.status import ManagerState as ManagerState, Status as Status
     from pyswarm.sdk.streams import Stream as Stream
     from pyswarm.sdk.tasks import TaskHandle as TaskHandle, Tasks as Tasks
+    from pyswarm.sdk.transactions import (
+        ClusterTransaction as ClusterTransaction,
+        NetworkWrites as NetworkWrites,
+        ObjectWrites as ObjectWrites,
+        PayloadWrites as PayloadWrites,
+        ServiceWrites as ServiceWrites,
+    )
     from pyswarm.sdk.update_status import SlotStep as SlotStep, UpdateStep as UpdateStep
     from pyswarm.store.change import Change as Change
     from pyswarm.testing import LocalSwarm as LocalSwarm
@@ -211,7 +225,7 @@ _NAMES_BY_MODULE = {
         AlreadyExists Cancelled Compacted DeadlineExceeded DuplicateIdentity FailedPrecondition
         ForeignPeer Internal InvalidArgument LeaseLost Locked NotFound NotStarted OutOfSequence
         PeerUnreachable PermissionDenied ResourceExhausted SwarmError Unauthenticated Unavailable
-        Unimplemented UnknownKeyword WrongSecret
+        UndecodableObject Unimplemented UnknownKeyword WrongSecret
     """,
     "pyswarm.executors": "CallableExecutor Executor ProcessExecutor TaskContext",
     "pyswarm.executors.container": "ContainerExecutor",
@@ -246,6 +260,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.runtime.usage": "TaskUsage",
     "pyswarm.scheduler": "BinPack Explanation Filter Plan Spread Strategy plan",
     "pyswarm.sdk.authority": "Rotation RotationProgress",
+    "pyswarm.sdk.controllers": "Requeue",
     "pyswarm.sdk.convergence": "Chained",
     "pyswarm.sdk.dashboard": "Page",
     "pyswarm.sdk.events": "Event Position",
@@ -254,6 +269,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.sdk.logs": "LogOptions TaskLine",
     "pyswarm.sdk.networks": "NetworkHandle Networks",
     "pyswarm.sdk.nodes": "NodeHandle Nodes",
+    "pyswarm.sdk.objects": "ObjectChange ObjectHandle Objects",
     "pyswarm.sdk.options": """
         ListFilters NetworkFilters NetworkOptions NodeChanges NodeFilters ServiceFilters
         SwarmSettings TaskFilters
@@ -270,6 +286,9 @@ _NAMES_BY_MODULE = {
     "pyswarm.sdk.status": "ManagerState Status",
     "pyswarm.sdk.streams": "Stream",
     "pyswarm.sdk.tasks": "TaskHandle Tasks",
+    "pyswarm.sdk.transactions": """
+        ClusterTransaction NetworkWrites ObjectWrites PayloadWrites ServiceWrites
+    """,
     "pyswarm.sdk.update_status": "SlotStep UpdateStep",
     "pyswarm.store.change": "Change",
     "pyswarm.testing": "LocalSwarm",

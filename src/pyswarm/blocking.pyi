@@ -17,6 +17,7 @@ from collections.abc import Sequence
 from os import PathLike
 from prometheus_client.registry import Collector
 from pyswarm.agent.executor import Executor
+from pyswarm.cluster import T
 from pyswarm.compose.stack import ExportedStack
 from pyswarm.compose.variables import Dialect
 from pyswarm.docker.api.host_operations import HostStatus
@@ -87,9 +88,10 @@ from pyswarm.sdk.deployment import ResolveImage
 from pyswarm.sdk.events import After
 from pyswarm.sdk.events import Event
 from pyswarm.sdk.events import EventKind
-from pyswarm.sdk.handles import T
+from pyswarm.sdk.handles import T as T_
 from pyswarm.sdk.logs import LogOptions
 from pyswarm.sdk.logs import TaskLine
+from pyswarm.sdk.objects import S
 from pyswarm.sdk.options import ListFilters
 from pyswarm.sdk.options import NetworkFilters
 from pyswarm.sdk.options import NetworkOptions
@@ -107,6 +109,7 @@ from pyswarm.sdk.update_status import UpdateStep
 from typing import Any
 from typing import ClassVar
 from typing import Generic
+from typing import Literal
 from typing import Self
 from typing import TypeVar
 from typing import Unpack
@@ -218,6 +221,9 @@ class Lease(SyncProxy):
         refuses writes through it, and through the handles that it returned, with ``LeaseLost``.
         """
 
+class ObjectRequests(SyncProxy):
+    """Reads and writes objects as resources."""
+
 class Autoscaler(SyncProxy):
     """A service that is scaled by a rule. ``last`` describes the latest decision or error."""
     service: ServiceHandle
@@ -235,6 +241,65 @@ class Singleton(SyncProxy):
     @property
     def is_active(self) -> bool:
         """Whether this process is the one that runs the function now."""
+
+class ClusterTransaction(SyncProxy):
+    """The changes of a ``cluster.transaction()`` block. Its methods only record a change, so they
+    are not awaited. Changes are applied in the order of the calls.
+    """
+    services: ServiceWrites
+    networks: NetworkWrites
+    secrets: PayloadWrites
+    configs: PayloadWrites
+    def objects(self, cls: type[S], *, kind: str | None = None) -> ObjectWrites[S]:
+        """Return the changes of one of the application's own kinds; see ``Cluster.objects``."""
+
+class ServiceWrites(SyncProxy):
+    """``tx.services``. A service may use secrets, configs and networks of earlier changes."""
+    def create(self, spec: ServiceSpec | str, **options: Unpack[ServiceOptions]) -> None:
+        """Create a service from a spec, or from a name and keywords."""
+    def update(
+        self,
+        service: ServiceHandle,
+        spec: ServiceSpec | None = None,
+        **changes: Unpack[ServiceChanges],
+    ) -> None:
+        """Give a service a new spec, or change keywords of the one that the handle has read."""
+    def remove(self, service: ServiceHandle) -> None:
+        """Remove a service."""
+
+class NetworkWrites(SyncProxy):
+    """``tx.networks``."""
+    def create(
+        self,
+        spec: NetworkSpec | str,
+        *,
+        subnet: str = '',
+        gateway: str = '',
+        ip_range: str = '',
+        **fields: Unpack[NetworkOptions],
+    ) -> None:
+        """Create a network from a spec, or from a name and fields of ``NetworkSpec``."""
+    def remove(self, network: NetworkHandle) -> None:
+        """Remove a network."""
+
+class PayloadWrites(SyncProxy):
+    """``tx.secrets`` and ``tx.configs``."""
+    def create(
+        self,
+        name: str,
+        data: Source,
+        *,
+        labels: Mapping[str, str] | None = None,
+        templating: str = '',
+    ) -> None:
+        """Create a secret or config. A file or reader is read at the end of the block."""
+    def update(self, handle: SecretHandle | ConfigHandle, *, labels: Mapping[str, str]) -> None:
+        """Replace the labels of a secret or config."""
+    def remove(self, handle: SecretHandle | ConfigHandle) -> None:
+        """Remove a secret or config."""
+
+class TransactionRequests(SyncProxy):
+    """Commits the writes of a transaction, in the node or in a daemon."""
 
 class Cluster(Block[Cluster]):
     """One node of a swarm, and through it the swarm. The class methods create it."""
@@ -435,6 +500,18 @@ class Cluster(Block[Cluster]):
         the history does not reach back so far, for a position from before a restore, and for a
         reader that is too slow: then list the objects and watch again.
         """
+    def objects(self, cls: type[T], *, kind: str | None = None) -> Objects[T]:
+        """Return the collection of objects whose specs are instances of ``cls``, an attrs class or
+        a dataclass. They are stored under the name ``kind``, by default that of the class.
+
+        See docs/objects.md.
+        """
+    def transaction(self) -> Startable[ClusterTransaction]:
+        """Collect changes in a block, and commit them at its end: all of them, or none.
+
+        Nothing is sent if the block raises. An update or removal fails the transaction with
+        ``OutOfSequence`` if another writer has changed the object since its handle read it.
+        """
     def web(
         self,
         address: str = '127.0.0.1:8090',
@@ -503,6 +580,26 @@ class Cluster(Block[Cluster]):
         In blocking code, a plain function runs in a thread, and must return when ``lease.is_held``
         becomes false. A worker stands by until it is promoted.
         """
+    def controller(
+        self,
+        cls: type[T],
+        reconcile: Callable[[ObjectHandle[T], Cluster], object],
+        *,
+        finalize: Callable[[ObjectHandle[T], Cluster], object] | None = None,
+        kind: str | None = None,
+        concurrency: int = 16,
+        ttl: float | str = 10.0,
+    ) -> Startable[Singleton]:
+        """Call ``await reconcile(obj, cluster)`` for the :meth:`objects` of a kind, during a block.
+
+        It is called at the start, and after an object or something that it owns has changed. Its
+        result is the object's status, or a :class:`Requeue`. If it raises, that object is tried
+        again with back-off. An object owns what is created through the ``cluster`` argument. When
+        it is removed, ``finalize`` is called until it succeeds, and then all of that is removed.
+
+        The controller is a :meth:`singleton` with this ``ttl``, and its writes are fenced. At most
+        ``concurrency`` calls run at once, and one for each object. See docs/orchestrators.md.
+        """
     def collector(self) -> Collector:
         """Return a collector of this node's metrics for a program's own ``prometheus_client``
         registry: ``REGISTRY.register(cluster.collector())``. Needs the extra ``metrics``.
@@ -564,10 +661,10 @@ class Cluster(Block[Cluster]):
     def check(self) -> builtins.list[Violation]:
         """Return the invariants that the swarm's state breaks; each is a bug of pyswarm."""
 
-class Handle(SyncProxy, Generic[T]):
+class Handle(SyncProxy, Generic[T_]):
     """One object of the swarm. ``value`` is the object as this handle last read it."""
     kind: ClassVar[str]
-    value: T
+    value: T_
     @property
     def id(self) -> str:
         """The object's id."""
@@ -576,7 +673,7 @@ class Handle(SyncProxy, Generic[T]):
         """The object's name."""
     def to_dict(self) -> dict[str, Json]:
         """Return the object as plain JSON data, with its ``name``. It never contains a secret."""
-    def refresh(self, *, stale: bool = False) -> T:
+    def refresh(self, *, stale: bool = False) -> T_:
         """Read the object again. Raises ``NotFound`` if it was removed."""
 
 class Collection(SyncProxy, Generic[H]):
@@ -588,6 +685,121 @@ class Collection(SyncProxy, Generic[H]):
         """
     def list(self, *, stale: bool = False, **filters: Unpack[ListFilters]) -> builtins.list[H]:
         """Return the objects that match every filter; the values of one filter are alternatives."""
+
+class ObjectHandle(SyncProxy, Generic[S]):
+    """One object of an application's own kind, as this handle last read it."""
+    @property
+    def id(self) -> str:
+        """The object's id. An object that is created again under the same name has a new one."""
+    @property
+    def kind(self) -> str:
+        """The name of the object's kind."""
+    @property
+    def name(self) -> str:
+        """The object's name, which is unique within its kind."""
+    @property
+    def spec(self) -> S:
+        """A new instance of the object's class. Raises ``UndecodableObject`` if the stored data
+        does not fit the class.
+        """
+    @property
+    def labels(self) -> Mapping[str, str]:
+        """The object's labels."""
+    @property
+    def status(self) -> dict[str, Json]:
+        """What the kind's controller last returned; empty until then."""
+    @property
+    def error(self) -> str:
+        """The exception of the controller's last call; empty if that call succeeded."""
+    @property
+    def version(self) -> int:
+        """The log index of the object's last change, including changes of its status."""
+    @property
+    def generation(self) -> int:
+        """Starts at 1, and grows when the spec or the labels change or a removal begins."""
+    @property
+    def observed_generation(self) -> int:
+        """The generation that ``status`` describes; 0 until a controller has succeeded."""
+    @property
+    def pending_delete(self) -> bool:
+        """Whether the object was removed, and waits for its controller's ``finalize``."""
+    @property
+    def owner(self) -> str:
+        """The id of the object whose controller created this one, or an empty string."""
+    def to_dict(self) -> dict[str, Json]:
+        """Return the object as plain JSON data, with the spec as it is stored."""
+    def refresh(self, *, stale: bool = False) -> None:
+        """Read the object again. Raises ``NotFound`` if it was removed."""
+    def update(self, spec: S | None = None, *, labels: Mapping[str, str] | None = None) -> None:
+        """Replace the spec, the labels or both. Stored fields that the class lacks are kept.
+
+        Raises ``OutOfSequence`` if another writer has changed either since this handle read the
+        object. A new status is no conflict.
+        """
+    def remove(self, *, force: bool = False) -> None:
+        """Remove the object and everything that it owns.
+
+        If its controller has a ``finalize`` function, the object stays, with ``pending_delete``,
+        until that has succeeded. ``force`` removes it without waiting for that.
+        """
+
+class Objects(SyncProxy, Generic[S]):
+    """``cluster.objects(cls)``: all objects of one kind. Reads are linearizable, unless ``stale``
+    is set. Names ignore case.
+    """
+    kind: str
+    def create(
+        self,
+        name: str,
+        spec: S,
+        *,
+        labels: Mapping[str, str] | None = None,
+    ) -> ObjectHandle[S]:
+        """Create an object. Raises ``AlreadyExists`` and ``InvalidArgument``."""
+    def apply(
+        self,
+        name: str,
+        spec: S,
+        *,
+        labels: Mapping[str, str] | None = None,
+    ) -> ObjectHandle[S]:
+        """Create the object, or update the one of that name whatever its generation. Without
+        ``labels``, an existing object keeps its own.
+        """
+    def get(self, name: str, *, stale: bool = False) -> ObjectHandle[S]:
+        """Return the object with this name. Raises ``NotFound``."""
+    def list(
+        self,
+        *,
+        label: str | Sequence[str] = (),
+        stale: bool = False,
+    ) -> builtins.list[ObjectHandle[S]]:
+        """Return the objects in order of creation. ``label`` is ``key`` or ``key=value``; several
+        are alternatives.
+        """
+    def watch(self) -> Stream[ObjectChange[S]]:
+        """Return a stream with a ``create`` for each present object, followed by every change.
+
+        The stream continues across elections and never repeats a change. A reader that falls behind
+        the store's history gets one change for each object that differs from what it has seen.
+        """
+
+class ObjectWrites(SyncProxy, Generic[S]):
+    """``tx.objects(cls)``."""
+    def create(self, name: str, spec: S, *, labels: Mapping[str, str] | None = None) -> None:
+        """Create an object."""
+    def update(
+        self,
+        handle: ObjectHandle[S],
+        spec: S | None = None,
+        *,
+        labels: Mapping[str, str] | None = None,
+    ) -> None:
+        """Replace the spec or labels of an object. With neither, only check that the object has not
+        changed since the handle read it.
+        """
+    def remove(self, handle: ObjectHandle[S]) -> None:
+        """Remove an object."""
 
 class Daemon(HostVerbs, Block[Daemon]):
     """A daemon, in a swarm or not: ``async with Daemon.connect("unix:///…/control.sock")``.
@@ -611,6 +823,7 @@ class NetworkHandle(Handle[Network_]):
     driver_state: Mapping[str, str]
     pending_delete: bool
     is_encrypted: bool
+    owner: str
     @property
     def subnets(self) -> tuple[str, ...]:
         """The network's subnets as CIDR."""
@@ -728,12 +941,17 @@ class Nodes(Collection[NodeHandle]):
     ) -> builtins.list[NodeHandle]:
         """Return the nodes that match every filter (see :class:`NodeFilters`)."""
 
+class ObjectChange(ObjectHandle[S]):
+    """An object as it was after a change, or just before its removal."""
+    action: Literal['create', 'update', 'remove']
+
 class SecretHandle(Handle[Secret]):
     """One secret, without its payload."""
     spec: SecretSpec
     version: int
     created_at: float
     updated_at: float
+    owner: str
     def update(self, *, labels: Mapping[str, str]) -> None:
         """Replace the labels. Nothing else of a secret can change."""
     def remove(self) -> None:
@@ -745,6 +963,7 @@ class ConfigHandle(Handle[Config]):
     version: int
     created_at: float
     updated_at: float
+    owner: str
     def data(self) -> bytes:
         """Return the payload: configs are not secret."""
     def update(self, *, labels: Mapping[str, str]) -> None:
@@ -811,6 +1030,7 @@ class ServiceHandle(Handle[Service]):
     update_status: UpdateStatus | None
     job_status: JobStatus | None
     pending_delete: bool
+    owner: str
     def scale(self, replicas: int, *, because: str = '') -> None:
         """Run this many tasks. Raises ``InvalidArgument`` for a negative number, or if the
         service is global (one task on each node).

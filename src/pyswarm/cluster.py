@@ -378,6 +378,22 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         return sdk.events(self._member, after, kinds)
 
+    def objects(self, cls: type[T], *, kind: str | None = None) -> sdk.Objects[T]:
+        """Return the collection of objects whose specs are instances of ``cls``, an attrs class or
+        a dataclass. They are stored under the name ``kind``, by default that of the class.
+
+        See docs/objects.md.
+        """
+        return sdk.Objects(self._member, cls, kind)
+
+    def transaction(self) -> Startable[sdk.ClusterTransaction]:
+        """Collect changes in a block, and commit them at its end: all of them, or none.
+
+        Nothing is sent if the block raises. An update or removal fails the transaction with
+        ``OutOfSequence`` if another writer has changed the object since its handle read it.
+        """
+        return Startable("Transaction", sdk.transaction(self._member), self._member.loop)
+
     @checks_keywords
     def web(
         self,
@@ -467,6 +483,32 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         sdk.singletons.check_function(function)
         seconds = sdk.locks.checked_ttl(self, name, ttl)
         block = sdk.singletons.singleton(self, name, function, seconds)
+        return Startable("Singleton", block, self._member.loop)
+
+    def controller(
+        self,
+        cls: type[T],
+        reconcile: Callable[[sdk.ObjectHandle[T], Cluster], object],
+        *,
+        finalize: Callable[[sdk.ObjectHandle[T], Cluster], object] | None = None,
+        kind: str | None = None,
+        concurrency: int = 16,
+        ttl: float | str = 10.0,
+    ) -> Startable[sdk.Singleton]:
+        """Call ``await reconcile(obj, cluster)`` for the :meth:`objects` of a kind, during a block.
+
+        It is called at the start, and after an object or something that it owns has changed. Its
+        result is the object's status, or a :class:`Requeue`. If it raises, that object is tried
+        again with back-off. An object owns what is created through the ``cluster`` argument. When
+        it is removed, ``finalize`` is called until it succeeds, and then all of that is removed.
+
+        The controller is a :meth:`singleton` with this ``ttl``, and its writes are fenced. At most
+        ``concurrency`` calls run at once, and one for each object. See docs/orchestrators.md.
+        """
+        objects = self.objects(cls, kind=kind)
+        control = sdk.controllers.Control(objects, reconcile, finalize, concurrency)
+        seconds = sdk.locks.checked_ttl(self, control.lock, ttl)
+        block = sdk.controllers.controller(self, control, seconds)
         return Startable("Singleton", block, self._member.loop)
 
     def collector(self) -> Collector:

@@ -134,6 +134,10 @@ class PermissionDenied(SwarmError):
     code = "permission_denied"
 
 
+class UndecodableObject(FailedPrecondition):
+    """The stored spec of an application's object does not fit the application's class."""
+
+
 class DeadlineExceeded(SwarmError):
     """The caller's timeout passed before there was an answer."""
 

@@ -28,6 +28,7 @@ INTERNAL_MEMBERS = {
     *("Rotation.__init__", "Stream.__init__", "Startable.__init__", "Autoscaler.__init__"),
     *("Locks.__init__", "Lease.__init__", "Singleton.__init__"),
     *("Chained.__init__", "PendingTask.__init__", "ExecutorBridge.__init__", "open_bridge"),
+    *("Objects.__init__", "ObjectHandle.__init__", "ClusterTransaction.__init__"),
     # Members that only other parts of pyswarm use. They keep their released names.
     *("Collection.handle", "ExecutorBridge.perform", "ExecutorBridge.context"),
     *("ContainerExecutor.attach", "ContainerExecutor.execute", "ProcessExecutor.execute"),

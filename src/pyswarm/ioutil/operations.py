@@ -159,6 +159,11 @@ def streams(function: F, /) -> F:
     return cast("F", _declared(method, operation))
 
 
+def local_stream(function: F, /) -> F:
+    """Declare a method whose ``Stream`` has its source in the caller's process."""
+    return _declared(function, Operation(function, "local"))
+
+
 def _dispatching(operation: Operation) -> Callable[..., Any]:
     function, is_local = operation.function, operation.kind == "local"
 

@@ -128,6 +128,8 @@ class Service(Serializable):
     updated, and every few minutes."""
     slot_nodes: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
     """For a sticky service, the id of the node that each slot returns to, from slot 1 on."""
+    owner: str = attrs.field(default="", metadata=since(3))
+    """The id of the object whose controller created this one, and with which it is removed."""
 
 
 @value
@@ -347,6 +349,8 @@ class Network(Serializable):
     ipam: tuple[IPAMConfig, ...] = ()
     driver_state: Labels = no_labels
     pending_delete: bool = False
+    owner: str = attrs.field(default="", metadata=since(3))
+    """The id of the object whose controller created this one, and with which it is removed."""
 
     @property
     def is_encrypted(self) -> bool:
@@ -367,6 +371,8 @@ class Secret(Serializable):
     updated_at: float = 0.0
     internal: bool = False
     version_of: str = attrs.field(default="", metadata=since(2))
+    owner: str = attrs.field(default="", metadata=since(3))
+    """The id of the object whose controller created this one, and with which it is removed."""
 
 
 @value
@@ -381,6 +387,8 @@ class Config(Serializable):
     created_at: float = 0.0
     updated_at: float = 0.0
     version_of: str = attrs.field(default="", metadata=since(2))
+    owner: str = attrs.field(default="", metadata=since(3))
+    """The id of the object whose controller created this one, and with which it is removed."""
 
 
 @value
@@ -458,6 +466,8 @@ class Extension(Serializable):
     version: int = 0
     created_at: float = 0.0
     updated_at: float = 0.0
+    has_finalizer: bool = attrs.field(default=False, metadata=since(3))
+    """Whether a removed object of this kind stays until its controller has finalized it."""
 
 
 @value
@@ -470,6 +480,17 @@ class Resource(Serializable):
     version: int = 0
     created_at: float = 0.0
     updated_at: float = 0.0
+    generation: int = attrs.field(default=0, metadata=since(3))
+    """Grows when the spec changes, and when a removal begins."""
+    status: bytes = attrs.field(default=b"", repr=False, metadata=since(3))
+    """The JSON that a controller returned for the generation ``observed_generation``."""
+    observed_generation: int = attrs.field(default=0, metadata=since(3))
+    error: str = attrs.field(default="", metadata=since(3))
+    """The exception of the controller's last call; "" if that call succeeded."""
+    pending_delete: bool = attrs.field(default=False, metadata=since(3))
+    """Whether the object was removed, and waits for its finalizer."""
+    owner: str = attrs.field(default="", metadata=since(3))
+    """The id of the object whose controller created this one, and with which it is removed."""
 
 
 @value

@@ -191,6 +191,55 @@ class RemoveResource:
 
 @value
 @attrs.frozen(weakref_slot=False)
+class CreateObject:
+    """Create an object of an application's own kind; ``payload`` is its spec as JSON."""
+
+    kind: str = attrs.field(default="", metadata=since(3))
+    name: str = attrs.field(default="", metadata=since(3))
+    payload: bytes = attrs.field(default=b"", repr=False, metadata=since(3))
+    labels: Labels = attrs.field(default=no_labels, metadata=since(3))
+
+
+@value
+@attrs.frozen(weakref_slot=False)
+class UpdateObject:
+    """Replace the spec and labels of an object, if it still has this ``generation``."""
+
+    id: str = attrs.field(default="", metadata=since(3))
+    generation: int = attrs.field(default=0, metadata=since(3))
+    payload: bytes = attrs.field(default=b"", repr=False, metadata=since(3))
+    labels: Labels = attrs.field(default=no_labels, metadata=since(3))
+
+
+@value
+@attrs.frozen(weakref_slot=False)
+class RemoveObject:
+    """Remove an object that has this ``generation`` (0: any). ``force`` skips its finalizer."""
+
+    id: str = attrs.field(default="", metadata=since(3))
+    generation: int = attrs.field(default=0, metadata=since(3))
+    force: bool = attrs.field(default=False, metadata=since(3))
+
+
+@value
+@attrs.frozen(weakref_slot=False)
+class SetFinalizer:
+    """Set whether removed objects of a kind wait for their controller."""
+
+    kind: str = attrs.field(default="", metadata=since(3))
+    enabled: bool = attrs.field(default=False, metadata=since(3))
+
+
+@value
+@attrs.frozen(weakref_slot=False)
+class RecordOutcomes:
+    """Store the results of a controller's calls, as (id, observed generation, status, error)."""
+
+    outcomes: tuple[tuple[str, int, bytes, str], ...] = attrs.field(default=(), metadata=since(3))
+
+
+@value
+@attrs.frozen(weakref_slot=False)
 class UpdateNode:
     node_id: str
     version: int
@@ -299,6 +348,9 @@ Step = (
     | CreateService
     | UpdateService
     | RemoveService
+    | CreateObject
+    | UpdateObject
+    | RemoveObject
 )
 
 
@@ -315,6 +367,8 @@ class Together:
     stack: str = attrs.field(default="", metadata=since(2))
     """If set, the steps are a deployment of this stack, and those in ``back`` undo them."""
     back: tuple[Step, ...] = attrs.field(default=(), metadata=since(2))
+    expect: tuple[tuple[str, str, int], ...] = attrs.field(default=(), metadata=since(3))
+    """Objects that must be unchanged before the first step, as (kind, id, version)."""
 
 
 # -- requests of the managers themselves
@@ -369,6 +423,11 @@ UserBody = (
     | CreateResource
     | UpdateResource
     | RemoveResource
+    | CreateObject
+    | UpdateObject
+    | RemoveObject
+    | SetFinalizer
+    | RecordOutcomes
     | UpdateNode
     | RemoveNode
     | UpdateSwarm

@@ -7,11 +7,12 @@ from typing import Any
 
 import attrs
 
-from pyswarm.errors import InvalidArgument, ResourceExhausted
+from pyswarm.errors import InvalidArgument, OutOfSequence, ResourceExhausted
 from pyswarm.model import ServiceSpec
 from pyswarm.model.limits import Limit
 from pyswarm.model.references import Reference, named, renamed, with_references
-from pyswarm.model.requests import Step
+from pyswarm.model.requests import CreateObject, RemoveObject, Step, UpdateObject
+from pyswarm.node.objects import stored_name
 from pyswarm.raft.config import ENTRY_BYTES_MAX
 from pyswarm.store import Reader
 
@@ -38,6 +39,17 @@ def check_size(payloads: int) -> None:
         raise PAYLOADS.error(payloads, PayloadsTooLarge)
 
 
+def check_expected(view: Reader, expected: tuple[tuple[str, str, int], ...]) -> None:
+    """Raise ``OutOfSequence`` unless each (kind, id, version) is current, or ``NotFound``."""
+    for kind, id, version in expected:
+        if (current := view.need(kind, id)).version != version:
+            raise OutOfSequence(
+                f"{kind} {current.spec.name} was changed by another writer",
+                hint="read it again and repeat the transaction",
+                details={"kind": kind, "name": current.spec.name},
+            )
+
+
 def with_ids(view: Reader, step: Step) -> Step:
     """Return ``step`` with the ids of secrets and configs that its service refers to only by
     name."""
@@ -59,6 +71,10 @@ def with_ids(view: Reader, step: Step) -> Step:
 
 def about(view: Reader, step: Step) -> dict[str, str]:
     """Return the kind and name of a step's object, for the details of an error."""
+    if isinstance(step, CreateObject):
+        return {"kind": "resource", "name": stored_name(step.kind, step.name)}
+    if isinstance(step, UpdateObject | RemoveObject):
+        return {"kind": "resource", "name": view.name_of("resource", step.id)}
     word = type(step).__name__.rstrip("_").lower()
     kind = next(one for one in ("network", "secret", "config", "service") if word.endswith(one))
     spec = getattr(step, "spec", None)

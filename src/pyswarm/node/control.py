@@ -21,15 +21,17 @@ from pyswarm.node import (
     locks,
     networks,
     nodes,
+    objects,
     payloads,
     rebalancing,
     services,
     settings,
     volumes,
 )
-from pyswarm.node.batch import about, check_size, with_ids
+from pyswarm.node.batch import about, check_expected, check_size, with_ids
 from pyswarm.node.context import Context
 from pyswarm.node.stack_record import forget_without_services, remember
+from pyswarm.node.turn import kind_of
 from pyswarm.store import Transaction
 
 STEPS_PER_SLICE = 32
@@ -48,6 +50,7 @@ def in_slices(tx: Transaction, request: requests.Together, context: Context) -> 
     The first error ends the whole request; its ``details`` have the ``kind`` and ``name`` of the
     step's object."""
     check_size(payload_size(request))
+    check_expected(tx, request.expect)
     later: dict[str, None] = {}
     context = attrs.evolve(context, later=later)
     removed = [
@@ -73,7 +76,9 @@ def in_slices(tx: Transaction, request: requests.Together, context: Context) -> 
     for stack in dict.fromkeys(one.spec.labels.get(NAMESPACE, "") for one in removed if one):
         forget_without_services(tx, stack, context.rng)
     if request.stack:
+        mark = tx.mark()
         remember(tx, request.stack, request.back, context.rng)
+        _adopt(tx, mark, context)
 
 
 CONTROL: dict[type, Callable[[Transaction, Any, Context], Any]] = {
@@ -101,6 +106,11 @@ CONTROL: dict[type, Callable[[Transaction, Any, Context], Any]] = {
     requests.AcquireLock: locks.acquire_lock,
     requests.RenewLock: locks.renew_lock,
     requests.ReleaseLock: locks.release_lock,
+    requests.CreateObject: objects.create_object,
+    requests.UpdateObject: objects.update_object,
+    requests.RemoveObject: objects.remove_object,
+    requests.SetFinalizer: objects.set_finalizer,
+    requests.RecordOutcomes: objects.record_outcomes,
     requests.UpdateNode: nodes.update_node,
     requests.RemoveNode: nodes.remove_node,
     requests.JoinNode: nodes.join_node,
@@ -121,7 +131,19 @@ def run(tx: Transaction, body: Any, context: Context) -> Any:
     if handler is None:
         raise Internal(f"no such request: {type(body).__name__}")
     _check_limits(tx, body)
-    return handler(tx, body, context)
+    mark = tx.mark()
+    written = handler(tx, body, context)
+    if _adopt(tx, mark, context) and written is not None:
+        return tx.get(kind_of(written), written.id)
+    return written
+
+
+def _adopt(tx: Transaction, mark: int, context: Context) -> bool:
+    """If a controller sent the request, give what it created since ``mark`` to its object."""
+    if context.scope is None or not context.scope.owner:
+        return False
+    objects.adopt(tx, mark, context.scope.owner)
+    return True
 
 
 def check_request(request: Request) -> None:
@@ -178,4 +200,6 @@ def payload_size(body: Any) -> int:
     if isinstance(body, requests.Together):
         return sum(map(payload_size, (*body.steps, *body.back)))
     payload = getattr(body, "payload", None)
+    if isinstance(payload, bytes):
+        return len(payload)
     return len(payload.ciphertext) if payload is not None else 0

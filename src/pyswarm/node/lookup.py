@@ -119,7 +119,8 @@ def _labels(item: Any) -> Mapping[str, str]:
     return getattr(item.spec, "labels", {})
 
 
-def _has_label(labels: Mapping[str, str], wanted: str) -> bool:
+def has_label(labels: Mapping[str, str], wanted: str) -> bool:
+    """Return whether the labels meet a filter, which is ``key`` or ``key=value``."""
     key, equals, value = wanted.partition("=")
     return key in labels and (not equals or value == "" or labels[key] == value)
 
@@ -142,7 +143,7 @@ def _desired(task: Any, value: str) -> bool:
 _FILTERS: dict[tuple[str, str], Any] = {
     ("", "id"): lambda item, value: item.id.startswith(value),
     ("", "name"): lambda item, value: _name(item).startswith(value),
-    ("", "label"): lambda item, value: _has_label(_labels(item), value),
+    ("", "label"): lambda item, value: has_label(_labels(item), value),
     ("service", "mode"): _mode,
     ("task", "service"): lambda task, value: task.service_id == value,
     ("task", "node"): lambda task, value: task.node_id == value,
@@ -153,7 +154,7 @@ _FILTERS: dict[tuple[str, str], Any] = {
     ("node", "membership"): lambda node, value: str(node.spec.membership) == value,
     ("node", "availability"): lambda node, value: str(node.spec.availability) == value,
     ("node", "state"): lambda node, value: str(node.state) == value,
-    ("node", "node_label"): lambda node, value: _has_label(node.spec.labels, value),
+    ("node", "node_label"): lambda node, value: has_label(node.spec.labels, value),
     ("network", "driver"): lambda network, value: network.spec.driver == value,
 }
 

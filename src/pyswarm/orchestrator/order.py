@@ -18,6 +18,7 @@ from pyswarm.orchestrator.jobs import Jobs
 from pyswarm.orchestrator.key_manager import KeyManager
 from pyswarm.orchestrator.moves import Moves
 from pyswarm.orchestrator.orphan import Orphans
+from pyswarm.orchestrator.owners import OwnedObjects
 from pyswarm.orchestrator.place import Placer
 from pyswarm.orchestrator.reaper import Reaper
 from pyswarm.orchestrator.replicated import Replicated
@@ -48,6 +49,7 @@ RECONCILERS: tuple[type[StoreReconciler], ...] = (
     Placer,
     Reaper,
     Orphans,
+    OwnedObjects,
     Certificates,
     KeyManager,
 )

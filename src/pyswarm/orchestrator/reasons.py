@@ -50,6 +50,10 @@ CODES: dict[str, str] = {
     "history": "only the latest {0} tasks of a replica are kept",
     "orphaned": "its node ({0}) has been down too long",
     "node-removed": "its node ({0}) was removed",
+    # controllers
+    "reconciled": "its controller has reported a status",
+    "reconcile-failed": "its controller failed: {0}",
+    "owner-removed": "the object that owned it ({0}) was removed",
     # allocation
     "network-allocated": "the network has its subnet",
     "endpoint-allocated": "the service has its addresses and ports",

@@ -44,6 +44,7 @@ from pyswarm.runtime.node_options import JoinOptions as JoinOptions, NodeOptions
 from pyswarm.runtime.recovery import resuming as resuming
 from pyswarm.sdk import (
     authority as authority,
+    controllers as controllers,
     locks as locks,
     resolution as resolution,
     scaling as scaling,
@@ -71,6 +72,7 @@ from pyswarm.sdk.logs import TaskLine as TaskLine
 from pyswarm.sdk.member import Member as Member
 from pyswarm.sdk.networks import NetworkHandle as NetworkHandle, Networks as Networks
 from pyswarm.sdk.nodes import NodeHandle as NodeHandle, Nodes as Nodes
+from pyswarm.sdk.objects import ObjectHandle as ObjectHandle, Objects as Objects
 from pyswarm.sdk.options import SwarmSettings as SwarmSettings
 from pyswarm.sdk.payloads import (
     ConfigHandle as ConfigHandle,
@@ -105,6 +107,10 @@ from pyswarm.sdk.swarm import (
     wait_ready as wait_ready,
 )
 from pyswarm.sdk.tasks import TaskHandle as TaskHandle, Tasks as Tasks
+from pyswarm.sdk.transactions import (
+    ClusterTransaction as ClusterTransaction,
+    transaction as transaction,
+)
 
 if TYPE_CHECKING:
     from pyswarm.invariants.state import Violation as Violation

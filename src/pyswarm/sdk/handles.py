@@ -31,11 +31,13 @@ the same object; each try fails only because another request succeeded."""
 
 
 async def retry_on_conflict(
-    once: Callable[[], Awaitable[V]], errors: tuple[type[SwarmError], ...] = (OutOfSequence,)
+    once: Callable[[], Awaitable[V]],
+    errors: tuple[type[SwarmError], ...] = (OutOfSequence,),
+    tries: int = CHANGE_TRIES,
 ) -> V:
     """Return ``await once()``. Retry while it raises one of ``errors``: another request was
     faster."""
-    for _ in range(CHANGE_TRIES - 1):
+    for _ in range(tries - 1):
         try:
             return await once()
         except errors:

@@ -35,6 +35,7 @@ class NetworkHandle(Handle[Network], target="network"):
     driver_state: Mapping[str, str]
     pending_delete: bool
     is_encrypted: bool
+    owner: str
 
     @property
     def subnets(self) -> tuple[str, ...]:
@@ -76,15 +77,22 @@ class Networks(Collection[NetworkHandle], target="networks"):
         ``InvalidArgument`` (bad name or CIDR, subnet in use, unknown IPAM driver),
         ``AlreadyExists``, ``PoolExhausted``.
         """
-        if isinstance(spec, str):
-            if subnet or gateway or ip_range:
-                subnet, gateway, ip_range = trimmed((subnet, gateway, ip_range))
-                config = IPAMConfig(subnet=subnet, gateway=gateway, range=ip_range)
-                fields["ipam"] = IPAMOptions(configs=(config,))
-            spec = NetworkSpec(spec, **fields)
-        elif fields or subnet or gateway or ip_range:
-            raise InvalidArgument("give a spec, or a name and fields, not both")
-        spec = attrs.evolve(spec, name=trimmed(spec.name))
+        spec = network_spec(spec, subnet, gateway, ip_range, fields)
         handle = self._wrap(await self._member.request(CreateNetwork(spec)))
         handle.warnings = self._member.ignored_settings(spec)
         return handle
+
+
+def network_spec(
+    spec: NetworkSpec | str, subnet: str, gateway: str, ip_range: str, fields: NetworkOptions
+) -> NetworkSpec:
+    """Return the spec that the arguments of ``create`` describe."""
+    if isinstance(spec, str):
+        if subnet or gateway or ip_range:
+            subnet, gateway, ip_range = trimmed((subnet, gateway, ip_range))
+            config = IPAMConfig(subnet=subnet, gateway=gateway, range=ip_range)
+            fields["ipam"] = IPAMOptions(configs=(config,))
+        spec = NetworkSpec(spec, **fields)
+    elif fields or subnet or gateway or ip_range:
+        raise InvalidArgument("give a spec, or a name and fields, not both")
+    return attrs.evolve(spec, name=trimmed(spec.name))

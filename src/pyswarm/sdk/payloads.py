@@ -41,6 +41,7 @@ class SecretHandle(Handle[Secret], target="secret"):
     version: int
     created_at: float
     updated_at: float
+    owner: str
 
     @writes
     async def update(self, *, labels: Mapping[str, str]) -> None:
@@ -64,6 +65,7 @@ class ConfigHandle(Handle[Config], target="config"):
     version: int
     created_at: float
     updated_at: float
+    owner: str
 
     @reads
     async def data(self) -> bytes:

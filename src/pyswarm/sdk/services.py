@@ -81,6 +81,7 @@ class ServiceHandle(Handle[Service], target="service"):
     update_status: UpdateStatus | None
     job_status: JobStatus | None
     pending_delete: bool
+    owner: str
 
     def _cells(self) -> dict[str, object]:
         container, mode = self.value.spec.task.container, self.value.spec.mode
@@ -308,7 +309,7 @@ class Services(Collection[ServiceHandle], target="services"):
         Secrets, configs and networks may be given by name. Raises ``InvalidArgument``,
         ``AlreadyExists``, ``NotFound`` (a network), ``FailedPrecondition``.
         """
-        wanted = await resolve_references(self._member, _spec(spec, name, options))
+        wanted = await resolve_references(self._member, given_spec(spec, name, options))
         wanted, warnings = await pin_image(self._member, wanted)
         return self._made(await self._member.request(CreateService(wanted)), warnings)
 
@@ -340,7 +341,7 @@ class Services(Collection[ServiceHandle], target="services"):
         **options: Unpack[ServiceOptions],
     ) -> ServiceHandle:
         """Create the service, or update the one of that name to exactly this spec."""
-        wanted = _spec(spec, name, options)
+        wanted = given_spec(spec, name, options)
         errors = (AlreadyExists, NotFound, OutOfSequence)  # it was created or removed meanwhile
         return await retry_on_conflict(lambda: self._apply(wanted), errors)
 
@@ -363,7 +364,8 @@ def _check_count(replicas: int) -> None:
     Replicated(replicas)  # the model's own check, before anything is sent
 
 
-def _spec(spec: ServiceSpec | str | None, name: str, options: Any) -> ServiceSpec:
+def given_spec(spec: ServiceSpec | str | None, name: str, options: Any) -> ServiceSpec:
+    """Return the spec that the arguments of ``create`` describe."""
     if name and spec is not None:
         raise InvalidArgument("give the name once: as the first argument, or as name=")
     if isinstance(spec, ServiceSpec):

@@ -11,7 +11,7 @@ import functools
 import inspect
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager
-from types import TracebackType
+from types import GenericAlias, TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
 
 from pyswarm.errors import Cancelled, FailedPrecondition, NotStarted
@@ -255,6 +255,8 @@ def blocking_class(cls: type) -> type[SyncProxy]:
     if Closeable in cls.__bases__:
         bases.append(Block)
     content: dict[str, Any] = {"__doc__": cls.__doc__, "__module__": MODULE}
+    if Generic in cls.__bases__:  # for annotations such as ObjectHandle[Database]
+        content["__class_getitem__"] = classmethod(GenericAlias)
     for name, member in vars(cls).items():
         if name == "__aiter__":
             content["__iter__"] = _method(name, member)

@@ -187,6 +187,13 @@ def _name(obj: Any) -> tuple[str]:
 NAMED_KINDS = ("service", "network", "secret", "config", "volume", "extension", "resource")
 """Kinds whose names are unique; names ignore case."""
 
+OWNABLE_KINDS = ("service", "resource", "secret", "config", "network")
+"""Kinds that have an ``owner``, with users before the kinds that they use."""
+
+
+def _owner(obj: Any) -> tuple[str, ...]:
+    return (obj.owner,) if obj.owner else ()
+
 
 def standing_indexes(kind: str) -> dict[str, Index]:
     """Return the indexes that a table of ``kind`` maintains from the start."""
@@ -204,6 +211,8 @@ LAZY_INDEXES: dict[tuple[str, str], Keys] = {
     ("task", "desired"): lambda task: (task.desired_state,),
     ("service", "uses"): _service_uses,
     ("node", "hostname"): _hostname,
+    ("resource", "kind"): lambda resource: (resource.spec.kind,),
+    **{(kind, "owner"): _owner for kind in OWNABLE_KINDS},
     ("lock", "queue"): lambda lock: (lock.name,),
 }
 """Indexes that are built on first use."""

@@ -38,6 +38,11 @@ def test_an_orchestrator_of_ones_own_keeps_services_running() -> None:
     assert not [line for line in told if line.startswith("steady.1 ended")]
 
 
+def test_the_database_operator_backs_up_and_cleans_up() -> None:
+    assert _run("database_operator.py") == (0, "orders {'running': 2}\nbacked up\nleft: [] []\n")
+    assert len((EXAMPLES / "database_operator.py").read_text().splitlines()) <= 60
+
+
 def test_a_farm_tells_each_job_with_its_log_and_exit_code() -> None:
     code, told = _run("job_farm.py", "echo hello", "sh -c 'echo oops; exit 3'")
     assert code == 1

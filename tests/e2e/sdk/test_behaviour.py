@@ -247,3 +247,59 @@ def test_a_singleton_runs_in_the_callers_style(caller: Caller) -> None:
         assert await done(cluster.locks.list()) == []
 
     caller.run(behaviour)
+
+
+@attrs.frozen
+class Database:
+    version: str
+
+
+def test_objects_and_transactions(caller: Caller) -> None:
+    async def behaviour(cluster) -> None:
+        databases = cluster.objects(Database)
+        orders = await done(databases.create("orders", Database("16"), labels={"team": "shop"}))
+        async with entered(databases.watch()) as changes:
+            assert (await first(changes)).spec == Database("16")
+            async with entered(cluster.transaction()) as tx:
+                tx.secrets.create("password", io.BytesIO(b"secret"))
+                tx.services.create("orders", image="greeter", replicas=0, secrets=["password"])
+                tx.objects(Database).update(orders, Database("17"))
+            with pytest.raises(OutOfSequence):
+                await done(orders.update(Database("18")))
+            change = await first(changes)
+            assert (change.action, change.spec, change.generation) == ("update", Database("17"), 2)
+            service = await done(cluster.services.get("orders"))
+            async with entered(cluster.transaction()) as tx:
+                tx.services.remove(service)
+                tx.objects(Database).remove(change)
+            assert (await first(changes)).action == "remove"
+        assert await done(databases.list()) == await done(cluster.services.list()) == []
+
+    caller.run(behaviour)
+
+
+def test_a_controller_owns_what_it_creates(caller: Caller) -> None:
+    def plain(db, cluster) -> dict:
+        service = cluster.services.apply(db.name, image="greeter")
+        return {"running": len(service.running())}
+
+    async def asynchronous(db, cluster) -> dict:
+        await caller.sleep(0)
+        service = await cluster.services.apply(db.name, image="greeter")
+        return {"running": len(await service.running())}
+
+    async def behaviour(cluster) -> None:
+        reconcile = plain if caller.style == "blocking" else asynchronous
+        databases = cluster.objects(Database)
+        orders = await done(databases.create("orders", Database("16")))
+        async with (
+            entered(cluster.controller(Database, reconcile)),
+            entered(databases.watch()) as changes,
+        ):
+            while (change := await first(changes)).status != {"running": 1}:
+                assert not change.error
+        assert (await done(cluster.services.get("orders"))).owner == orders.id
+        await done(orders.remove())
+        assert await done(cluster.services.list()) == []
+
+    caller.run(behaviour)

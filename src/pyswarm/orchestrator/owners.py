@@ -1,0 +1,112 @@
+"""Removes what a controller created, once the object that owns it is gone.
+
+Services and objects go at once. A secret, config or network stays for as long as a service or task
+uses it, and is tried again whenever one of those changes.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Self
+
+from pyswarm.env import Rng
+from pyswarm.machine import Reason
+from pyswarm.model import Extension, Resource, TaskState, replace
+from pyswarm.orchestrator.reasons import because
+from pyswarm.store import Changes, Reader, Transaction
+from pyswarm.store.indexes import OWNABLE_KINDS
+
+OWNER_KINDS = ("resource", "lock")
+"""An owner is an application's object, or a lock, whose lease then limits what it owns."""
+
+
+def owner_exists(view: Reader, owner: str) -> bool:
+    """Return whether the object or lock with this id still exists."""
+    return any(view.get(kind, owner) is not None for kind in OWNER_KINDS)
+
+
+def discard(tx: Transaction, resource: Resource, reason: Reason, *, force: bool = False) -> None:
+    """Delete an object. If its kind has a finalizer, only mark it, unless ``force`` is set."""
+    extension: Extension | None = tx.by_name("extension", resource.spec.kind)
+    if force or extension is None or not extension.has_finalizer:
+        tx.delete("resource", resource.id, reason)
+    elif not resource.pending_delete:
+        marked = replace(resource, pending_delete=True, generation=resource.generation + 1)
+        tx.update(marked, reason)
+
+
+class OwnedObjects:
+    """The garbage collector of objects whose owner was removed."""
+
+    watches: frozenset[str] = frozenset({*OWNER_KINDS, "service", "task"})
+
+    def __init__(self) -> None:
+        self._ownerless: dict[tuple[str, str], None] = {}  # (kind, id)
+        self._is_due = False
+
+    @classmethod
+    def rebuild(cls, view: Reader, now: float) -> Self:
+        """Find the objects whose owner is gone."""
+        made = cls()
+        for kind in OWNABLE_KINDS:
+            for one in view.all(kind):
+                if one.owner and not owner_exists(view, one.owner):
+                    made._ownerless[kind, one.id] = None
+                    made._is_due |= _is_removable(view, kind, one)
+        return made
+
+    def wake_at(self) -> float | None:
+        """Return 0.0 if work is left that did not fit into a turn."""
+        return 0.0 if self._is_due else None
+
+    def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng) -> None:
+        """Note what removed objects owned, and remove as much of it as possible."""
+        for change in changed:
+            if change[2] is None and change[0] in OWNER_KINDS:
+                self._note(tx, change[1].id)
+        self._is_due = False
+        while self._ownerless and self._collect(tx):
+            pass
+
+    def _note(self, tx: Transaction, owner: str) -> None:
+        for kind in OWNABLE_KINDS:
+            for one in tx.select(kind, "owner", owner):
+                self._ownerless[kind, one.id] = None
+
+    def _collect(self, tx: Transaction) -> bool:
+        """Make one pass; return whether another one may find more."""
+        mark = tx.mark()
+        for kind, id in list(self._ownerless):
+            one = tx.get(kind, id)
+            if one is None:
+                del self._ownerless[kind, id]
+            elif _is_removable(tx, kind, one):
+                if tx.room <= 0:
+                    self._is_due = True
+                    return False
+                self._remove(tx, kind, one)
+        return tx.mark() != mark
+
+    def _remove(self, tx: Transaction, kind: str, one: Any) -> None:
+        reason = because("owner-removed", one.owner)
+        if kind != "resource":
+            tx.delete(kind, one.id, reason)
+            return
+        discard(tx, one, reason)
+        if tx.get(kind, one.id) is None:
+            self._note(tx, one.id)
+
+
+def _is_removable(view: Reader, kind: str, one: Any) -> bool:
+    if kind == "service":
+        return True
+    if kind == "resource":
+        return not one.pending_delete
+    if view.services_using(kind, one.id):
+        return False
+    return kind != "network" or not (
+        (one.spec.ingress and view.services_using("ingress", ""))
+        or any(
+            task.desired_state <= TaskState.RUNNING and task.state <= TaskState.RUNNING
+            for task in view.tasks_using_network(one.id)
+        )
+    )

@@ -1,0 +1,143 @@
+"""The untyped side of an application's objects: what runs in the node, or in a daemon.
+
+The application's classes exist only in its own process. :mod:`pyswarm.sdk.objects` converts them
+there, and calls the methods here with plain data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Any
+
+import trio
+
+from pyswarm.backoff import backoffs
+from pyswarm.errors import NotFound, Unavailable
+from pyswarm.ioutil.operations import ApiObject, reads, streams, writes
+from pyswarm.model import Resource
+from pyswarm.model.requests import (
+    CreateObject,
+    RecordOutcomes,
+    RemoveObject,
+    SetFinalizer,
+    UpdateObject,
+)
+from pyswarm.node.lookup import has_label
+from pyswarm.node.object_watch import ObjectCursor, Update
+from pyswarm.node.objects import find_object, objects_of
+from pyswarm.sdk.member import Member
+from pyswarm.sdk.streams import Stream
+
+REOPEN_FIRST_S, REOPEN_MAX_S = 0.05, 2.0  # the pauses before a watch that failed is opened again
+
+
+class ObjectRequests(ApiObject, target="objects"):
+    """Reads and writes objects as resources."""
+
+    _member: Member
+
+    def __init__(self, member: Member) -> None:
+        self._member = member
+
+    @reads
+    async def _find(self, kind: str, name: str, stale: bool = False) -> Resource | None:
+        return await self._member.read(lambda store: find_object(store, kind, name), stale=stale)
+
+    @reads
+    async def _list(self, kind: str, labels: Sequence[str], stale: bool) -> list[Resource]:
+        found = await self._member.read(lambda store: objects_of(store, kind), stale=stale)
+        if not labels:
+            return found
+        return [one for one in found if any(has_label(one.spec.labels, it) for it in labels)]
+
+    @writes
+    async def _create(
+        self, kind: str, name: str, payload: bytes, labels: Mapping[str, str]
+    ) -> Resource:
+        return await self._write(CreateObject(kind, name, payload, labels))
+
+    @writes
+    async def _update(
+        self, id: str, generation: int, payload: bytes, labels: Mapping[str, str]
+    ) -> Resource:
+        return await self._write(UpdateObject(id, generation, payload, labels))
+
+    async def _write(self, body: CreateObject | UpdateObject) -> Resource:
+        written: Resource | None = await self._member.request(body)
+        if written is None:  # the answer to a retry, after another request
+            raise NotFound("the object was written, but another writer has removed it since")
+        return written
+
+    @writes
+    async def _remove(self, id: str, force: bool) -> None:
+        await self._member.request(RemoveObject(id, force=force))
+
+    @writes
+    async def _set_finalizer(self, kind: str, enabled: bool) -> None:
+        await self._member.request(SetFinalizer(kind, enabled))
+
+    @writes
+    async def _record(self, outcomes: Sequence[tuple[str, int, bytes, str]]) -> None:
+        await self._member.request(RecordOutcomes(tuple(outcomes)))
+
+    @streams
+    def _updates(self, kind: str, owned: bool) -> Stream[Any]:
+        return Stream(self._member.loop, _StoreUpdates(self._member, kind, owned))
+
+
+class _StoreUpdates:
+    """The updates of one kind in this node's store."""
+
+    def __init__(self, member: Member, kind: str, owned: bool) -> None:
+        self._member = member
+        self._cursor = ObjectCursor(kind, owned=owned)
+
+    async def open(self) -> None:
+        await self._member.barrier()
+
+    async def take(self) -> list[Update] | None:
+        member = self._member
+        while not member.has_stopped:
+            member.check_manager()
+            if updates := self._cursor.take(member.store):
+                return updates
+            await member.wait_changed()
+        return None
+
+    def close(self) -> None:
+        self._cursor.close()
+
+
+class Updates:
+    """The updates of one kind, from a stream that is opened again whenever it fails."""
+
+    def __init__(self, member: Member, kind: str, *, owned: bool = False) -> None:
+        self._member = member
+        self._open = partial(ObjectRequests(member)._updates, kind, owned)
+        self._stream: Stream[Update] | None = None
+
+    async def take(self) -> list[Update] | None:
+        """Return the next updates, or None once this process's node has stopped.
+
+        Raises ``Unavailable`` once the connection to a daemon is lost for good.
+        """
+        pauses = backoffs(REOPEN_FIRST_S, REOPEN_MAX_S)
+        while True:
+            try:
+                self._stream = self._stream or self._open()
+                if (updates := await self._stream.take(1000)) is not None:
+                    return updates
+            except Unavailable:
+                if self._member.has_stopped:
+                    raise
+            self.close()
+            if self._member.has_stopped:
+                return None
+            await trio.sleep(next(pauses))
+
+    def close(self) -> None:
+        """Close the present stream."""
+        if self._stream is not None:
+            self._stream.close()
+            self._stream = None

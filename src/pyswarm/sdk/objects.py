@@ -1,0 +1,285 @@
+"""Typed collections and handles for objects of an application's own kinds.
+
+Their methods run in the application's process, which has the classes, and pass JSON to
+:mod:`pyswarm.sdk.object_requests`. A spec is decoded when it is first read, so an object that does
+not fit the class never breaks a list or a watch.
+"""
+
+from __future__ import annotations
+
+import builtins
+import json
+from collections.abc import Mapping, Sequence
+from typing import Generic, Literal, TypeVar
+
+from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequence
+from pyswarm.exports import exported_by
+from pyswarm.ioutil.operations import ApiObject, local, local_stream
+from pyswarm.model import Resource
+from pyswarm.model.object_codec import ObjectCodec
+from pyswarm.model.serializable import Json
+from pyswarm.model.strings import trimmed
+from pyswarm.node.object_watch import ObjectMirror
+from pyswarm.node.objects import check_kind, object_name
+from pyswarm.sdk.handles import retry_on_conflict
+from pyswarm.sdk.member import Member
+from pyswarm.sdk.object_requests import ObjectRequests, Updates
+from pyswarm.sdk.streams import Stream
+
+S = TypeVar("S")
+
+
+@exported_by("pyswarm")
+class ObjectHandle(ApiObject, Generic[S]):
+    """One object of an application's own kind, as this handle last read it."""
+
+    def __init__(self, member: Member, codec: ObjectCodec[S], resource: Resource) -> None:
+        self._member = member
+        self._codec = codec
+        self._resource = resource
+
+    @property
+    def id(self) -> str:
+        """The object's id. An object that is created again under the same name has a new one."""
+        return self._resource.id
+
+    @property
+    def kind(self) -> str:
+        """The name of the object's kind."""
+        return self._resource.spec.kind
+
+    @property
+    def name(self) -> str:
+        """The object's name, which is unique within its kind."""
+        return object_name(self._resource)
+
+    @property
+    def spec(self) -> S:
+        """A new instance of the object's class. Raises ``UndecodableObject`` if the stored data
+        does not fit the class."""
+        return self._codec.decode(self._resource.spec.payload, self.name)
+
+    @property
+    def labels(self) -> Mapping[str, str]:
+        """The object's labels."""
+        return self._resource.spec.labels
+
+    @property
+    def status(self) -> dict[str, Json]:
+        """What the kind's controller last returned; empty until then."""
+        status: dict[str, Json] = json.loads(self._resource.status or b"{}")
+        return status
+
+    @property
+    def error(self) -> str:
+        """The exception of the controller's last call; empty if that call succeeded."""
+        return self._resource.error
+
+    @property
+    def version(self) -> int:
+        """The log index of the object's last change, including changes of its status."""
+        return self._resource.version
+
+    @property
+    def generation(self) -> int:
+        """Starts at 1, and grows when the spec or the labels change or a removal begins."""
+        return self._resource.generation
+
+    @property
+    def observed_generation(self) -> int:
+        """The generation that ``status`` describes; 0 until a controller has succeeded."""
+        return self._resource.observed_generation
+
+    @property
+    def pending_delete(self) -> bool:
+        """Whether the object was removed, and waits for its controller's ``finalize``."""
+        return self._resource.pending_delete
+
+    @property
+    def owner(self) -> str:
+        """The id of the object whose controller created this one, or an empty string."""
+        return self._resource.owner
+
+    def to_dict(self) -> dict[str, Json]:
+        """Return the object as plain JSON data, with the spec as it is stored."""
+        return {
+            "id": self.id,
+            "kind": self.kind,
+            "name": self.name,
+            "spec": json.loads(self._resource.spec.payload),
+            "labels": dict(self.labels),
+            "status": self.status,
+            "error": self.error,
+            "version": self.version,
+            "generation": self.generation,
+            "observed_generation": self.observed_generation,
+            "pending_delete": self.pending_delete,
+            "owner": self.owner,
+        }
+
+    @local
+    async def refresh(self, *, stale: bool = False) -> None:
+        """Read the object again. Raises ``NotFound`` if it was removed."""
+        found = await ObjectRequests(self._member)._find(self.kind, self.name, stale)
+        if found is None or found.id != self.id:
+            raise NotFound(f"{self.kind} {self.name} not found", hint="it was removed")
+        self._resource = found
+
+    @local
+    async def update(
+        self, spec: S | None = None, *, labels: Mapping[str, str] | None = None
+    ) -> None:
+        """Replace the spec, the labels or both. Stored fields that the class lacks are kept.
+
+        Raises ``OutOfSequence`` if another writer has changed either since this handle read the
+        object. A new status is no conflict.
+        """
+        change = self._change(spec, labels)
+        self._resource = await ObjectRequests(self._member)._update(*change)
+
+    def _change(
+        self, spec: S | None, labels: Mapping[str, str] | None
+    ) -> tuple[str, int, bytes, Mapping[str, str]]:
+        stored = self._resource.spec.payload
+        payload = stored if spec is None else self._codec.encode(spec, stored)
+        return self.id, self.generation, payload, self.labels if labels is None else labels
+
+    @local
+    async def remove(self, *, force: bool = False) -> None:
+        """Remove the object and everything that it owns.
+
+        If its controller has a ``finalize`` function, the object stays, with ``pending_delete``,
+        until that has succeeded. ``force`` removes it without waiting for that.
+        """
+        await ObjectRequests(self._member)._remove(self.id, force)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, ObjectHandle) and self.id == other.id
+
+    def __hash__(self) -> int:
+        return hash(self.id)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.kind} {self.name} {self.id}>"
+
+
+@exported_by("pyswarm")
+class ObjectChange(ObjectHandle[S]):
+    """An object as it was after a change, or just before its removal."""
+
+    action: Literal["create", "update", "remove"]
+
+
+@exported_by("pyswarm")
+class Objects(ApiObject, Generic[S]):
+    """``cluster.objects(cls)``: all objects of one kind. Reads are linearizable, unless ``stale``
+    is set. Names ignore case."""
+
+    def __init__(self, member: Member, cls: type[S], kind: str | None = None) -> None:
+        self._member = member
+        self._codec = ObjectCodec(cls)
+        self._requests = ObjectRequests(member)
+        self.kind: str = cls.__name__ if kind is None else kind
+        check_kind(self.kind)
+
+    def _wrap(self, resource: Resource) -> ObjectHandle[S]:
+        return ObjectHandle(self._member, self._codec, resource)
+
+    @local
+    async def create(
+        self, name: str, spec: S, *, labels: Mapping[str, str] | None = None
+    ) -> ObjectHandle[S]:
+        """Create an object. Raises ``AlreadyExists`` and ``InvalidArgument``."""
+        payload = self._codec.encode(spec)
+        made = await self._requests._create(self.kind, checked_name(name), payload, labels or {})
+        return self._wrap(made)
+
+    @local
+    async def apply(
+        self, name: str, spec: S, *, labels: Mapping[str, str] | None = None
+    ) -> ObjectHandle[S]:
+        """Create the object, or update the one of that name whatever its generation. Without
+        ``labels``, an existing object keeps its own."""
+
+        async def once() -> ObjectHandle[S]:
+            found = await self._requests._find(self.kind, checked_name(name))
+            if found is None:
+                return await self.create(name, spec, labels=labels)
+            handle = self._wrap(found)
+            change = handle._change(spec, labels)
+            if found.pending_delete or change[2:] != (found.spec.payload, found.spec.labels):
+                return self._wrap(await self._requests._update(*change))
+            return handle
+
+        return await retry_on_conflict(once, (AlreadyExists, NotFound, OutOfSequence), APPLY_TRIES)
+
+    @local
+    async def get(self, name: str, *, stale: bool = False) -> ObjectHandle[S]:
+        """Return the object with this name. Raises ``NotFound``."""
+        found = await self._requests._find(self.kind, checked_name(name), stale)
+        if found is None:
+            raise NotFound(f"{self.kind} {name} not found")
+        return self._wrap(found)
+
+    @local
+    async def list(
+        self, *, label: str | Sequence[str] = (), stale: bool = False
+    ) -> builtins.list[ObjectHandle[S]]:
+        """Return the objects in order of creation. ``label`` is ``key`` or ``key=value``; several
+        are alternatives."""
+        labels = [label] if isinstance(label, str) else [*label]
+        return [self._wrap(one) for one in await self._requests._list(self.kind, labels, stale)]
+
+    @local_stream
+    def watch(self) -> Stream[ObjectChange[S]]:
+        """Return a stream with a ``create`` for each present object, followed by every change.
+
+        The stream continues across elections and never repeats a change. A reader that falls behind
+        the store's history gets one change for each object that differs from what it has seen.
+        """
+        return Stream(self._member.loop, _Changes(self))
+
+    def __repr__(self) -> str:
+        return f"<Objects {self.kind}>"
+
+
+APPLY_TRIES = 1000
+"""Many writers may apply one shared setting at once, and each round has only one winner."""
+
+
+def checked_name(name: str) -> str:
+    """Return the name of an object without surrounding white space."""
+    if not isinstance(name, str):
+        raise InvalidArgument(
+            f"the name of an object must be a string, not a {type(name).__name__}",
+            hint="pass the name first, then the spec",
+        )
+    return trimmed(name)
+
+
+class _Changes(Generic[S]):
+    """The source of :meth:`Objects.watch`."""
+
+    def __init__(self, objects: Objects[S]) -> None:
+        self._objects = objects
+        self._updates = Updates(objects._member, objects.kind)
+        self._mirror = ObjectMirror()
+
+    async def open(self) -> None:
+        """Do nothing: the first ``take`` lists the objects."""
+
+    async def take(self) -> list[ObjectChange[S]] | None:
+        changes: list[ObjectChange[S]] = []
+        while not changes:
+            if (updates := await self._updates.take()) is None:
+                return None
+            for update in updates:
+                for action, resource in self._mirror.apply(update):
+                    changes.append(
+                        ObjectChange(self._objects._member, self._objects._codec, resource)
+                    )
+                    changes[-1].action = action
+        return changes
+
+    def close(self) -> None:
+        self._updates.close()

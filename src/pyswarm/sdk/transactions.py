@@ -1,0 +1,294 @@
+"""Transactions: changes that are collected in a block, and committed as one request.
+
+The block only records *writes*, as plain data. At its end the node, or the daemon, turns them into
+the steps of a ``Together`` request, which is also how stacks are deployed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from typing import Any, Generic, Unpack
+
+from pyswarm.errors import FailedPrecondition, InvalidArgument, OutOfSequence
+from pyswarm.exports import exported_by
+from pyswarm.ioutil.operations import ApiObject, writes
+from pyswarm.model import ConfigSpec, NetworkSpec, SecretSpec, Service, ServiceSpec, requests
+from pyswarm.model.build import ServiceOptions
+from pyswarm.model.change import ServiceChanges, changed
+from pyswarm.model.strings import trimmed
+from pyswarm.node.stacks import keeping_force_count
+from pyswarm.sdk.handles import CHANGE_TRIES, Handle
+from pyswarm.sdk.member import Member
+from pyswarm.sdk.networks import NetworkHandle, network_spec
+from pyswarm.sdk.objects import ObjectHandle, Objects, S, checked_name
+from pyswarm.sdk.options import NetworkOptions
+from pyswarm.sdk.payloads import ConfigHandle, Configs, SecretHandle, Secrets
+from pyswarm.sdk.pinning import pin_image
+from pyswarm.sdk.services import ServiceHandle, given_spec
+from pyswarm.sdk.sources import Source, read_payload, with_host_paths
+from pyswarm.secretstore import check_name
+
+Write = tuple[Any, ...]
+"""An action, a kind, and the arguments that :meth:`TransactionRequests._step` expects for them."""
+
+_REMOVE: dict[str, Any] = {
+    "service": requests.RemoveService,
+    "network": requests.RemoveNetwork,
+    "secret": requests.RemoveSecret,
+    "config": requests.RemoveConfig,
+}
+_PAYLOADS: dict[str, Any] = {
+    "secret": (SecretSpec, Secrets, requests.CreateSecret, requests.UpdateSecret),
+    "config": (ConfigSpec, Configs, requests.CreateConfig, requests.UpdateConfig_),
+}
+
+
+@exported_by("pyswarm")
+class ClusterTransaction(ApiObject):
+    """The changes of a ``cluster.transaction()`` block. Its methods only record a change, so they
+    are not awaited. Changes are applied in the order of the calls."""
+
+    def __init__(self, member: Member) -> None:
+        self._member = member
+        self._writes: list[Write] = []
+        self._is_open = True
+        self.services: ServiceWrites = ServiceWrites(self)
+        self.networks: NetworkWrites = NetworkWrites(self)
+        self.secrets: PayloadWrites = PayloadWrites(self, "secret")
+        self.configs: PayloadWrites = PayloadWrites(self, "config")
+
+    def objects(self, cls: type[S], *, kind: str | None = None) -> ObjectWrites[S]:
+        """Return the changes of one of the application's own kinds; see ``Cluster.objects``."""
+        return ObjectWrites(self, Objects(self._member, cls, kind))
+
+    def _add(self, *write: Any) -> None:
+        if not self._is_open:
+            raise FailedPrecondition(
+                "this transaction has ended", hint="make all changes inside its block"
+            )
+        self._writes.append(write)
+
+    def _add_for(self, action: str, kind: str, handle: object, *arguments: Any) -> None:
+        if not isinstance(handle, Handle) or handle.kind != kind:
+            raise _not_a_handle(kind, handle)
+        self._add(action, kind, handle.value, *arguments)
+
+
+def _not_a_handle(kind: str, given: object) -> InvalidArgument:
+    return InvalidArgument(
+        f"expected the handle of a {kind}, not {given!r}",
+        hint="get() it first: the transaction checks that it has not changed since",
+    )
+
+
+@exported_by("pyswarm")
+class ServiceWrites(ApiObject):
+    """``tx.services``. A service may use secrets, configs and networks of earlier changes."""
+
+    def __init__(self, tx: ClusterTransaction) -> None:
+        self._tx = tx
+
+    def create(self, spec: ServiceSpec | str, **options: Unpack[ServiceOptions]) -> None:
+        """Create a service from a spec, or from a name and keywords."""
+        self._tx._add("create", "service", given_spec(spec, "", options))
+
+    def update(
+        self,
+        service: ServiceHandle,
+        spec: ServiceSpec | None = None,
+        **changes: Unpack[ServiceChanges],
+    ) -> None:
+        """Give a service a new spec, or change keywords of the one that the handle has read."""
+        if spec is not None and changes:
+            raise InvalidArgument("give a spec, or keywords to change, not both")
+        wanted = with_host_paths(changes) if spec is None else with_host_paths(spec)
+        self._tx._add_for("update", "service", service, wanted)
+
+    def remove(self, service: ServiceHandle) -> None:
+        """Remove a service."""
+        self._tx._add_for("remove", "service", service)
+
+
+@exported_by("pyswarm")
+class NetworkWrites(ApiObject):
+    """``tx.networks``."""
+
+    def __init__(self, tx: ClusterTransaction) -> None:
+        self._tx = tx
+
+    def create(
+        self,
+        spec: NetworkSpec | str,
+        *,
+        subnet: str = "",
+        gateway: str = "",
+        ip_range: str = "",
+        **fields: Unpack[NetworkOptions],
+    ) -> None:
+        """Create a network from a spec, or from a name and fields of ``NetworkSpec``."""
+        self._tx._add("create", "network", network_spec(spec, subnet, gateway, ip_range, fields))
+
+    def remove(self, network: NetworkHandle) -> None:
+        """Remove a network."""
+        self._tx._add_for("remove", "network", network)
+
+
+@exported_by("pyswarm")
+class PayloadWrites(ApiObject):
+    """``tx.secrets`` and ``tx.configs``."""
+
+    def __init__(self, tx: ClusterTransaction, kind: str) -> None:
+        self._tx = tx
+        self._kind = kind
+
+    def create(
+        self,
+        name: str,
+        data: Source,
+        *,
+        labels: Mapping[str, str] | None = None,
+        templating: str = "",
+    ) -> None:
+        """Create a secret or config. A file or reader is read at the end of the block."""
+        name = trimmed(name)
+        check_name(name)
+        spec = _PAYLOADS[self._kind][0](name=name, labels=labels or {}, templating=templating)
+        self._tx._add("create", self._kind, spec, data)
+
+    def update(self, handle: SecretHandle | ConfigHandle, *, labels: Mapping[str, str]) -> None:
+        """Replace the labels of a secret or config."""
+        self._tx._add_for("update", self._kind, handle, dict(labels))
+
+    def remove(self, handle: SecretHandle | ConfigHandle) -> None:
+        """Remove a secret or config."""
+        self._tx._add_for("remove", self._kind, handle)
+
+
+@exported_by("pyswarm")
+class ObjectWrites(ApiObject, Generic[S]):
+    """``tx.objects(cls)``."""
+
+    def __init__(self, tx: ClusterTransaction, objects: Objects[S]) -> None:
+        self._tx = tx
+        self._objects = objects
+
+    def create(self, name: str, spec: S, *, labels: Mapping[str, str] | None = None) -> None:
+        """Create an object."""
+        kind, payload = self._objects.kind, self._objects._codec.encode(spec)
+        self._tx._add("create", "object", kind, checked_name(name), payload, dict(labels or {}))
+
+    def update(
+        self,
+        handle: ObjectHandle[S],
+        spec: S | None = None,
+        *,
+        labels: Mapping[str, str] | None = None,
+    ) -> None:
+        """Replace the spec or labels of an object. With neither, only check that the object has not
+        changed since the handle read it."""
+        self._tx._add("update", "object", *self._checked(handle)._change(spec, labels))
+
+    def remove(self, handle: ObjectHandle[S]) -> None:
+        """Remove an object."""
+        self._tx._add("remove", "object", self._checked(handle).id, handle.generation)
+
+    def _checked(self, handle: ObjectHandle[S]) -> ObjectHandle[S]:
+        if not isinstance(handle, ObjectHandle) or handle.kind != self._objects.kind:
+            raise _not_a_handle(self._objects.kind, handle)
+        return handle
+
+
+class TransactionRequests(ApiObject, target="transactions"):
+    """Commits the writes of a transaction, in the node or in a daemon."""
+
+    _member: Member
+
+    def __init__(self, member: Member) -> None:
+        self._member = member
+
+    @writes
+    async def _commit(self, changes: Sequence[Write]) -> None:
+        # The swarm itself changes a service's version, for example as an update proceeds. That is
+        # no conflict, so the request is repeated for as long as the spec is the one that was read.
+        for tries_left in reversed(range(CHANGE_TRIES)):
+            expected: list[tuple[str, str, int]] = []
+            steps = [await self._step(write, expected) for write in changes]
+            try:
+                await self._member.request(requests.Together(tuple(steps), expect=tuple(expected)))
+                return
+            except OutOfSequence as conflict:
+                if not tries_left or conflict.details.get("kind") != "service":
+                    raise
+
+    async def _step(self, write: Write, expected: list[tuple[str, str, int]]) -> Any:
+        member = self._member
+        match write:
+            case "create", "object", *arguments:
+                return requests.CreateObject(*arguments)
+            case "update", "object", *arguments:
+                return requests.UpdateObject(*arguments)
+            case "remove", "object", *arguments:
+                return requests.RemoveObject(*arguments)
+            case "create", "service", spec:
+                return requests.CreateService((await pin_image(member, spec))[0])
+            case "create", "network", spec:
+                return requests.CreateNetwork(spec)
+            case "create", kind, spec, data:
+                _, collection, create, _ = _PAYLOADS[kind]
+                return create(spec, await collection(member)._sealed(data, spec.templating))
+            case "update", "service", seen, wanted:
+                return await self._service_update(await self._unchanged(seen), wanted)
+            case "update", kind, seen, labels:
+                return _PAYLOADS[kind][3](seen.id, seen.version, labels)
+            case "remove", kind, seen:
+                current = await self._unchanged(seen) if kind == "service" else seen
+                expected.append((kind, seen.id, current.version))
+                return _REMOVE[kind](seen.id)
+        raise InvalidArgument("a transaction has an unknown change", hint="upgrade the daemon")
+
+    async def _unchanged(self, seen: Service) -> Service:
+        """Return the present state of a service. Raises ``OutOfSequence`` if it has a new spec."""
+        current: Service = await self._member.read(lambda store: store.need("service", seen.id))
+        if (current.spec_version, current.spec_written) != (seen.spec_version, seen.spec_written):
+            raise OutOfSequence(
+                f"service {seen.spec.name} was changed by another writer",
+                hint="read the service again and repeat the transaction",
+                details={"kind": "service", "name": seen.spec.name},
+            )
+        return current
+
+    async def _service_update(self, current: Service, wanted: Any) -> requests.UpdateService:
+        if isinstance(wanted, ServiceSpec):
+            spec, anew = keeping_force_count(wanted, current.spec), False
+        else:
+            store = await self._member.barrier()
+
+            def network_id(name: str) -> str:  # the leader finds one that an earlier step creates
+                return str(getattr(store.by_name("network", name), "id", name))
+
+            spec = changed(current.spec, wanted, network_id=network_id)
+            anew = "image" in wanted
+        spec, _ = await pin_image(self._member, spec, current=current.spec, anew=anew)
+        return requests.UpdateService(current.id, current.version, spec)
+
+
+@asynccontextmanager
+async def transaction(member: Member) -> AsyncIterator[ClusterTransaction]:
+    """Collect changes during the block, and commit them unless it raises."""
+    tx = ClusterTransaction(member)
+    try:
+        yield tx
+    finally:
+        tx._is_open = False
+    changes = [await _with_payload(write) for write in tx._writes]
+    if changes:
+        await TransactionRequests(member)._commit(changes)
+
+
+async def _with_payload(write: Write) -> Write:
+    """Read a payload in the application's process, since a daemon cannot see its files."""
+    match write:
+        case "create", ("secret" | "config") as kind, spec, data:
+            return "create", kind, spec, await read_payload(kind, data)
+    return write

@@ -1,0 +1,196 @@
+"""Objects of an application's own kinds, and transactions."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+import trio
+
+from pyswarm import (
+    AlreadyExists,
+    CallableExecutor,
+    Cluster,
+    FailedPrecondition,
+    InvalidArgument,
+    LocalSwarm,
+    NotFound,
+    OutOfSequence,
+    UndecodableObject,
+)
+from pyswarm.sdk.backup import restore
+from pyswarm.store import watch
+
+
+@attrs.frozen
+class Database:
+    version: str
+    replicas: int = 1
+
+
+@attrs.frozen
+class Queue:
+    version: int
+
+
+def start(**options):
+    return Cluster.init(
+        executor=CallableExecutor({"idle": lambda task: task.wait_stop(None)}), **options
+    )
+
+
+async def changes(stream, count: int) -> list[tuple[str, str, str]]:
+    taken = [await anext(stream) for _ in range(count)]
+    return [(one.action, one.name, one.spec.version) for one in taken]
+
+
+async def test_names_are_unique_within_a_kind_and_updates_are_checked() -> None:
+    async with start() as cluster:
+        databases = cluster.objects(Database)
+        orders = await databases.create("orders", Database("16"), labels={"team": "shop"})
+        await cluster.objects(Queue).create("orders", Queue(1))
+        with pytest.raises(AlreadyExists, match="Database Orders"):
+            await databases.create("Orders", Database("16"))
+        outdated = await databases.get("orders")
+        await orders.update(Database("17"))
+        with pytest.raises(OutOfSequence):
+            await outdated.update(Database("18"))
+        assert (orders.generation, orders.labels, orders.status) == (2, {"team": "shop"}, {})
+        assert (await databases.apply("orders", Database("17"))).version == orders.version
+        assert await databases.list(label="team=shop") == [orders]
+        assert await databases.list(label="team=blog") == []
+        await orders.remove()
+        await databases.create("orders", Database("16"))
+        with pytest.raises(NotFound):
+            await orders.refresh()
+
+
+async def test_concurrent_applies_all_succeed() -> None:
+    async with start() as cluster:
+        async with trio.open_nursery() as nursery:
+            for number in range(20):
+                nursery.start_soon(cluster.objects(Queue).apply, "shared", Queue(number))
+        assert (await cluster.objects(Queue).get("shared")).generation == 20
+
+
+async def test_bad_input_is_refused() -> None:
+    async with start() as cluster:
+        for cls, kind in (dict, None), (Queue, "a/b"), (Queue, "pyswarm.stack"):
+            with pytest.raises(InvalidArgument):
+                cluster.objects(cls, kind=kind)
+        for name, version in ("", "1"), ("a\nb", "1"), ("n" * 256, "1"), ("big", "x" * 2**20):
+            with pytest.raises(InvalidArgument):
+                await cluster.objects(Database).create(name, Database(version))
+        assert await cluster.objects(Database).list() == []
+
+
+async def test_an_undecodable_object_affects_only_itself() -> None:
+    async with start() as cluster:
+        await cluster.objects(Queue, kind="Database").create("bad", Queue(1))
+        await cluster.objects(Database).create("good", Database("16"))
+        async with cluster.objects(Database).watch() as stream:
+            bad, good = await anext(stream), await anext(stream)
+        assert good.spec == Database("16")
+        with pytest.raises(UndecodableObject, match="bad"):
+            _ = bad.spec
+        await bad.remove()
+
+
+async def test_a_watch_catches_up_after_compaction(monkeypatch) -> None:
+    async with start() as cluster:
+        databases = cluster.objects(Database)
+        _, changed, removed = [await databases.create(name, Database("1")) for name in "abc"]
+        async with databases.watch() as stream:
+            assert await changes(stream, 3) == [("create", name, "1") for name in "abc"]
+            monkeypatch.setattr(watch, "HISTORY_BYTES_MAX", 1)
+            await removed.remove()
+            for version in "234":
+                await changed.update(Database(version))
+            await databases.create("c", Database("5"))
+            assert await changes(stream, 3) == [
+                ("remove", "c", "1"),
+                ("update", "b", "4"),
+                ("create", "c", "5"),
+            ]
+
+
+async def test_a_watch_continues_across_an_election() -> None:
+    async with LocalSwarm(managers=3, workers=0) as swarm:
+        leader = await swarm.leader()
+        follower = next(one for one in swarm.managers if not one.is_leader)
+        orders = await follower.objects(Database).create("orders", Database("1"))
+        async with follower.objects(Database).watch() as stream:
+            assert await changes(stream, 1) == [("create", "orders", "1")]
+            await orders.update(Database("2"))
+            await swarm.crash(leader)
+            await orders.update(Database("3"))
+            assert await changes(stream, 2) == [("update", "orders", one) for one in "23"]
+
+
+async def test_objects_are_in_events_and_backups(tmp_path) -> None:
+    async with start(state_dir=tmp_path / "state") as cluster:
+        async with cluster.events(kinds=["resource"]) as events:
+            await cluster.objects(Database).create("orders", Database("16"))
+            event = await anext(events)
+        assert (event.action, event.name) == ("create", "Database/orders")
+        await cluster.backup(tmp_path / "backup")
+    await restore(tmp_path / "backup", tmp_path / "restored")
+    async with Cluster.open(tmp_path / "restored") as cluster:
+        assert (await cluster.objects(Database).get("orders")).spec == Database("16")
+
+
+async def test_a_transaction_is_one_commit() -> None:
+    async with start() as cluster:
+        async with cluster.transaction() as tx:
+            tx.networks.create("back")
+            tx.secrets.create("password", b"secret")
+            tx.configs.create("settings", "text")
+            tx.services.create("orders", image="idle", secrets=["password"], networks=["back"])
+            tx.objects(Database).create("orders", Database("16"))
+        service, secret = (
+            await cluster.services.get("orders"),
+            await cluster.secrets.get("password"),
+        )
+        orders, config = (
+            await cluster.objects(Database).get("orders"),
+            await cluster.configs.get("settings"),
+        )
+        assert service.version == secret.version == orders.version
+        with pytest.raises(FailedPrecondition, match="has ended"):
+            tx.secrets.remove(secret)
+
+        async with cluster.transaction() as tx:
+            tx.networks.create("front")
+            tx.services.update(service, secret_rm="password", network_add="front")
+            tx.secrets.remove(secret)
+            tx.configs.update(config, labels={"a": "b"})
+            tx.objects(Database).remove(orders)
+        assert len((await service.refresh()).spec.task.networks) == 2
+        assert await cluster.secrets.list() == await cluster.objects(Database).list() == []
+        assert (await config.refresh()).spec.labels == {"a": "b"}
+
+
+async def test_a_failed_transaction_changes_nothing() -> None:
+    async with start() as cluster:
+        await cluster.services.create("web", image="idle", replicas=0)
+        await cluster.configs.create("settings", "text")
+        await cluster.objects(Database).create("orders", Database("16"))
+        service, config = await cluster.services.get("web"), await cluster.configs.get("settings")
+        orders = await cluster.objects(Database).get("orders")
+        await cluster.services.apply("web", image="idle", replicas=0, labels={"a": "b"})
+        await (await cluster.configs.get("settings")).update(labels={"a": "b"})
+        await cluster.objects(Database).apply("orders", Database("17"))
+        for error, change in [
+            (OutOfSequence, lambda tx: tx.services.update(service, replicas=1)),
+            (OutOfSequence, lambda tx: tx.services.remove(service)),
+            (OutOfSequence, lambda tx: tx.configs.remove(config)),
+            (OutOfSequence, lambda tx: tx.objects(Database).update(orders)),
+            (OutOfSequence, lambda tx: tx.objects(Database).remove(orders)),
+            (AlreadyExists, lambda tx: tx.objects(Database).create("orders", Database("1"))),
+            (InvalidArgument, lambda tx: tx.services.remove("web")),
+            (ZeroDivisionError, lambda tx: 1 / 0),
+        ]:
+            with pytest.raises(error):
+                async with cluster.transaction() as tx:
+                    tx.objects(Queue).create("first", Queue(1))
+                    change(tx)
+            assert await cluster.objects(Queue).list() == []
