@@ -1,9 +1,8 @@
-"""Predicts the effects of a change, by deciding a turn on a fork of the store and discarding it.
+"""What-if queries: where the swarm would settle after a change.
 
-The change is made on a fork of the settled store. Then the reconcilers, rebuilt from the store, run
-until none writes any more. Their writes are the answer: the consequences within one turn. Later
-ones (tasks that stop, restart delays, the slots of a rolling update after the first) are not
-included. Nothing is proposed, so any manager can answer alone.
+The change is made in a :class:`~pyswarm.node.preview.Preview`, where the reconcilers run until they
+are at rest. So stopped tasks free their room, and a rolling update is followed to its end or to the
+step where it is stuck. Nothing is proposed, so any manager can answer alone.
 """
 
 from __future__ import annotations
@@ -21,12 +20,14 @@ from pyswarm.model import (
     Node,
     NodeState,
     Replicated,
-    Role,
+    Service,
     ServiceSpec,
     Task,
     TaskState,
     replace,
 )
+from pyswarm.model.label_settings import pause_after
+from pyswarm.model.labels import FrozenDict
 from pyswarm.model.requests import (
     CreateService,
     MoveTasks,
@@ -37,15 +38,14 @@ from pyswarm.model.requests import (
 )
 from pyswarm.model.serializable import Json, Serializable, to_json
 from pyswarm.model.strings import printable_lines
+from pyswarm.model.value import since
 from pyswarm.node import control
 from pyswarm.node.context import Context
 from pyswarm.node.explain import service_note
 from pyswarm.node.lookup import find
 from pyswarm.node.nodes import set_node_state
+from pyswarm.node.preview import Preview, missing_tasks, quorum_warning, unfinished_updates
 from pyswarm.node.rebalancing import better_places
-from pyswarm.node.reconcilers import Reconcilers
-from pyswarm.orchestrator.order import RECONCILERS, rebuild
-from pyswarm.orchestrator.place import Placer
 from pyswarm.scheduler import Scheduler, plan_to_dict
 from pyswarm.scheduler.constraint import Constraint
 from pyswarm.scheduler.plan import PendingTask, Plan
@@ -153,7 +153,7 @@ def _is_constraint(word: str) -> bool:
 @exported_by("pyswarm")
 @attrs.frozen
 class WhatIf(Serializable):
-    """The predicted effects. ``changes`` are all writes, each with its reason."""
+    """The predicted effects. ``changes`` are the net writes, each with its reason."""
 
     changes: tuple[Change, ...]
     placement: Plan
@@ -162,6 +162,11 @@ class WhatIf(Serializable):
     """A warning if too few managers would be left to make these decisions; otherwise ""."""
     leaving: tuple[Task, ...] = ()
     """The tasks that would continue until their successors run elsewhere."""
+    missing: Mapping[str, int] = attrs.field(default=FrozenDict(), metadata=since(3))
+    """How many tasks each incomplete service would lack, by name. This includes tasks that wait
+    already, and those that their restart policy would not replace."""
+    unfinished_updates: Mapping[str, str] = attrs.field(default=FrozenDict(), metadata=since(3))
+    """Where each update that would not complete is stuck or paused, by service name."""
 
     @property
     def unmet(self) -> tuple[PendingTask, ...]:
@@ -171,13 +176,15 @@ class WhatIf(Serializable):
     @property
     def stopped(self) -> tuple[Task, ...]:
         """The tasks that would be shut down, at once or later, as they are now."""
+        leaving = {task.id: None for task in self.leaving}
         return self.leaving + tuple(
             change.old
             for change in self.changes
             if change.kind == "task"
+            and change.id not in leaving
             and change.old is not None
             and change.old.desired_state <= TaskState.RUNNING
-            and (change.new is None or change.new.desired_state > TaskState.RUNNING)
+            and (change.new is None or change.new.desired_state > TaskState.COMPLETE)
         )
 
     def to_dict(self) -> dict[str, Json]:
@@ -190,6 +197,8 @@ class WhatIf(Serializable):
             "placement": plan_to_dict(self.placement),
             "warning": self.warning,
             "leaving": to_json(self.leaving),
+            "missing": dict(self.missing),
+            "unfinished_updates": dict(self.unfinished_updates),
         }
 
     def _repr_html_(self) -> str:
@@ -202,11 +211,75 @@ class WhatIf(Serializable):
         for service, count, reason in self.placement.pending_counts():
             lines.append(f"  {service}: {count} tasks wait: {reason}")
         for change in self.changes:
-            if change.kind == "service" and change.new and (note := service_note(change.new)):
+            if change.kind == "service" and change.new and (note := self._note(change.new)):
                 lines.append(f"  {change.new.spec.name}: {note}")
         if self.warning:
             lines.insert(0, self.warning)
         return printable_lines(lines)
+
+    def _note(self, service: Service) -> str:
+        status = service.update_status
+        if status is not None and status.held_at and status.state.is_paused:
+            return f"the update pauses after {pause_after(service.spec)} of its slots"
+        return self.unfinished_updates.get(service.spec.name) or service_note(service)
+
+
+class Prediction:
+    """A what-if query in progress. The constructor makes ``changes`` (in order, as one) on a copy
+    of ``store`` at cluster time ``now``, and :meth:`settling` follows their consequences.
+
+    In a swarm that pyswarm does not run itself (``is_own`` False), the reconcilers run once before
+    the changes. They add what its engine does not report, such as addresses of load balancers,
+    which is not a consequence of the changes.
+
+    Raises the errors that the same requests would raise: ``NotFound``, ``InvalidArgument`` …
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        changes: Hypothesis | Sequence[Hypothesis],
+        now: float,
+        rng: Rng,
+        make_scheduler: MakeScheduler = Scheduler,
+        *,
+        is_own: bool = True,
+    ) -> None:
+        is_one = isinstance(changes, str) or not isinstance(changes, Sequence)
+        listed: Any = [changes] if is_one else changes
+        self._preview = preview = Preview(store, now, rng, make_scheduler)
+        if not is_own:
+            preview.turn(lambda tx, context: None)
+            preview.decisions.clear()
+
+        def suppose(tx: Transaction, context: Context) -> None:
+            for change in listed:
+                _suppose(tx, change, context, make_scheduler)
+
+        preview.turn(suppose)
+        self._leaving = tuple(_leaving(preview))
+        loses = any(isinstance(change, Lose) for change in listed)
+        self._warning = quorum_warning(preview.store.nodes()) if loses else ""
+
+    def settling(self) -> Iterator[None]:
+        """Run the turns that follow, and pause before each one."""
+        return self._preview.settling()
+
+    def result(self) -> WhatIf:
+        """Return the effects so far."""
+        preview, store = self._preview, self._preview.store
+        changes = tuple(preview.decisions.values())
+        tasks = [one for one in changes if one.kind == "task" and one.new is not None]
+        waiting = preview.waiting(t.new for t in tasks if t.old is None or t.old.err != t.new.err)
+        names = {service.id: service.spec.name for service in store.services()}
+        return WhatIf(
+            changes,
+            Plan(preview.scheduler, [*preview.placed(), *waiting], names),
+            self._warning,
+            self._leaving,
+            FrozenDict(missing_tasks(store)),
+            FrozenDict(unfinished_updates(store)),
+        )
 
 
 def what_if(
@@ -218,65 +291,15 @@ def what_if(
     *,
     is_own: bool = True,
 ) -> WhatIf:
-    """Decide ``changes`` (in order, as one) on a fork of ``store`` at cluster time ``now``.
-
-    In a swarm that pyswarm does not run itself (``is_own`` False), the reconcilers run once before
-    the changes. They add what its engine does not report, such as addresses of load balancers,
-    which is not a consequence of the changes.
-
-    Raises the errors that the same requests would raise: ``NotFound``, ``InvalidArgument`` …
-    """
-    tx = store.fork(max(now, store.stamp))
-    reconcilers = Reconcilers(set_aside={one.id: None for one in store.services() if one.set_aside})
-    for cls in RECONCILERS:
-        view = reconcilers.view_for(cls, store, tx.now)
-        reconcilers.add(rebuild(cls, view, tx.now, make_scheduler), rng.child(cls.__name__))
-    listed = [changes] if isinstance(changes, str) or not isinstance(changes, Sequence) else changes
-    context = Context.beside(reconcilers, rng)
-    if not is_own:
-        reconcilers.run(tx, tx.now)
-    mark = tx.mark()
-    for change in listed:
-        _suppose(tx, change, context, make_scheduler)
-    reconcilers.run(tx, tx.now)
-    made = tx.changes() if is_own else _net(tx.changes_since(mark))
-    loses = any(isinstance(change, Lose) for change in listed)
-    warning = _without_quorum(tx) if loses else ""
-    return WhatIf(made, _placement(tx, made, reconcilers), warning, tuple(_leaving(tx, made)))
+    """Return only the immediate effects of a :class:`Prediction`: those of its first turn."""
+    return Prediction(store, changes, now, rng, make_scheduler, is_own=is_own).result()
 
 
-def _leaving(tx: Transaction, changes: Iterable[Change]) -> Iterator[Task]:
+def _leaving(preview: Preview) -> Iterator[Task]:
     """Yield the tasks that stop only after their successors, which have a node already, run."""
-    for change in changes:
-        new: Task | None = change.new if change.kind == "task" and change.old is None else None
-        if new is None or not new.takes_over or new.state is not TaskState.ASSIGNED:
-            continue
-        if (old := tx.task(new.takes_over)) is not None:
+    for task in preview.placed():
+        if task.takes_over and (old := preview.store.task(task.takes_over)) is not None:
             yield old
-
-
-def _without_quorum(tx: Transaction) -> str:
-    """Return a warning if no majority of the managers is up: then nothing is decided until more are
-    back."""
-    managers = [node for node in tx.nodes() if node.role is Role.MANAGER]
-    up = sum(node.state is not NodeState.DOWN for node in managers)
-    needed = len(managers) // 2 + 1
-    if up >= needed:
-        return ""
-    return (
-        f"{up} of {len(managers)} managers would be left, and {needed} are needed to decide: "
-        f"nothing would start until {needed - up} more {'is' if needed - up == 1 else 'are'} back"
-    )
-
-
-def _net(log: Iterable[Change]) -> tuple[Change, ...]:
-    """Return one change for each object that was written, from what it was to what it is."""
-    found: dict[tuple[str, str], Change] = {}
-    for change in log:
-        before = found.get((change.kind, change.id))
-        old = change.old if before is None else before.old
-        found[change.kind, change.id] = change._replace(old=old)
-    return tuple(one for one in found.values() if one.old is not None or one.new is not None)
 
 
 def _suppose(
@@ -330,20 +353,3 @@ def _meant(tx: Transaction, change: Drain | Lose) -> list[Node]:
     if not meant:
         raise NotFound("no node matches", hint=f"where: {', '.join(change.where) or 'nothing'}")
     return list(meant.values())
-
-
-def _placement(tx: Transaction, changes: Iterable[Change], reconcilers: Iterable[object]) -> Plan:
-    """Return the placer's decisions in this turn, and the tasks that it left waiting."""
-    placer = next(one for one in reconcilers if isinstance(one, Placer))
-    tasks, names = [], {}
-    for change in changes:
-        if change.kind != "task" or change.new is None:
-            continue
-        old: Task | None = change.old
-        new: Task = change.new
-        moved = old is None or old.node_id != new.node_id or old.err != new.err
-        if moved and new.state in (TaskState.ASSIGNED, TaskState.PENDING):
-            tasks.append(new)
-    for service in tx.services():
-        names[service.id] = service.spec.name
-    return Plan(placer.scheduler, tasks, names)

@@ -1,0 +1,211 @@
+"""Runs the leader's reconcilers on a private copy of a store, until nothing changes any more.
+
+What-if queries and placement tests both use this, so they decide as a swarm does. There are no
+agents: on a node that is not down, a task starts or stops as soon as it is told to, and never
+fails or completes. The clock jumps over the delays of restarts and rolling updates. It does not
+jump to other deadlines, such as the day after which the tasks of a lost node are orphaned.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+
+from pyswarm.env import Rng
+from pyswarm.errors import Internal
+from pyswarm.model import NodeState, Replicated, Role, Service, Task, TaskState, TaskStatus, replace
+from pyswarm.model.objects import KINDS, Node
+from pyswarm.node.context import Context
+from pyswarm.node.nodes import record_status
+from pyswarm.node.reconcilers import Reconcilers
+from pyswarm.orchestrator.allocate import Allocator
+from pyswarm.orchestrator.certificates import Certificates
+from pyswarm.orchestrator.key_manager import KeyManager
+from pyswarm.orchestrator.order import RECONCILERS, rebuild
+from pyswarm.orchestrator.place import Placer
+from pyswarm.orchestrator.restart import Restarts
+from pyswarm.orchestrator.rollout import progress
+from pyswarm.orchestrator.task import is_unplaced, may_hold_node
+from pyswarm.orchestrator.update import Updates
+from pyswarm.scheduler import Scheduler
+from pyswarm.scheduler.policy import MakeScheduler
+from pyswarm.store import Change, Reader, Store, Transaction
+
+TURN_S = 0.001
+"""The time between two turns. Tasks are served by age, so turns must not share a time."""
+
+TURNS_PER_TASK_MAX = 100
+"""After this many turns for each task, the reconcilers are considered to be in a loop. Replacing a
+task takes fewer than ten."""
+
+Action = Callable[[Transaction, Context], object]
+
+
+class Preview:
+    """A swarm without agents or a log. It starts as a copy of ``store``, which it never changes."""
+
+    def __init__(self, store: Store, now: float, rng: Rng, make_scheduler: MakeScheduler) -> None:
+        self.store: Store = Store(history_changes_max=1)
+        for kind in KINDS:
+            self.store.add_restored(kind, store.all(kind) if kind != "request" else ())
+        self.store.restored(store.version, store.stamp)
+        self._now = max(now, store.stamp)
+        set_aside = {one.id: None for one in store.services() if one.set_aside}
+        self._reconcilers = reconcilers = Reconcilers(set_aside=set_aside)
+        for cls in RECONCILERS:
+            if cls is not Certificates and cls is not KeyManager:  # these never affect a task
+                view = reconcilers.view_for(cls, self.store, self._now)
+                made = rebuild(cls, view, self._now, make_scheduler)
+                reconcilers.add(made, rng.child(cls.__name__))
+        self._context = Context.beside(reconcilers, rng)
+        self._delaying = [one for one in reconcilers if isinstance(one, Updates | Restarts)]
+        placer = next(one for one in reconcilers if isinstance(one, Placer))
+        self.scheduler: Scheduler = placer.scheduler
+        self._unreported = {task.id: None for task in store.tasks() if _next_state(task)}
+        self.decisions: dict[tuple[str, str], Change] = {}
+        """The net change of each object by kind and id, as of the last write by a request or a
+        reconciler. So a new task appears as assigned, although it runs by now."""
+
+    def turn(self, action: Action | None = None) -> None:
+        """Run one turn with ``action`` as its request; without one, with the nodes' reports.
+
+        If ``action`` raises, the preview must not be used again.
+        """
+        tx = self.store.begin(self.store.version + 1, self._now)
+        if action is None:
+            self._report(tx)
+        mark = tx.mark()
+        if action is not None:
+            action(tx, self._context)
+        self._reconcilers.run(tx, self._now)
+        for change in tx.changes_since(mark):
+            self._record(tx, change)
+        self.store.install(tx)
+        self._now += TURN_S
+
+    def settling(self) -> Iterator[None]:
+        """Run turns until the swarm is at rest, and pause before each one."""
+        turns = tasks = 0
+        while (due_at := self._due_at()) is not None:
+            yield
+            self._now = max(self._now, due_at)
+            self.turn()
+            turns, tasks = turns + 1, max(tasks, self.store.count("task"))
+            if turns > TURNS_PER_TASK_MAX * (tasks + 1):
+                raise Internal(f"the swarm did not settle within {turns} turns")
+
+    def settle(self, action: Action | None = None) -> None:
+        """Run ``action`` and all its consequences."""
+        self.turn(action)
+        for _ in self.settling():
+            pass
+
+    def _due_at(self) -> float | None:
+        first = self._reconcilers.wake_at()
+        if self._unreported or (first is not None and first <= self._now):
+            return self._now
+        deadlines = (one.wake_at() for one in self._delaying)
+        return min((at for at in deadlines if at is not None), default=None)
+
+    def _report(self, tx: Transaction) -> None:
+        unreported, self._unreported = self._unreported, {}
+        for task in filter(None, map(tx.task, unreported)):
+            node, state = tx.node(task.node_id), _next_state(task)
+            if state and node is not None and node.state is not NodeState.DOWN:
+                record_status(tx, task, TaskStatus(state), "")
+
+    def _record(self, tx: Transaction, change: Change) -> None:
+        key = (change.kind, change.id)
+        if (before := self.decisions.get(key)) is not None:
+            is_created = before.old is None and change.new is not None
+            change = Change(
+                change.kind, before.old, change.new, (before if is_created else change).because
+            )
+        if change.old is None and change.new is None:
+            del self.decisions[key]
+            return
+        self.decisions[key] = change
+        if change.new is None:
+            return
+        if change.kind == "task" and _next_state(change.new):
+            self._unreported[change.id] = None
+        elif change.kind == "node":  # it may be back, with tasks that it has yet to stop
+            self._unreported |= {t.id: None for t in tx.tasks_of_node(change.id) if _next_state(t)}
+
+    def placed(self) -> list[Task]:
+        """Return the tasks that got a node during the preview, and still have it."""
+        return [
+            new
+            for kind, old, new, _ in self.decisions.values()
+            if kind == "task" and new is not None and is_placed(new)
+            if old is None or old.state < TaskState.ASSIGNED
+        ]
+
+    def waiting(self, tasks: Iterable[Task]) -> list[Task]:
+        """Return those of ``tasks`` that have no place, as pending tasks with their reason. This
+        includes tasks that wait for an address or a port, which the scheduler has never seen."""
+        found = []
+        reasons: dict[str, str] = {}
+        for task in filter(is_unplaced, tasks):
+            if task.state is TaskState.NEW:
+                if task.service_id not in reasons:
+                    error = Allocator.rebuild(self.store, self._now).obstacle(self.store, task)
+                    reasons[task.service_id] = error.message if error else "no address yet"
+                task = replace(task, state=TaskState.PENDING, err=reasons[task.service_id])
+            found.append(task)
+        return found
+
+
+def _next_state(task: Task) -> TaskState | None:
+    """Return the state that a task's node would report next; None if it has nothing to do."""
+    if not may_hold_node(task) or task.desired_state < TaskState.RUNNING:
+        return None
+    if task.desired_state > TaskState.COMPLETE:
+        return TaskState.SHUTDOWN
+    return TaskState.RUNNING if task.state < TaskState.RUNNING else None
+
+
+def is_placed(task: Task) -> bool:
+    """Return whether a task has a node and is meant to stay there."""
+    return may_hold_node(task) and task.desired_state <= TaskState.COMPLETE
+
+
+def missing_tasks(view: Reader) -> dict[str, int]:
+    """Return how many tasks each incomplete service lacks, by name: those that wait for a place,
+    and those that ended and that the restart policy does not replace."""
+    found = {}
+    for service in view.services():
+        tasks, mode = view.tasks_of_service(service.id), service.spec.mode
+        missing = sum(map(is_unplaced, tasks))
+        if isinstance(mode, Replicated):
+            missing = max(missing, mode.replicas - sum(map(is_placed, tasks)))
+        if missing:
+            found[service.spec.name] = missing
+    return found
+
+
+def unfinished_updates(view: Reader) -> dict[str, str]:
+    """Return how far each unfinished update of a settled swarm has come, by service name."""
+    return {one.spec.name: text for one in view.services() if (text := _unfinished(view, one))}
+
+
+def _unfinished(view: Reader, service: Service) -> str:
+    status = service.update_status
+    if status is None or not (status.state.is_paused or status.state.is_under_way):
+        return ""
+    if status.state.is_paused:
+        return status.message
+    done, total = progress(service, view)
+    return f"the update is stuck after {done} of {total} tasks"
+
+
+def quorum_warning(nodes: Iterable[Node]) -> str:
+    """Return a warning if there are managers, but no majority of them is up; otherwise ""."""
+    managers = [node for node in nodes if node.role is Role.MANAGER]
+    up = sum(node.state is not NodeState.DOWN for node in managers)
+    needed = len(managers) // 2 + 1
+    if up >= needed or not managers:
+        return ""
+    return (
+        f"{up} of {len(managers)} managers would be left, and {needed} are needed to decide: "
+        f"nothing would start until {needed - up} more {'is' if needed - up == 1 else 'are'} back"
+    )
