@@ -29,6 +29,9 @@ MARKS = (
 FORBIDDEN = re.compile("[^\t\n\r -~\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 # JSON escapes a character above U+FFFF as a surrogate pair, which YAML does not know.
 ESCAPE = re.compile(r"\\(?:u([dD][89abAB]..)\\u([dD][c-fC-F]..)|.)", re.DOTALL)
+JSON_START = re.compile(r'\s*[{\[]\s*(?:["{]|/[/*])')
+# Strings and YAML's own comments are matched only to skip them.
+JSON_COMMENT = re.compile(r""""(?:[^"\\]|\\.)*"|'[^'\n]*'|(?<!\S)#.*|(?<![\w:/*.-])(/[/*])""")
 # A pattern for the faulty line or the parser's message → what to do.
 HINTS = {
     r"^\s*```": "remove the lines with ```: they are Markdown, not YAML",
@@ -63,6 +66,8 @@ def read_documents(
     import yaml
 
     text = decode(text, file)
+    if JSON_START.match(text) or file.lower().endswith(".json"):
+        refuse_comments(text, file)
     loaders: list[Any] = [yaml.CSafeLoader] if yaml.__with_libyaml__ else []
     if "\t" in text or not loaders:  # libyaml refuses some tabs that YAML allows
         loaders.append(tab_loader())
@@ -74,6 +79,17 @@ def read_documents(
         except yaml.MarkedYAMLError as error:
             problem = error
     raise _malformed(problem, text, file)
+
+
+def refuse_comments(text: str, file: str) -> None:
+    """Raise ``InvalidArgument`` for a comment in JSON, which YAML would read as part of a key."""
+    for found in JSON_COMMENT.finditer(text) if "//" in text or "/*" in text else ():
+        if found[1]:
+            line = text.count("\n", 0, found.start()) + 1
+            problem = f"a comment begins here with {found[1]}, but JSON has no comments"
+            raise refusal(
+                file, line, problem, "remove it, or use YAML, where comments begin with #"
+            )
 
 
 def _malformed(error: Any, text: str, file: str) -> InvalidArgument:

@@ -158,14 +158,24 @@ def parse_mount(text: str | Mount) -> Mount:
     return Mount(target=parts[1], source=parts[0], type=kind, read_only=parts[2:] == ["ro"])
 
 
+OPERATING_SYSTEMS = (
+    *("linux", "windows", "darwin", "macos", "freebsd", "netbsd", "openbsd", "dragonfly"),
+    *("solaris", "illumos", "aix", "android", "zos", "wasi", "wasip1"),
+)
+"""The words that are a platform by themselves. Any other, such as ``amd64``, would fit no node."""
+
+
 def parse_platform(text: str | Platform) -> Platform:
-    """Parse ``"linux/amd64"`` or ``"linux/arm/v7"``; an empty part matches anything."""
+    """Parse ``"linux"``, ``"linux/amd64"`` or ``"linux/arm/v7"``; an empty part matches any."""
     if isinstance(text, Platform):
         return text
     parts = text.strip().split("/", 1) if isinstance(text, str) else []
+    if len(parts) == 1 and parts[0].lower() in OPERATING_SYSTEMS:
+        return Platform(parts[0], "")
     if len(parts) != 2 or parts[1].count("/") > 1:
         raise InvalidArgument(
-            f"invalid platform: {shown(text)}", hint='write it like "linux/amd64" or "linux/arm/v7"'
+            f"invalid platform: {shown(text)}",
+            hint='write it like "linux", "linux/amd64" or "linux/arm/v7"',
         )
     return Platform(*parts)
 
