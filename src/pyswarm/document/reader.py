@@ -87,9 +87,7 @@ def refuse_comments(text: str, file: str) -> None:
         if found[1]:
             line = text.count("\n", 0, found.start()) + 1
             problem = f"a comment begins here with {found[1]}, but JSON has no comments"
-            raise refusal(
-                file, line, problem, "remove it, or use YAML, where comments begin with #"
-            )
+            raise refusal(file, line, problem, "comments begin with # in YAML; in JSON, remove it")
 
 
 def _malformed(error: Any, text: str, file: str) -> InvalidArgument:
