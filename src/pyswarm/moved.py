@@ -253,6 +253,7 @@ NAMES = {
     "runtime.daemon.memory.Memory": "daemon.saved_addresses.AddressFile",
     "runtime.executors.honours.Honour": "executors.field_support.Support",
     "runtime.front.found": "sdk.init_swarm",
+    "runtime.overlay.carries_networks": "dataplane.overlay.has_overlay_networking",
     "runtime.run_raft": "raftnode.run_raft",
     "runtime.storage.nodedisk.Remembered": "runtime.RecoveredState",
     "runtime.storage.protocol.Lasting": "storage.protocol.HasStorageId",

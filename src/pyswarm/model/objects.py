@@ -42,7 +42,7 @@ from pyswarm.model.trust import (
 from pyswarm.model.value import since, trusted_value, value
 
 UNHEALTHY = "unhealthy"
-"""The status message of a running task that failed its health check and is being ended."""
+"""The status message of a running task that failed its health check and is being stopped."""
 
 UNHEALTHY_REASON = "dockerexec: unhealthy container"
 """The error of a task that was ended because it was unhealthy."""
@@ -160,7 +160,8 @@ class Failure:
 @trusted_value
 @attrs.frozen(weakref_slot=False)
 class Task(Serializable):
-    """One attempt to fill a slot. The fields are flat because tasks are many and change often.
+    """One instance of a replica (a slot). The fields are flat because tasks are many and change
+    often.
 
     ``slot`` counts from 1; it is 0 for a global service, whose slots are nodes. ``start_after`` is
     the cluster time before which a READY task must not start (restart delay). ``replaces`` is the
@@ -322,7 +323,8 @@ class Node(Serializable):
 
     @property
     def wants_seat(self) -> bool:
-        """Whether it should be a Raft member: users want it as a manager, and it has not left."""
+        """Whether the node should be a Raft member: its desired role is manager, and it has not
+        left."""
         return self.spec.desired_role is Role.MANAGER and not self.left_seat
 
 

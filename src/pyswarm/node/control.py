@@ -35,7 +35,7 @@ from pyswarm.node.turn import kind_of
 from pyswarm.store import Transaction
 
 STEPS_PER_SLICE = 32
-"""How many steps of one request run before the node handles other inputs: some ten milliseconds of
+"""How many steps of one request run before the node handles other inputs: about ten milliseconds of
 work."""
 
 

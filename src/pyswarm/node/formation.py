@@ -1,8 +1,7 @@
 """Decides whether a replica without state founds a swarm, joins one, or waits.
 
-A replica surveys its peers again and again, and passes each :class:`Survey` to a
-:class:`Formation`. It joins as soon as a manager answers. It founds a swarm only if all of these
-hold:
+A replica surveys its peers repeatedly, and passes each :class:`Survey` to a :class:`Formation`. It
+joins as soon as a manager answers. It founds a swarm only if all of these hold:
 
 1. **Every peer answers that it has no state.** A majority would not do, because the missing peer
    may be the last member of a swarm whose other members lost their disks.
@@ -106,7 +105,7 @@ class Formation:
         if len(set(members.values())) > 1:
             error = _foreign("the peers belong to different swarms", members)
             self._confirming = {addr: runs[addr] for addr in members}
-            if self._confirming == previous:  # else one swarm may have ended during the survey
+            if self._confirming == previous:  # otherwise one swarm may have ended during the survey
                 raise error
             return Wait(error)
         if tokens := {addr: one.token for addr, one in states.items() if one.token}:

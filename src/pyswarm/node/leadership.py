@@ -113,7 +113,7 @@ class Leadership:
         self._lock_timers = lock_timers or LockTimers()
         self._lock_timers.align(store, now)
         self.dispatcher: Dispatcher | None = None
-        self.seats: RaftMembership | None = None
+        self.members: RaftMembership | None = None
         if store.has_swarm:
             self._furnish(now)
         else:
@@ -128,7 +128,7 @@ class Leadership:
         self._build(now)
         period = heartbeat_period(self._store.swarm.spec.heartbeat_period)
         self.dispatcher = Dispatcher(self._store, now, self._rng.child("dispatch"), period=period)
-        self.seats = RaftMembership(self._store)
+        self.members = RaftMembership(self._store)
         nodes = [node.id for node in self._store.nodes()]
         for first in range(0, len(nodes), UNSETTLED_PER_TURN):
             part = nodes[first : first + UNSETTLED_PER_TURN]
@@ -152,7 +152,7 @@ class Leadership:
             self._share_leases()
 
     def _share_leases(self) -> None:
-        """Let requests use the leases of the present allocator, or their own if it is missing."""
+        """Let requests use the leases of the current allocator, or their own if it is missing."""
         allocator = next((one for one in self.reconcilers if isinstance(one, Allocator)), None)
         leases = Leases.rebuild(self._store) if allocator is None else allocator.leases
         self._context = attrs.evolve(self._context, leases=leases)
@@ -246,7 +246,7 @@ class Leadership:
             return
         if self._schedules.are_used:
             self._run_schedules(now)
-        # During a leadership transfer nothing is proposed, and requests go on waiting.
+        # During a leadership transfer nothing is proposed, and requests continue waiting.
         while self._turn is None and self._membership is None and self._replica.transferee is None:
             if self._deciding is None and self._propose_membership():
                 continue
@@ -390,8 +390,8 @@ class Leadership:
             self.dispatcher.managers_changed(self._store, self.managers())
 
     def _note(self, changes: Iterable[Change]) -> None:
-        if self.seats is not None:
-            self.seats.committed(changes)
+        if self.members is not None:
+            self.members.committed(changes)
         for change in changes:
             if change.kind == "task":
                 self._times.note(change)
@@ -416,14 +416,14 @@ class Leadership:
 
     def _propose_membership(self) -> bool:
         configuration = self._replica.configuration
-        if self.seats is None or self.seats.is_still(configuration):
+        if self.members is None or self.members.is_still(configuration):
             return False
-        if self.seats.behind(self._store, configuration):
-            seats = self.seats
-            self._queue.appendleft(Work(lambda tx: seats.write(tx, configuration), _nobody))
+        if self.members.behind(self._store, configuration):
+            members = self.members
+            self._queue.appendleft(Work(lambda tx: members.write(tx, configuration), _nobody))
             return False
         caught_up = self._replica.caught_up()
-        for change in self.seats.changes(self._store, configuration, caught_up):
+        for change in self.members.changes(self._store, configuration, caught_up):
             with suppress(SwarmError):
                 self._membership = self._replica.propose_membership(change)
                 return True
@@ -438,7 +438,7 @@ class Leadership:
 
     @property
     def is_idle(self) -> bool:
-        """True if no work is under way or waiting: all changes are settled."""
+        """True if no work is in progress or waiting: all changes are settled."""
         reports = self.dispatcher is not None and self.dispatcher.has_reports
         waiting = self._queue or self._supervisor.unbuilt or self._deciding or reports
         return self._turn is None and self._membership is None and not waiting
@@ -511,7 +511,7 @@ def _nobody(value: Any, error: SwarmError | None) -> None:
 
 
 def _unsettle(tx: Transaction, node_ids: Iterable[str], replica: Replica) -> None:
-    """Set nodes to *unknown* until they report. The scheduler goes on using them, except for the
+    """Set nodes to *unknown* until they report. The scheduler continues using them, except for the
     managers that Raft has not heard from in this term."""
     heard = [one.id for one in replica.status().followers if one.heard_ticks_ago is not None]
     for node_id in node_ids:

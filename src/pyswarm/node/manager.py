@@ -143,8 +143,8 @@ class Manager:
 
     def received(self, peer: ManagerAddress, message: Message) -> None:
         """Process a peer's Raft message, if the sender's member id belongs to that peer."""
-        seated = self._seats().get(message.from_)
-        if seated is not None and seated.node_id != peer.node_id:
+        member_node = self._member_nodes().get(message.from_)
+        if member_node is not None and member_node.node_id != peer.node_id:
             self.out.observe("peer.refused", "warning", addr=peer.addr, node=peer.node_id)
             return
         self._peers[message.from_] = peer
@@ -283,13 +283,13 @@ class Manager:
         return did or self.leadership is not leadership
 
     def _post(self, messages: Iterable[Message]) -> None:
-        seats = self._seats()
+        members = self._member_nodes()
         for message in messages:
-            peer = seats.get(message.to) or self._peers.get(message.to)
+            peer = members.get(message.to) or self._peers.get(message.to)
             if peer is not None:
                 self.out.send(peer.node_id, peer.addr, RaftPacket(message))
 
-    def _seats(self) -> dict[int, ManagerAddress]:
+    def _member_nodes(self) -> dict[int, ManagerAddress]:
         """Return the nodes by Raft member id, as the log records them. Other members are reached at
         the address from which their last message came."""
         if (configuration := self.replica.configuration) is not self._seated:
@@ -509,7 +509,9 @@ class Manager:
     def leader(self) -> ManagerAddress | None:
         """The node that leads, as far as this member knows."""
         leader = self.replica.leader
-        return None if leader is None else self._seats().get(leader) or self._peers.get(leader)
+        return (
+            None if leader is None else self._member_nodes().get(leader) or self._peers.get(leader)
+        )
 
     def close(self) -> None:
         """Resign, and fail all requests and reads that still wait for this member."""

@@ -111,8 +111,8 @@ class RaftMembership:
     def behind(self, view: Reader, configuration: Configuration) -> bool:
         """Return True if the node objects, or the swarm's ``format``, do not show the configuration
         yet."""
-        seats = {holder(member).node_id: member.id for member in configuration.members}
-        for node_id, member_id in seats.items():
+        members = {holder(member).node_id: member.id for member in configuration.members}
+        for node_id, member_id in members.items():
             node = view.node(node_id)
             status = node.manager if node is not None else None
             if node is not None and (
@@ -121,22 +121,22 @@ class RaftMembership:
                 or status.epoch != configuration.epoch
             ):
                 return True
-        is_newer = self._format(view, seats) > view.swarm.format
-        return is_newer or any(node_id not in seats for node_id in self._members)
+        is_newer = self._format(view, members) > view.swarm.format
+        return is_newer or any(node_id not in members for node_id in self._members)
 
-    def _format(self, view: Reader, seats: Iterable[str]) -> int:
+    def _format(self, view: Reader, members: Iterable[str]) -> int:
         """Return the newest format that all present and future members read."""
-        nodes = (view.node(node_id) for node_id in (*seats, *self._wanted))
+        nodes = (view.node(node_id) for node_id in (*members, *self._wanted))
         read = [format_of(node.description if node is not None else None) for node in nodes]
         return min([FORMAT, *read])
 
     def write(self, tx: Transaction, configuration: Configuration) -> None:
         """Write the configuration into the node objects."""
-        seats = {holder(member).node_id: member for member in configuration.members}
-        self._dismiss(tx, configuration, seats)
-        if (common := self._format(tx, seats)) > tx.swarm.format:
+        members = {holder(member).node_id: member for member in configuration.members}
+        self._dismiss(tx, configuration, members)
+        if (common := self._format(tx, members)) > tx.swarm.format:
             tx.update(replace(tx.swarm, format=common), Reason("format", (common,)))
-        for node_id, member in seats.items():
+        for node_id, member in members.items():
             node = tx.node(node_id)
             if node is None:
                 continue
@@ -147,11 +147,11 @@ class RaftMembership:
                 )
         for node_id in self._members:
             node = tx.node(node_id)
-            if node is not None and node_id not in seats:
+            if node is not None and node_id not in members:
                 tx.update(replace(node, role=Role.WORKER, manager=None), Reason("no-seat"))
 
     def _dismiss(
-        self, tx: Transaction, configuration: Configuration, seats: Mapping[str, Member]
+        self, tx: Transaction, configuration: Configuration, members: Mapping[str, Member]
     ) -> None:
         """If the cluster was recreated by force from one member, make the managers that are not
         Raft members workers, since they are considered lost. Such a cluster has nodes whose member
@@ -162,7 +162,7 @@ class RaftMembership:
             return
         wanted = [node for node in tx.nodes() if node.spec.desired_role is Role.MANAGER]
         for node in wanted:
-            if node.id not in seats:
+            if node.id not in members:
                 spec = replace(node.spec, desired_role=Role.WORKER)
                 tx.update(replace(node, spec=spec, left_seat=False), Reason("new-cluster"))
 

@@ -28,7 +28,7 @@ ROUNDS_MAX = 32
 
 
 SLICE_CHANGES = 512
-"""After a reconciler has read or written this many changes (some ten milliseconds of work), the
+"""After a reconciler has read or written this many changes (about ten milliseconds of work), the
 decision pauses, so that the node can handle other inputs."""
 
 

@@ -1,7 +1,7 @@
 """The reasons for which reconcilers write, as codes with arguments.
 
 Each change has a :class:`~pyswarm.machine.Reason`. Programs compare its code; :func:`sentence`
-turns code and arguments into text for people.
+turns code and arguments into text for display.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ CODES: dict[str, str] = {
     "job-slot-free": "iteration {0} of the job has work left",
     "job-iteration-old": "iteration {0} of the job has begun",
     "schedule-due": "run {0} of the job is due by its schedule",
-    "schedule-busy": "an earlier run still goes on: {0} missed",
-    "schedule-anew": "the clock was set back by more than a day: the schedule begins anew",
-    "schedule-late": "nobody led the swarm when runs were due: {0} missed",
+    "schedule-busy": "an earlier run is still in progress: {0} missed",
+    "schedule-anew": "the clock was set back by more than a day: the schedule starts over",
+    "schedule-late": "the swarm had no leader when runs were due: {0} missed",
     # updates
-    "update-started": "{0} replicas are not as the service's spec says",
+    "update-started": "{0} replicas differ from the service's spec",
     "update-slot": "the service's update has reached it",
     "update-old-task": "a newer task takes over",
     "update-progress": "task {0} failed under the update",
@@ -37,7 +37,7 @@ CODES: dict[str, str] = {
     "node-lost": "its node ({0}) is down, drained or gone",
     "restart": "it replaces a task that ended",
     "retry": "it replaces a task that failed: {0} times in a row, next try in {1} s",
-    "first-start": "the services that it waited for are there",
+    "first-start": "the services that it waited for are ready",
     "start": "the task before it has stopped, and the restart delay is over",
     # moves
     "drained": "its node ({0}) is drained; the task there runs until this one does",
@@ -81,13 +81,13 @@ CODES: dict[str, str] = {
     "lock-expired": "the lease was not renewed for {0} s",
     "singleton-failed": "the singleton's function raised {0}",
     # swarms of Docker engines
-    "seen": "the engine tells so",
+    "seen": "reported by the engine",
     # certificates
     "certificate-due": "the swarm's root is being replaced",
     "certificate-issued": "the node has its certificate",
     "root-rotated": "every node has a certificate of the next root",
 }
-"""The text of each code; ``{0}`` is the first argument."""
+"""The message for each code; ``{0}`` is the first argument."""
 
 
 def because(code: str, *args: str | int | float) -> Reason:

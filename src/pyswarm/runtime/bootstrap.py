@@ -19,7 +19,7 @@ import trio
 from pyswarm.agent import Executor
 from pyswarm.ca import JoinToken, RootCA
 from pyswarm.ca.authority import first_state
-from pyswarm.dataplane.overlay import carries_networks
+from pyswarm.dataplane.overlay import has_overlay_networking
 from pyswarm.dataplane.overlay.keys import key_pair, lacks_wireguard
 from pyswarm.dataplane.rootless import obstacle
 from pyswarm.env import Rng, system_entropy
@@ -184,7 +184,7 @@ def described(settings: Settings, executor: Executor) -> NodeDescription:
     if isinstance(settings.network, TlsNetwork):
         lacks = obstacle(executor)
         own = {NO_OVERLAY_LABEL: lacks} if lacks else {}
-        if carries_networks(executor):
+        if has_overlay_networking(executor):
             own[OVERLAY_LABEL] = "kernel"
             if not lacks_wireguard():
                 _, own[TUNNEL_LABEL] = key_pair(executor)

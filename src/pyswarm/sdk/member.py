@@ -94,7 +94,7 @@ class Member:
     @property
     def is_leader(self) -> bool:
         """Whether this node is the leader."""
-        check_not_forked(self._pid)  # a forked child would see the same answer for ever
+        check_not_forked(self._pid)  # a forked child would see the same answer forever
         return self.node.machine.is_leader
 
     @property

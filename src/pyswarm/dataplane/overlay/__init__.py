@@ -9,7 +9,7 @@ namespaces.
 
 from pyswarm.dataplane.overlay.task_networks import (
     TaskNetworks as TaskNetworks,
-    carries_networks as carries_networks,
+    has_overlay_networking as has_overlay_networking,
     missing as missing,
     obstacle as obstacle,
 )

@@ -69,7 +69,7 @@ def obstacle(executor: object) -> str:
     return missing() or ("" if executor.joins_networks else "its executor does not join networks")
 
 
-def carries_networks(executor: object) -> bool:
+def has_overlay_networking(executor: object) -> bool:
     """Return whether the tasks of this executor get network namespaces on this host."""
     return not obstacle(executor)
 
@@ -123,7 +123,7 @@ class TaskNetworks:
     async def running(self, executor: object) -> AsyncIterator[None]:
         """Keep the kernel up to date for the duration of the block, if the tasks of ``executor``
         can have networks; remove everything afterwards."""
-        self.is_on = carries_networks(executor)
+        self.is_on = has_overlay_networking(executor)
         if not self.is_on:
             yield
             return
