@@ -18,6 +18,7 @@ from pyswarm.node import nodes, supervisor, turn
 from pyswarm.node.clock import ClusterClock
 from pyswarm.node.leadership import Leadership
 from pyswarm.node.machine import NodeMachine
+from pyswarm.node.object_watch import ObjectMirror
 from pyswarm.orchestrator.address_usage import NetworkLeases
 from pyswarm.orchestrator.allocate import Allocator
 from pyswarm.orchestrator.place import Placer
@@ -293,3 +294,28 @@ def forgets_where_slots_were(patch: Patch) -> None:
 def ignores_affinities(patch: Patch) -> None:
     """All nodes have the same affinity."""
     patch.setattr("pyswarm.scheduler.placement.affinity", lambda info, group: 0)
+
+
+@planted("objects", seed=3, finds="watches")
+def misses_a_removal_during_a_gap(patch: Patch) -> None:
+    """A watch that lists the objects again does not report those that were removed meanwhile."""
+    apply = ObjectMirror.apply
+
+    def careless(self: ObjectMirror, update: Any) -> Any:
+        return [] if update[0] == "list" else apply(self, update)
+
+    patch.setattr(ObjectMirror, "apply", careless)
+
+
+@planted("objects", seed=3, finds="watches")
+def repeats_objects_after_a_gap(patch: Patch) -> None:
+    """A watch that lists the objects again reports all of them as new."""
+    apply = ObjectMirror.apply
+
+    def careless(self: ObjectMirror, update: Any) -> Any:
+        changes = apply(self, update)
+        if update[0] == "list":
+            self.objects.clear()
+        return changes
+
+    patch.setattr(ObjectMirror, "apply", careless)

@@ -1,9 +1,10 @@
-"""Stacks in a swarm with a manager of a release that does not know them."""
+"""Stacks and custom objects in a swarm with a manager of a release that does not know them."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
+import attrs
 import pytest
 import trio
 
@@ -11,8 +12,7 @@ from pyswarm import Cluster
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model.formats import FORMAT
 from released.stored import options
-from released.test_mixed import Lives, Upgrade
-from released.test_mixed import release as release
+from released.test_mixed import Lives, Upgrade, release as release
 from swarms import WAIT_S, until
 
 FILE = """
@@ -20,6 +20,11 @@ services:
   web: {image: reader, secrets: [key], deploy: {replicas: 2}}
 secrets: {key: {file: key}}
 """
+
+
+@attrs.frozen
+class Setting:
+    value: str
 
 
 @pytest.mark.long
@@ -41,6 +46,8 @@ async def test_stacks_begin_when_all_managers_know_them(release: Path, tmp_path:
         with pytest.raises(FailedPrecondition, match="not known to all managers") as refused:
             await new.stacks.deploy("shop", file)
         assert "upgrade the managers" in refused.value.hint
+        with pytest.raises(FailedPrecondition, match="not known to all managers"):
+            await new.objects(Setting).create("colour", Setting("red"))
         assert await new.secrets.list() == [], "nothing is written"
         await swarm.managers["a"].create("plain")
         assert [one.name for one in await new.services.list()] == ["plain"]

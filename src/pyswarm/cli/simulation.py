@@ -48,14 +48,16 @@ CHUNK = 8  # histories that a process gets at once: a few seconds' work
     type=click.Choice(
         [
             *("mixed", "life", "members", "certificates", "rotations"),
-            *("stacks", "timers", "placement", "capacity", "policies", "large", "any"),
+            *("stacks", "timers", "placement", "capacity", "policies", "large"),
+            *("objects", "any"),
         ]
     ),
     default="mixed",
     help="The requests that clients send: a mix of everything, service life cycles, nodes that "
     "join and leave, certificate expiry (over 400 days) with root rotation, root rotation "
     "alone, stack deployments, specs of megabytes, updates that wait for approval, services "
-    "with affinities, or services that do not fit. `any` is for many short histories: each "
+    "with affinities, services that do not fit, or transactions on custom objects. "
+    "`any` is for many short histories: each "
     "has one of these, a size up to the given one, and four times as many faults.",
 )
 @click.option(

@@ -94,8 +94,8 @@ class ObjectMirror:
         """Apply an update, and return the changes that are new to the application."""
         verb, content = update
         if verb == "list":
-            present = frozenset(content)
-            gone = [id for id in self.objects if id not in present]
+            listed = frozenset(content)
+            gone = [id for id in self.objects if id not in listed]
             return [("remove", self.objects.pop(id)) for id in gone]
         if verb == "remove":
             return [("remove", content)] if self.objects.pop(content.id, None) else []

@@ -39,6 +39,7 @@ from pyswarm.sim.workloads.certificates import CertificateWorkload, RotationWork
 from pyswarm.sim.workloads.large import LargeWorkload
 from pyswarm.sim.workloads.lifecycle import LifecycleWorkload
 from pyswarm.sim.workloads.members import MemberWorkload
+from pyswarm.sim.workloads.objects import ObjectWorkload
 from pyswarm.sim.workloads.placement import PlacementWorkload
 from pyswarm.sim.workloads.policies import PolicyWorkload
 from pyswarm.sim.workloads.production import Production, ProductionWorkload
@@ -91,11 +92,12 @@ WORKLOADS: dict[str, type[Workload]] = {
     "capacity": CapacityWorkload,
     "policies": PolicyWorkload,
     "large": LargeWorkload,
+    "objects": ObjectWorkload,
 }
 """What the simulated users do: a little of everything, service life cycles, members that join and
 leave, certificates that expire and roots that are replaced, stacks that are deployed, updates that
-wait for approval, services that choose their neighbours, services that do not fit, or specs of
-megabytes."""
+wait for approval, services that choose their neighbours, services that do not fit, specs of
+megabytes, or transactions on an application's objects."""
 
 
 @contextmanager

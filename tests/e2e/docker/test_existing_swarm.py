@@ -432,6 +432,10 @@ async def test_what_docker_cannot_do_is_refused_by_name(dockerd: EngineProcess) 
             await swarm.backup("/nowhere")
         with pytest.raises(Unimplemented, match=r"leave\(\) is not supported"):
             await swarm.leave()
+        with pytest.raises(Unimplemented, match=r"transaction\(\) is not supported"):
+            swarm.transaction()
+        with pytest.raises(Unimplemented, match=r"objects\(\) is not supported"):
+            swarm.controller(Converged, print)
         with pytest.raises(Unimplemented, match="functions as drivers"):
             swarm.secrets.register_driver("vault", lambda *_: b"")
         status = await swarm.status()

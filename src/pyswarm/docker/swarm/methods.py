@@ -127,6 +127,14 @@ class DockerMethods:
             "stop a manager's engine and copy /var/lib/docker/swarm; pyswarm --on docker export",
         )
 
+    def objects(self, cls: type, *, kind: str | None = None) -> Any:
+        """Raise ``Unimplemented``: the Engine API has no routes for custom objects."""
+        _refuse("objects()", "custom objects and controllers need a pyswarm node or daemon")
+
+    def transaction(self) -> Any:
+        """Raise ``Unimplemented``: the Engine API changes one object in each request."""
+        _refuse("transaction()", "make the changes one by one")
+
     def __repr__(self) -> str:
         return f"<Cluster on Docker's swarm at {self._member.engine.address}>"
 

@@ -1,0 +1,123 @@
+"""Transactions on objects of an application's kind, and a watcher that moves between managers.
+
+Each transaction moves an amount between two accounts, or opens or closes an empty one, so the sum
+of all balances is zero at every version. The watcher is the application's own code. It follows
+whichever manager is up, and now and then loses its position, as after a lost connection.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from pyswarm.env import Rng
+from pyswarm.invariants.state import Violation
+from pyswarm.model import Resource
+from pyswarm.model.requests import CreateObject, RemoveObject, Together, UpdateObject
+from pyswarm.node.object_watch import ObjectCursor, ObjectMirror
+from pyswarm.node.objects import objects_of
+from pyswarm.sim.workloads.services import Workload
+from pyswarm.sim.world import World
+from pyswarm.store import Store
+
+KIND = "Account"
+NAMES = ("a", "b", "c", "d", "e")
+WATCH_EVERY_S = 0.7
+
+
+class ObjectWorkload(Workload):
+    """Random transfers, creations and removals, and one watcher."""
+
+    def __init__(self, world: World, rng: Rng) -> None:
+        super().__init__(world, rng, every_s=0.2)
+        self._watch_rng = rng.child("watcher")
+        self._cursor = ObjectCursor(KIND)
+        self._mirror = ObjectMirror()
+        self._read_version = 0
+        self._seen: dict[str, Resource] = {}  # the state that the watcher's changes add up to
+        self._removed: dict[str, None] = {}
+        self.changes: int = 0  # how many the watcher has received
+
+    def start(self) -> None:
+        """Begin to send requests and to watch."""
+        super().start()
+        self._watch()
+
+    def _kinds(self) -> tuple[Callable[[Store], Any], ...]:
+        return (self._open, self._open, self._close, self._close, self._transfer, self._settle)
+
+    def _open(self, store: Store) -> Any:
+        return CreateObject(KIND, self._rng.choice(NAMES), b"0")
+
+    def _close(self, store: Store) -> Any:
+        empty = [one for one in objects_of(store, KIND) if not _balance(one)]
+        if not empty:
+            return None
+        account = self._rng.choice(empty)
+        return RemoveObject(account.id, account.generation)
+
+    def _transfer(self, store: Store, *, everything: bool = False) -> Any:
+        accounts = objects_of(store, KIND)
+        if len(accounts) < 2:
+            return None
+        source = self._rng.choice(accounts)
+        target = self._rng.choice([one for one in accounts if one is not source])
+        amount = _balance(source) if everything else 1 + self._rng.below(9)
+        return Together((_adding(source, -amount), _adding(target, amount)))
+
+    def _settle(self, store: Store) -> Any:
+        return self._transfer(store, everything=True)
+
+    def _answered(self, value: Any, error: Any) -> None:
+        super()._answered(None, error)  # accounts that were confirmed may be closed again
+
+    def _watch(self) -> None:
+        self._world.at(WATCH_EVERY_S, self._watch)
+        stores = [
+            host.machine.store
+            for host in self._world.managers()
+            if host.machine is not None and host.machine.store.version >= self._read_version
+        ]
+        if not stores:
+            return  # a real watcher waits for a linearizable read
+        if self._watch_rng.chance(0.2):
+            self._cursor.close()
+            self._cursor = ObjectCursor(KIND)
+        store = self._watch_rng.choice(stores)
+        self._lost += [Violation("watches", message) for message in self._read(store)]
+        if total := sum(map(_balance, objects_of(store, KIND))):
+            self._lost.append(Violation("whole transactions", f"the balances add up to {total}"))
+
+    def _read(self, store: Store) -> Iterator[str]:
+        """Read all changes up to the store's version; yield those that were missed or repeated."""
+        while updates := self._cursor.take(store):
+            has_gap = updates[0][0] == "list"
+            for update in updates:
+                for action, account in self._mirror.apply(update):
+                    self.changes += 1
+                    yield from self._receive(action, account, has_gap)
+        self._read_version = store.version
+        if self._seen != {one.id: one for one in objects_of(store, KIND)}:
+            yield f"the watcher has missed a change up to version {store.version}"
+
+    def _receive(self, action: str, account: Resource, has_gap: bool) -> Iterator[str]:
+        before, name = self._seen.pop(account.id, None), account.spec.name
+        if account.id in self._removed or (before is None) != (action == "create"):
+            yield f"the watcher got a repeated or misplaced {action} of {name}"
+        elif before is not None and action == "update":
+            if account.version <= before.version:
+                yield f"the watcher got version {account.version} of {name} again"
+            elif not has_gap and account.generation != before.generation + 1:
+                yield f"the watcher has missed generation {before.generation + 1} of {name}"
+        if action == "remove":
+            self._removed[account.id] = None
+        else:
+            self._seen[account.id] = account
+
+
+def _balance(account: Resource) -> int:
+    return int(account.spec.payload)
+
+
+def _adding(account: Resource, amount: int) -> UpdateObject:
+    return UpdateObject(account.id, account.generation, b"%d" % (_balance(account) + amount))
