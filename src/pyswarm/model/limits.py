@@ -60,6 +60,14 @@ REQUEST_BYTES = Limit("bytes in one request", 7 * MIB, "make the change in sever
 STEPS = Limit("steps in one request", 20_000, "split the stack into several stacks")
 """Other requests wait while the steps of one request are decided."""
 
+OBJECT_BYTES = Limit("bytes in the spec of an object", MIB, "keep large data outside the swarm")
+"""Every manager keeps every object in memory, and each update writes the whole spec to the log."""
+
+STATUS_BYTES = Limit("bytes in the status of an object", 64 * KIB, "return a summary")
+"""A status is rewritten far more often than a spec."""
+
+NAME_CHARACTERS = Limit("characters in the name of an object", 255)
+
 REPLICAS = Limit("replicas", 100_000)
 """Every replica is a task in the memory of every manager, whether or not a node can run it."""
 

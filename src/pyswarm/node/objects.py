@@ -21,7 +21,7 @@ from pyswarm.errors import (
 )
 from pyswarm.machine import Reason
 from pyswarm.model import Extension, ExtensionSpec, Resource, ResourceSpec, replace
-from pyswarm.model.limits import KIB, MIB, Limit, check_spec
+from pyswarm.model.limits import NAME_CHARACTERS, OBJECT_BYTES, STATUS_BYTES, check_spec
 from pyswarm.model.requests import (
     CreateObject,
     RecordOutcomes,
@@ -34,14 +34,6 @@ from pyswarm.node.lookup import free_id
 from pyswarm.orchestrator.owners import discard, owner_exists
 from pyswarm.store import Reader, Transaction
 from pyswarm.store.indexes import OWNABLE_KINDS
-
-OBJECT_BYTES = Limit("bytes in the spec of an object", MIB, "keep large data outside the swarm")
-"""Every manager keeps every object in memory, and each update writes the whole spec to the log."""
-
-STATUS_BYTES = Limit("bytes in the status of an object", 64 * KIB, "return a summary")
-"""A status is rewritten far more often than a spec."""
-
-NAME_CHARACTERS = Limit("characters in the name of an object", 255)
 
 RESERVED_PREFIX = "pyswarm."  # of the kinds that pyswarm itself stores as resources
 _KIND = re.compile(r"\w[\w.-]{0,63}")

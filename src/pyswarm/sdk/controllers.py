@@ -22,11 +22,11 @@ from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.loops import call_user, is_async, user_loop
 from pyswarm.ioutil.observe import log_event
 from pyswarm.model import Resource, replace
-from pyswarm.model.limits import MIB, truncated
+from pyswarm.model.limits import MIB, STATUS_BYTES, truncated
 from pyswarm.model.object_codec import encode_status
 from pyswarm.model.parse import parse_duration
 from pyswarm.node.object_watch import ObjectMirror
-from pyswarm.node.objects import STATUS_BYTES, object_name
+from pyswarm.node.objects import object_name
 from pyswarm.orchestrator.work_queue import WorkQueue
 from pyswarm.sdk.locks import Lease
 from pyswarm.sdk.object_requests import ObjectRequests, Updates

@@ -132,7 +132,7 @@ class Updates:
                 if self._member.has_stopped:
                     raise
             self.close()
-            if self._member.has_stopped:
+            if self._member.remote is None and self._member.has_stopped:
                 return None
             await trio.sleep(next(pauses))
 
