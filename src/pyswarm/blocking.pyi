@@ -388,9 +388,39 @@ class Cluster(Block[Cluster]):
         subnet_size: int = 24,
         autolock: bool = False,
         unlock_key: str | None = None,
+        shared: bool = False,
         **options: Unpack[NodeOptions],
     ) -> Self:
-        """Restart the node of the directory, or found a swarm if it holds none."""
+        """Restart the node of the directory, or found a swarm if it holds none.
+
+        With ``shared``, several processes may do this at once: one runs the node, the others
+        connect to it, and one of them takes over when it exits (see docs/replicas.md).
+        """
+    @classmethod
+    def form(
+        cls,
+        state_dir: StateDir,
+        *,
+        peers: str | Sequence[str],
+        secret: str | Sequence[str],
+        managers: int | None = None,
+        timeout: float | None = None,
+        default_addr_pools: Sequence[str] = ('10.0.0.0/8',),
+        subnet_size: int = 24,
+        unlock_key: str | None = None,
+        shared: bool = False,
+        **options: Unpack[NodeOptions],
+    ) -> Self:
+        """Start one of several replicas: restart its node, join its peers' swarm, or found one.
+
+        ``peers`` lists the replicas, or is one DNS name for all of them. ``managers`` of them
+        (by default all that are listed) become managers, and the others workers. They share a
+        ``secret`` from :func:`new_secret`; a list accepts several, for a rotation. The other
+        keywords are those of :meth:`open_or_init`. See docs/replicas.md.
+
+        The block begins when the swarm has a leader. Raises ``WrongSecret``, ``ForeignPeer``,
+        ``DuplicateIdentity``, and ``PeerUnreachable`` after ``timeout`` seconds.
+        """
     @classmethod
     def connect(
         cls,

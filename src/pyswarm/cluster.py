@@ -13,10 +13,10 @@ swarm until ``await cluster.leave()``. Without a block, use ``await Cluster.init
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, overload
 
+from pyswarm.cluster_blocks import connect, serve_dashboard, start_node
 from pyswarm.exports import LazyModule, exported_by
 from pyswarm.ioutil.operations import ApiObject, reads, streams, writes
 from pyswarm.ioutil.paths import absolute_path, absolute_url
@@ -108,7 +108,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
             autolock=autolock,
             root_ca=sdk.authority.given_root(root_cert, root_key, settings.network),
         )
-        return cls._enter(settings, sdk.init_swarm(settings, swarm), sdk.until_ready)
+        return start_node(cls, settings, sdk.init_swarm(settings, swarm), sdk.until_ready)
 
     @classmethod
     @checks_keywords
@@ -123,7 +123,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         settings = sdk.settings(options)
         prepare = sdk.join(settings, sdk.remotes(remote_addrs, options), sdk.checked_token(token))
-        return cls._enter(settings, prepare, sdk.until_joined)
+        return start_node(cls, settings, prepare, sdk.until_joined)
 
     @classmethod
     @checks_keywords
@@ -148,7 +148,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         settings = sdk.settings({**options, "state_dir": state_dir})
         how = sdk.resuming(unlock_key, force_new_cluster)
-        return cls._enter(settings, sdk.reopen(settings, how), sdk.at_once)
+        return start_node(cls, settings, sdk.reopen(settings, how), sdk.at_once)
 
     @classmethod
     @checks_keywords
@@ -160,15 +160,54 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         subnet_size: int = 24,
         autolock: bool = False,
         unlock_key: str | None = None,
+        shared: bool = False,
         **options: Unpack[sdk.NodeOptions],
     ) -> Startable[Cluster]:
-        """Restart the node of the directory, or found a swarm if it holds none."""
+        """Restart the node of the directory, or found a swarm if it holds none.
+
+        With ``shared``, several processes may do this at once: one runs the node, the others
+        connect to it, and one of them takes over when it exits (see docs/replicas.md).
+        """
         settings = sdk.settings({**options, "state_dir": state_dir})
         swarm = sdk.new_swarm(
             default_addr_pools=default_addr_pools, subnet_size=subnet_size, autolock=autolock
         )
         how = sdk.resuming(unlock_key)
-        return cls._enter(settings, sdk.reopen_or_found(settings, swarm, how), sdk.at_once)
+        prepare = sdk.reopen_or_found(settings, swarm, how)
+        return start_node(cls, settings, prepare, sdk.at_once, shared)
+
+    @classmethod
+    @checks_keywords
+    def form(
+        cls,
+        state_dir: sdk.StateDir,
+        *,
+        peers: str | Sequence[str],
+        secret: str | Sequence[str],
+        managers: int | None = None,
+        timeout: float | None = None,
+        default_addr_pools: Sequence[str] = ("10.0.0.0/8",),
+        subnet_size: int = 24,
+        unlock_key: str | None = None,
+        shared: bool = False,
+        **options: Unpack[sdk.NodeOptions],
+    ) -> Startable[Cluster]:
+        """Start one of several replicas: restart its node, join its peers' swarm, or found one.
+
+        ``peers`` lists the replicas, or is one DNS name for all of them. ``managers`` of them
+        (by default all that are listed) become managers, and the others workers. They share a
+        ``secret`` from :func:`new_secret`; a list accepts several, for a rotation. The other
+        keywords are those of :meth:`open_or_init`. See docs/replicas.md.
+
+        The block begins when the swarm has a leader. Raises ``WrongSecret``, ``ForeignPeer``,
+        ``DuplicateIdentity``, and ``PeerUnreachable`` after ``timeout`` seconds.
+        """
+        network = options.get("network") or sdk.TlsNetwork()
+        settings = sdk.settings({**options, "state_dir": state_dir, "network": network})
+        swarm = sdk.new_swarm(default_addr_pools=default_addr_pools, subnet_size=subnet_size)
+        how = sdk.resuming(unlock_key)
+        replica = sdk.Replica(settings, swarm, how, peers, secret, managers, timeout)
+        return start_node(cls, settings, replica.prepare, replica.wait, shared, timeout)
 
     @classmethod
     @checks_keywords
@@ -194,45 +233,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         if certificates is not None:
             certificates = absolute_path(certificates, "certificates")
-        return Startable("Cluster", cls._connected(absolute_url(url), write, certificates))
-
-    @classmethod
-    @asynccontextmanager
-    async def _connected(
-        cls,
-        url: str | os.PathLike[str],
-        write: bool | None,
-        certificates: str | os.PathLike[str] | None,
-    ) -> AsyncIterator[Cluster]:
-        from pyswarm.daemon import remote
-        from pyswarm.docker import swarm as docker
-
-        engine = await docker.engine_at(url, certificates)
-        if engine is not None:
-            async with docker.docker_swarm(cls, engine, write=bool(write)) as cluster:
-                yield cluster
-            return
-        async with remote.open_connection(url, write=write is not False) as connection:
-            cluster = cls(connection.as_member())
-            if not connection.is_in_swarm:
-                await cluster.status()  # raises why
-            yield cluster
-
-    @classmethod
-    def _enter(
-        cls, settings: sdk.Settings, prepare: sdk.Prepare, wait: sdk.Wait
-    ) -> Startable[Cluster]:
-        return Startable(
-            "Cluster", cls._entered(settings, prepare, wait), own_thread=settings.own_thread
-        )
-
-    @classmethod
-    @asynccontextmanager
-    async def _entered(
-        cls, settings: sdk.Settings, prepare: sdk.Prepare, wait: sdk.Wait
-    ) -> AsyncIterator[Cluster]:
-        async with sdk.running(settings, prepare, wait) as member:
-            yield cls(member)
+        return Startable("Cluster", connect(cls, absolute_url(url), write, certificates))
 
     # -- this node
 
@@ -413,17 +414,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         if certificate is not None:
             cert, key = certificate
             certificate = absolute_path(cert, "the certificate"), absolute_path(key, "the key")
-        return Startable("Page", self._served(address, token, certificate), self._member.loop)
-
-    @asynccontextmanager
-    async def _served(
-        self, address: str, token: str | None, certificate: Any
-    ) -> AsyncIterator[Page]:
-        from pyswarm.web import options, served
-
-        where = options(address, token=token, certificate=certificate)
-        async with served(lambda: self, where) as page:
-            yield page
+        block = serve_dashboard(self, address, token, certificate)
+        return Startable("Page", block, self._member.loop)
 
     @checks_keywords
     def autoscale(

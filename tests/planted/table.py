@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterable
 import attrs
 import pytest
 
+from formation_simulation import FormationSimulation
 from pyswarm.sim import Simulation
 from pyswarm.sim.campaign import Plan
-from pyswarm.sim.formation import FormationSimulation
 from pyswarm.sim.shrinking import Shrinking
 from pyswarm.testing.raft.sim import run_seed
 

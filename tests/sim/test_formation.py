@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from formation_simulation import FormationSimulation
 from pyswarm.node.formation import Formation, NoAnswer, PeerState, Wait
-from pyswarm.sim.formation import FormationSimulation
 
 
 @pytest.mark.parametrize("seeds", [range(40), pytest.param(range(40, 600), marks=pytest.mark.long)])

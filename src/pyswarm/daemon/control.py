@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 import trio
 
@@ -38,6 +38,7 @@ from pyswarm.ioutil.operations import TARGETS, has_state, remote_methods
 from pyswarm.model import Node
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.requests import RequestScope
+from pyswarm.runtime.request_ids import repeatable
 from pyswarm.sdk.events import EVENT_KINDS
 from pyswarm.sdk.handles import Handle
 
@@ -57,10 +58,22 @@ MakeCluster = Callable[[sdk.Member], Any]
 """Creates a member's ``pyswarm.Cluster``. It is passed in: this package must not import it."""
 
 
+class NodeSource(Protocol):
+    """The owner of the node behind a socket: a daemon's host, or a process that shares its node."""
+
+    def node(self) -> sdk.Member | None:
+        """Return the running node, whatever its role, or None."""
+        ...
+
+    def member(self) -> sdk.Member:
+        """Return the node if it can answer for the swarm; else raise the reason."""
+        ...
+
+
 class Control:
     """All connections to one host."""
 
-    def __init__(self, host: Host, make_cluster: MakeCluster) -> None:
+    def __init__(self, host: NodeSource, make_cluster: MakeCluster) -> None:
         self._host = host
         self._make_cluster = make_cluster
 
@@ -79,9 +92,10 @@ class Control:
 class _Client:
     """One connection."""
 
-    def __init__(self, host: Host, make_cluster: MakeCluster, frames: Frames) -> None:
+    def __init__(self, host: NodeSource, make_cluster: MakeCluster, frames: Frames) -> None:
         self._host = host
-        self._verbs = HostVerbs(host)
+        self._verbs = HostVerbs(host) if isinstance(host, Host) else None
+        self._client_id = ""  # of a client that repeats its calls on the next connection
         self._make_cluster = make_cluster
         self._frames = frames
         self._writing = trio.Lock()
@@ -98,6 +112,7 @@ class _Client:
         if handshake is None:
             return
         self._wire.peer_format = peer_format(handshake[2:])
+        self._client_id = str(handshake[3]) if len(handshake) > 3 else ""
         await self._frames.write([MAGIC, VERSION, self._about(), FORMAT])
         if handshake[:2] != [MAGIC, VERSION]:
             raise BadFrame("a handshake of another version")
@@ -189,7 +204,8 @@ class _Client:
                 raise InvalidArgument("the scope of a call is malformed", hint=OTHER_VERSION)
             wire = wire.with_handles(partial(self._handle, scope=scope))
         thing, method = self._resolve(target, verb, own, scope)
-        value = await method(*wire.decode(args), **wire.decode(kwargs))
+        with repeatable(self._client_id and f"{self._client_id}.{number}"):
+            value = await method(*wire.decode(args), **wire.decode(kwargs))
         state = self._wire.encode(thing) if isinstance(thing, Handle) else None
         return [await self._encoded(value), state, self._news()]
 
@@ -234,7 +250,7 @@ class _Client:
     ) -> tuple[Any, Callable[..., Any]]:
         """Return the object that a method is called on, and the method. Raises ``InvalidArgument``
         if either is unknown, and the reason if this node cannot answer for the swarm."""
-        if (target, name) == ("cluster", "leave"):
+        if (target, name) == ("cluster", "leave") and self._verbs is not None:
             target = "daemon"  # the host leaves, as it also wipes the disk
         cls: Any = TARGETS.get(target)
         if cls is None:
@@ -243,7 +259,9 @@ class _Client:
         if operation is None:
             raise InvalidArgument(f"{target} has no method {name!r} here", hint=OTHER_VERSION)
         if cls is HostVerbs:
-            thing = self._verbs
+            if self._verbs is None:
+                raise InvalidArgument("this socket belongs to an application's node, not a daemon")
+            thing: Any = self._verbs
         elif has_state(cls):
             thing = self._wire.with_handles(partial(self._handle, scope=scope)).decode(own)
             if not isinstance(thing, cls):

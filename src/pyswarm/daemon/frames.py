@@ -11,6 +11,9 @@ the sender knows. Then the client makes numbered calls, and the daemon answers t
     [TAKE, n]                                     [DONE, n, items or None]      | [FAIL, n, error]
     [CLOSE, n]
 
+A client that repeats unanswered calls after it has connected again adds its id to its handshake.
+The id and a call's number then identify the call on every connection.
+
 A stream's items are sent only on request (``TAKE``), so a slow reader delays nobody else. A frame
 that is too large, late or not an array ends the connection.
 """

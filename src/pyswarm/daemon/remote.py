@@ -10,6 +10,7 @@ from __future__ import annotations
 import functools
 import inspect
 import os
+import secrets
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any, cast
@@ -29,7 +30,7 @@ from pyswarm.daemon.frames import (
     Op,
 )
 from pyswarm.daemon.wire import Wire, peer_format
-from pyswarm.errors import InvalidArgument, PermissionDenied, Unavailable, decode_error
+from pyswarm.errors import InvalidArgument, PermissionDenied, SwarmError, Unavailable, decode_error
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.loops import TrioLoop, trio_loop
@@ -52,7 +53,9 @@ BROKEN = "the connection to the daemon was lost"
 class _Question:
     """A call that waits for its answer."""
 
-    def __init__(self) -> None:
+    def __init__(self, op: Op, data: bytes) -> None:
+        self.op = op
+        self.data = data
         self.answered = trio.Event()
         self.answer: list[Any] | None = None
 
@@ -72,6 +75,7 @@ class Connection:
         self._next = 0
         self._out, self._waiting = trio.open_memory_channel[bytes](float("inf"))
         self._is_broken = False
+        self._greeting: list[Any] = [MAGIC, VERSION, FORMAT]
         self._about: list[Any] | None = None
         self.may_write = True  # whether methods that change something are sent
         self.loop: TrioLoop = trio_loop()
@@ -182,7 +186,7 @@ class Connection:
         except UnicodeEncodeError as error:
             raise invalid_string(error) from None
         CALL_BYTES.check(len(data))
-        self._questions[number] = _Question()
+        self._questions[number] = _Question(op, data)
         self._out.send_nowait(data)
         return number
 
@@ -223,9 +227,16 @@ class Connection:
         except* (BadFrame, trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # the waiting callers are notified below
         finally:
-            self._is_broken = True
-            for question in self._questions.values():
-                question.answered.set()
+            self._disconnected()
+
+    def _disconnected(self) -> None:
+        self._is_broken = True
+        self.fail_calls()
+
+    def fail_calls(self) -> None:
+        """Make the calls that are waiting raise ``Unavailable``."""
+        for question in self._questions.values():
+            question.answered.set()
 
     def _take(self, frame: list[Any]) -> None:
         op, number, *content = frame
@@ -244,7 +255,7 @@ class Connection:
         """Exchange versions. Raises ``Unavailable`` unless the peer is a daemon of this version."""
         try:
             with trio.fail_after(HANDSHAKE_S):
-                await self._frames.write([MAGIC, VERSION, FORMAT])
+                await self._frames.write(self._greeting)
                 handshake = await self._frames.read()
         except (BadFrame, trio.BrokenResourceError, trio.TooSlowError) as problem:
             raise Unavailable(f"no pyswarm daemon answers there: {problem}") from None
@@ -270,6 +281,57 @@ class ScopedConnection:
         return getattr(self._connection, name)
 
 
+class ResumingConnection(Connection):
+    """A connection that outlives its socket. Calls wait for the next :meth:`run_at`, which repeats
+    those without an answer. Streams that were open raise ``Unavailable``."""
+
+    def __init__(self) -> None:
+        super().__init__(cast("Frames", None))  # `run_at` opens the socket
+        self._greeting.append(secrets.token_hex(16))
+        self._streams: set[int] = set()  # that the present or the next daemon knows
+        self.established: trio.Event = trio.Event()
+
+    async def run_at(self, path: str) -> None:
+        """Connect, and run until the socket closes. Raises ``Unavailable`` if nothing answers."""
+        self._frames = await _dial(path)
+        try:
+            await self.handshake()
+            self._out, self._waiting = trio.open_memory_channel[bytes](float("inf"))
+            for question in self._questions.values():
+                if not question.answered.is_set():
+                    self._out.send_nowait(question.data)
+            self.established.set()
+            await self.run()
+        finally:
+            await self._frames.aclose()
+
+    def close(self) -> None:
+        """End the connection for good."""
+        super()._disconnected()
+
+    def ask(self, op: Op, *content: Any, number: int = 0) -> int:
+        """Send a call now, or on the next socket."""
+        if op == Op.TAKE and number not in self._streams:
+            raise Unavailable(BROKEN, hint="open the stream again")
+        number = super().ask(op, *content, number=number)
+        if op == Op.OPEN:
+            self._streams.add(number)
+        return number
+
+    def tell(self, op: Op, number: int) -> None:
+        """Tell the daemon that a call was cancelled, or that a stream was closed."""
+        self._streams.discard(number)
+        super().tell(op, number)
+
+    def _disconnected(self) -> None:
+        self._streams.clear()
+        for number, question in self._questions.items():
+            if question.op == Op.TAKE:
+                question.answered.set()
+            elif question.op == Op.OPEN and not question.answered.is_set():
+                self._streams.add(number)
+
+
 @asynccontextmanager
 async def open_connection(
     url: str | os.PathLike[str], *, write: bool = True
@@ -278,16 +340,7 @@ async def open_connection(
 
     Raises ``InvalidArgument`` for another address, ``Unavailable`` if no daemon answers.
     """
-    path = socket_path(url)
-    try:
-        stream = await trio.open_unix_socket(path)
-    except OSError as problem:
-        raise Unavailable(
-            f"no daemon listens at {path}: {problem.strerror or problem}",
-            hint="`pyswarm daemon --state-dir DIR` listens at DIR/control.sock",
-        ) from None
-    fork.close_on_fork(stream.socket)
-    frames = Frames(stream, bytes_max=ANSWER_BYTES_MAX)
+    frames = await _dial(socket_path(url))
     connection = Connection(frames)
     connection.may_write = write
     try:
@@ -301,6 +354,18 @@ async def open_connection(
                     nursery.cancel_scope.cancel()
     finally:
         await frames.aclose()
+
+
+async def _dial(path: str) -> Frames:
+    try:
+        stream = await trio.open_unix_socket(path)
+    except OSError as problem:
+        raise Unavailable(
+            f"no daemon listens at {path}: {problem.strerror or problem}",
+            hint="`pyswarm daemon --state-dir DIR` listens at DIR/control.sock",
+        ) from None
+    fork.close_on_fork(stream.socket)
+    return Frames(stream, bytes_max=ANSWER_BYTES_MAX)
 
 
 def socket_path(url: str | os.PathLike[str]) -> str:
@@ -360,10 +425,13 @@ class _RemoteSource:
         if not self._is_asked:
             self._connection.ask(Op.TAKE, number=self._number)
             self._is_asked = True
-        (items,) = await self._connection.answer(self._number, takes_back=False)
+        try:
+            (items,) = await self._connection.answer(self._number, takes_back=False)
+        except SwarmError:
+            self._is_asked = False
+            raise
         self._is_asked = False
         if items is None:
-            self._is_over = True
             return None
         return [self._connection.wire.decode(item) for item in items]
 

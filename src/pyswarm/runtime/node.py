@@ -79,6 +79,7 @@ from pyswarm.runtime.disk_lock import KeyWrapper
 from pyswarm.runtime.driver import INBOX_MAX, Driver
 from pyswarm.runtime.network import Endpoint, MemoryNetwork, Network
 from pyswarm.runtime.node_disk import Disk
+from pyswarm.runtime.request_ids import repeatable_id
 from pyswarm.runtime.secret_drivers import Drivers
 from pyswarm.secretstore import Sealer
 from pyswarm.storage import DiskFull
@@ -224,6 +225,7 @@ class RunningNode:
         """Have the leader carry out a request, whichever node leads. Retries share a request id, so
         it is applied once. Without a leader this retries, with back-off, while enough managers can
         be reached to elect one; else, or at the timeout, it raises the last error."""
+        request_id = request_id or repeatable_id(body)
         if not request_id:
             self._next_request += 1
             request_id = f"{self._request_ids}.{self._next_request}"

@@ -42,6 +42,7 @@ from pyswarm.runtime.bootstrap import (
 from pyswarm.runtime.network import Network as Network
 from pyswarm.runtime.node_options import JoinOptions as JoinOptions, NodeOptions as NodeOptions
 from pyswarm.runtime.recovery import resuming as resuming
+from pyswarm.runtime.tls import TlsNetwork as TlsNetwork
 from pyswarm.sdk import (
     authority as authority,
     controllers as controllers,
@@ -67,6 +68,7 @@ from pyswarm.sdk.events import (
     Position as Position,
     events as events,
 )
+from pyswarm.sdk.forming import Replica as Replica
 from pyswarm.sdk.locks import Lease as Lease, Locks as Locks
 from pyswarm.sdk.logs import TaskLine as TaskLine
 from pyswarm.sdk.member import Member as Member

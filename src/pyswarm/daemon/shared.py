@@ -1,0 +1,157 @@
+"""Lets several processes of one host share a node: ``shared=True``.
+
+The process that holds the lock file in the state directory runs the node and serves a control
+socket beside it. Every process, that one included, is a client of the socket, so all of them behave
+alike and a ``Cluster`` does not change when its process takes over. A client that loses its
+connection tries to get the lock, connects again, and repeats the calls that had no answer.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import AsyncIterator, Iterator
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+
+import attrs
+import trio
+
+from pyswarm import sdk
+from pyswarm.daemon.control import Control, MakeCluster
+from pyswarm.daemon.listener import Address, accept_all, listening
+from pyswarm.daemon.remote import ResumingConnection
+from pyswarm.errors import AlreadyExists, InvalidArgument, Unavailable
+from pyswarm.ioutil import fork
+from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.observe import log_event
+from pyswarm.ioutil.private_paths import private
+from pyswarm.runtime.bootstrap import Prepared
+from pyswarm.storage.directory import hold, release
+from pyswarm.storage.errors import DirectoryInUse, disk_errors
+from pyswarm.storage.files import SystemFiles
+
+SOCKET = "control.sock"
+LOCK = "shared.lock"
+RETRY_S = 0.05
+PROCESSES_MAX = 1024  # connections that are served at once; a server runs a few workers per core
+TAKEOVER_S = 60.0
+"""How long calls wait for another process to start the node, which includes an election."""
+
+RELEASE_S = 2.0  # a dying process does not release its locks and ports all at once
+SOCKET_PATH_BYTES_MAX = 103  # of macOS; Linux allows 107
+
+
+@attrs.frozen
+class SharedNode:
+    """The steps to start the node, in whichever process holds the lock."""
+
+    settings: sdk.Settings
+    prepare: sdk.Prepare
+    wait: sdk.Wait
+    make_cluster: MakeCluster
+    directory: Path = attrs.field(init=False)
+
+    @directory.default
+    def _directory(self) -> Path:
+        if not isinstance(self.settings.state_dir, str | os.PathLike):
+            raise InvalidArgument(
+                "shared=True needs a state directory on disk, in which the processes meet"
+            )
+        return Path(self.settings.state_dir)
+
+    @asynccontextmanager
+    async def connected(self, timeout: float | None = None) -> AsyncIterator[sdk.Member]:
+        """Use the node for the duration of the block, and run it whenever no other process does.
+
+        Raises the errors of starting the node, and ``Unavailable`` if the process that holds the
+        lock has not started it within ``timeout`` seconds.
+        """
+        with disk_errors(f"the state directory {self.directory}"):
+            SystemFiles().make_directory(self.directory)
+        connection = ResumingConnection()
+        with _socket_path(self.directory) as path:
+            async with beside(partial(self._keep_connected, connection, path, timeout)):
+                await connection.established.wait()
+                yield connection.as_member()
+
+    async def _keep_connected(
+        self, connection: ResumingConnection, path: str, timeout: float | None
+    ) -> None:
+        deadline = math.inf if timeout is None else trio.current_time() + timeout
+        is_owner = False
+        with ExitStack() as stack:
+            stack.callback(connection.close)
+            async with trio.open_nursery() as nursery:
+                while True:
+                    if not is_owner and (is_owner := self._try_lock(stack)):
+                        nursery.start_soon(self._serve, path, connection.established.is_set())
+                    with suppress(Unavailable):
+                        await connection.run_at(path)
+                        deadline = trio.current_time() + TAKEOVER_S
+                    if trio.current_time() >= deadline:
+                        if connection.established.is_set():
+                            connection.fail_calls()
+                        elif not is_owner:
+                            raise Unavailable(
+                                f"the process that runs the node of {self.directory} has not "
+                                f"started it within {timeout:g} s",
+                                hint="its log says what it is waiting for",
+                            )
+                    await trio.sleep(RETRY_S)
+
+    def _try_lock(self, stack: ExitStack) -> bool:
+        try:
+            with disk_errors(f"the state directory {self.directory}"):
+                stack.callback(release, hold(self.directory / LOCK))
+        except DirectoryInUse:
+            return False
+        stack.enter_context(private(self.directory / LOCK))
+        return True
+
+    async def _serve(self, path: str, is_takeover: bool) -> None:
+        """Run the node. The socket comes first, since only what exists can be hidden from tasks."""
+        name = self.settings.name or "shared"
+        log_event(name, "shared.serving", "info", {"pid": os.getpid(), "takeover": is_takeover})
+        async with (
+            listening([Address(path=path)]) as (sock,),
+            sdk.running(self.settings, self._prepare, self.wait) as member,
+        ):
+            control = Control(_Running(member), self.make_cluster)
+            await accept_all(sock, control.serve, trio.CapacityLimiter(PROCESSES_MAX))
+
+    async def _prepare(self) -> Prepared:
+        deadline = trio.current_time() + RELEASE_S
+        while trio.current_time() < deadline:
+            with suppress(DirectoryInUse, AlreadyExists):
+                return await self.prepare()
+            await trio.sleep(RETRY_S)
+        return await self.prepare()
+
+
+@attrs.frozen
+class _Running:
+    """Presents a node to the control socket as a daemon's host does."""
+
+    _member: sdk.Member
+
+    def node(self) -> sdk.Member:
+        return self._member
+
+    def member(self) -> sdk.Member:
+        return self._member
+
+
+@contextmanager
+def _socket_path(directory: Path) -> Iterator[str]:
+    """Return the socket's path. On Linux, a long one is shortened by way of a descriptor."""
+    path = os.fspath(directory / SOCKET)
+    if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX or not os.path.isdir("/proc/self/fd"):
+        yield path
+        return
+    descriptor = fork.close_on_fork(os.open(directory, os.O_RDONLY | os.O_DIRECTORY))
+    try:
+        yield f"/proc/self/fd/{descriptor}/{SOCKET}"
+    finally:
+        fork.close(descriptor)

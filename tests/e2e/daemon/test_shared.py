@@ -1,0 +1,93 @@
+"""``shared=True``: several users of one state directory, of which one runs the node."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+import pyswarm
+from pyswarm import Cluster, blocking
+from pyswarm.daemon.frames import Frames, Op
+from pyswarm.storage import DirectoryInUse, MemoryDirectory
+from swarms import WAIT_S, executor
+
+
+async def own(path: Path, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
+    with trio.CancelScope() as scope:
+        async with Cluster.open_or_init(path, shared=True, executor=executor()) as cluster:
+            task_status.started((cluster, scope))
+            await trio.sleep_forever()
+
+
+async def test_a_call_without_an_answer_is_repeated_and_applied_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / ("a-path-that-is-too-long-for-a-socket" * 3 * (sys.platform == "linux"))
+    write = Frames.write
+
+    async def exit_before_answering(self: Frames, frame: list[Any]) -> None:
+        if frame[0] == Op.DONE and not owner.cancel_called:
+            owner.cancel()
+            await trio.sleep_forever()
+        await write(self, frame)
+
+    with trio.fail_after(WAIT_S):
+        async with trio.open_nursery() as nursery:
+            first, owner = await nursery.start(own, path)
+            second, _ = await nursery.start(own, path)
+            third, _ = await nursery.start(own, path)
+            assert first.node_id == second.node_id == third.node_id
+            service = await second.services.create("web", image="sleeper")
+            events = second.events()
+            await service.scale(2)
+            await anext(events)
+
+            monkeypatch.setattr(Frames, "write", exit_before_answering)
+            secret = await second.secrets.create("password", b"once")  # not AlreadyExists
+            assert owner.cancel_called
+            assert [one.id for one in await third.secrets.list()] == [secret.id]
+            await service.scale(3)
+            assert len((await service.wait_converged()).tasks) == 3
+            with pytest.raises(pyswarm.Unavailable):  # it must not end as if nothing was missed
+                async for _ in events:
+                    pass
+            nursery.cancel_scope.cancel()
+
+
+OWNER = """
+import sys
+from pyswarm.blocking import Cluster
+cluster = Cluster.open_or_init(sys.argv[1], shared=True).start()
+print(cluster.node_id, flush=True)
+sys.stdin.read()
+"""
+
+
+def test_writes_continue_when_the_owner_is_killed(tmp_path: Path) -> None:
+    command = [sys.executable, "-c", OWNER, str(tmp_path)]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as owner:
+        assert owner.stdout is not None
+        node_id = owner.stdout.readline().decode().strip()
+        with blocking.Cluster.open_or_init(tmp_path, shared=True) as cluster:
+            for number in range(20):
+                if number == 10:
+                    owner.kill()
+                cluster.configs.create(f"config-{number}", b"x")
+            assert (cluster.node_id, len(cluster.configs.list())) == (node_id, 20)
+
+
+@pytest.mark.long
+async def test_the_directory_of_a_node_that_is_not_shared(tmp_path: Path) -> None:
+    async with Cluster.open_or_init(tmp_path, executor=executor()):
+        with pytest.raises(DirectoryInUse):
+            await own(tmp_path)
+
+
+def test_sharing_needs_a_disk() -> None:
+    with pytest.raises(pyswarm.InvalidArgument, match="state directory on disk"):
+        Cluster.open_or_init(MemoryDirectory(), shared=True)

@@ -1,0 +1,230 @@
+"""``Cluster.form``, with replicas in one process that talk over loopback."""
+
+from __future__ import annotations
+
+import shutil
+import socket
+import time
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+import pyswarm
+from pyswarm import Cluster, InvalidArgument, MemoryNetwork
+from pyswarm.ca import RootCA
+from pyswarm.ioutil.channel import Channel
+from pyswarm.model import Identity, Role
+from pyswarm.runtime.tls.credentials import Credentials, blind_context
+from swarms import WAIT_S, executor, free_ports, until
+
+SECRET = pyswarm.new_secret()
+
+
+class Replicas:
+    """Starts and stops replicas, each in a task of its own."""
+
+    def __init__(self, root: Path, nursery: trio.Nursery, addrs: list[str]) -> None:
+        self.root, self.nursery, self.addrs = root, nursery, addrs
+        self.running: dict[int, Cluster] = {}
+        self.scopes: dict[int, trio.CancelScope] = {}
+
+    def form(self, number: int, **options: Any) -> Any:
+        defaults = {"peers": self.addrs, "secret": SECRET, "timeout": WAIT_S}
+        defaults |= {"listen_addr": self.addrs[number], "executor": executor()}
+        return Cluster.form(self.root / str(number), **defaults | options)
+
+    async def start(self, *numbers: int, **options: Any) -> None:
+        async def run(number: int) -> None:
+            with trio.CancelScope() as self.scopes[number]:
+                async with self.form(number, **options) as self.running[number]:
+                    await trio.sleep_forever()
+            del self.running[number]
+
+        for number in numbers:
+            self.nursery.start_soon(run, number)
+        await until(lambda: set(numbers) <= set(self.running))
+
+    async def stop(self, *numbers: int) -> None:
+        for number in numbers:
+            self.scopes[number].cancel()
+        await until(lambda: not set(numbers) & set(self.running))
+
+    async def refusal(self, number: int, **options: Any) -> pyswarm.SwarmError:
+        with pytest.raises(pyswarm.SwarmError) as caught:
+            async with self.form(number, **options):
+                pass
+        assert SECRET not in f"{caught.value} {caught.value.hint} {caught.value.details}"
+        return caught.value
+
+
+@asynccontextmanager
+async def replicas(root: Path, addrs: int | list[str]) -> AsyncIterator[Replicas]:
+    if isinstance(addrs, int):
+        addrs = [f"127.0.0.1:{port}" for port in free_ports(addrs)]
+    async with trio.open_nursery() as nursery:
+        yield Replicas(root, nursery, addrs)
+        nursery.cancel_scope.cancel()
+
+
+async def managers_of(cluster: Cluster) -> set[str]:
+    return {node.id for node in await cluster.nodes.list() if node.manager is not None}
+
+
+async def test_replicas_form_one_swarm_and_replace_a_lost_disk(tmp_path: Path) -> None:
+    async with replicas(tmp_path, 4) as group:
+        await group.start(3, 1, 0, 2, managers=3)
+        managers = {number: one for number, one in group.running.items() if one.is_manager}
+        assert len(managers) == 3
+        lost = next(number for number, one in managers.items() if not one.is_leader)
+        leader = next(one for one in managers.values() if one.is_leader)
+        await leader.configs.create("setting", b"kept")
+
+        await group.stop(lost)
+        shutil.rmtree(tmp_path / str(lost))
+        await group.start(lost, managers=3)
+        back = group.running[lost]
+        assert (await back.configs.get("setting")).name == "setting"
+        everyone = group.running.values()
+        assert {node.id for node in await back.nodes.list()} == {one.node_id for one in everyone}
+        assert await managers_of(back) == {one.node_id for one in everyone if one.is_manager}
+        assert len(await managers_of(back)) == 3
+
+
+@pytest.mark.long
+async def test_a_dns_name_and_a_restart_with_a_rotated_secret(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hosts, (port,) = ["127.0.0.1", "127.0.0.2", "127.0.0.3"], free_ports(1)
+    getaddrinfo = socket.getaddrinfo
+
+    def resolve(host: Any, *args: Any, **kwargs: Any) -> Any:
+        listed = hosts if host in ("app.test", b"app.test") else [host]
+        return [found for one in listed for found in getaddrinfo(one, *args, **kwargs)]
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    options, new = {"peers": "app.test", "managers": 3}, pyswarm.new_secret()
+    async with replicas(tmp_path, [f"{host}:{port}" for host in hosts]) as group:
+        await group.start(0, 1, 2, **options)
+        before = await managers_of(group.running[0])
+        assert len(before) == 3
+        await group.stop(0, 1, 2)
+        await group.start(1, 2, **options, secret=[SECRET, new])
+        assert await managers_of(group.running[1]) == before
+        shutil.rmtree(tmp_path / "0")
+        await group.start(0, **options, secret=f"\ufeff{new}\r\n")
+        assert group.running[0].is_manager
+
+
+@pytest.mark.long
+async def test_a_majority_without_state_waits_for_the_last_peer(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with replicas(tmp_path, 3) as group:
+        group.nursery.start_soon(group.start, 0, 1)
+        missing = [group.addrs[2]]
+        await until(
+            lambda: missing in [getattr(one, "fields", {}).get("peers") for one in caplog.records]
+        )
+        assert not group.running
+
+
+async def test_each_misconfiguration_has_its_own_error(tmp_path: Path) -> None:
+    async with replicas(tmp_path, 3) as group:
+        first, second, third = group.addrs
+        error = await group.refusal(1, timeout=0.3)
+        assert type(error) is pyswarm.PeerUnreachable
+        await group.start(0, peers=[first], name="app")
+
+        error = await group.refusal(1, secret=pyswarm.new_secret())
+        assert (type(error), error.details["peers"]) == (pyswarm.WrongSecret, [first])
+        assert type(await group.refusal(1, name="app")) is pyswarm.DuplicateIdentity
+
+        await group.start(2, peers=[third])
+        assert type(await group.refusal(1)) is pyswarm.ForeignPeer  # which of two swarms?
+        await group.stop(2)
+        error = await group.refusal(2, peers=[first, third])
+        assert (type(error), error.details["peers"]) == (pyswarm.ForeignPeer, [first])
+
+        async with Cluster.init(listen_addr=third, executor=executor()):
+            error = await group.refusal(1, peers=[second, third])
+        assert type(error) is pyswarm.ForeignPeer
+
+
+async def test_an_unlisted_replica_is_a_worker_and_its_copy_is_detected(tmp_path: Path) -> None:
+    async with replicas(tmp_path, 3) as group:
+        peers = group.addrs[:1]
+        await group.start(0, 1, peers=peers)
+        await group.stop(1)
+        shutil.copytree(tmp_path / "1", tmp_path / "2")
+        await group.start(1, peers=peers)
+        assert not group.running[1].is_manager
+        error = await group.refusal(2, peers=peers)
+        assert type(error) is pyswarm.DuplicateIdentity
+        assert group.running[1].node_id in str(error)
+
+
+async def test_the_proof_is_bound_to_the_tls_session(tmp_path: Path) -> None:
+    """A proxy that terminates TLS reads neither the secret nor a token, and gets nobody in."""
+    now = time.time()
+    own = Credentials.signed_by(RootCA.create(now), Identity("p", Role.WORKER, "p"), now, 7200)
+    seen = bytearray()
+
+    async def copy(source: Channel, target: Channel, scope: trio.CancelScope) -> None:
+        try:
+            while data := await source.receive():
+                seen.extend(data)
+                target.send(data)
+        except OSError:
+            pass
+        scope.cancel()
+
+    async def proxy(tcp: trio.SocketStream) -> None:
+        host, port = group.addrs[0].split(":")
+        async with AsyncExitStack() as stack:
+            front = stack.enter_context(Channel(tcp, own.server_context(), server=True))
+            onward = await trio.open_tcp_stream(host, int(port))
+            back = stack.enter_context(Channel(onward, blind_context()))
+            await front.handshake()
+            await back.handshake()
+            both = await stack.enter_async_context(trio.open_nursery())
+            both.start_soon(copy, front, back, both.cancel_scope)
+            both.start_soon(copy, back, front, both.cancel_scope)
+
+    async with replicas(tmp_path, 2) as group:
+        await group.start(0, peers=group.addrs[:1])
+        listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
+        group.nursery.start_soon(trio.serve_listeners, proxy, listeners)
+        error = await group.refusal(1, peers=[f"127.0.0.1:{listeners[0].socket.getsockname()[1]}"])
+    assert type(error) is pyswarm.WrongSecret
+    assert b"admission" in seen and SECRET.encode() not in seen and b"SWMTKN" not in seen
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"secret": "correct horse"}, "has 13 characters, but needs at least 32"),
+        ({"secret": " " * 40}, "has 0 characters"),
+        ({"secret": b"x" * 40}, "must be a string"),
+        ({"secret": None}, "must be a string"),
+        ({"secret": []}, "expected 1 to 4 secrets"),
+        ({"peers": []}, "invalid peers"),
+        ({"peers": "127.0.0.1,127.0.0.2"}, "not the address of a peer"),
+        ({"peers": ["0.0.0.0"]}, "not the address of a peer"),
+        ({"peers": [7]}, "not the address of a peer"),
+        ({"peers": "localhost"}, "number of replicas behind the DNS name"),
+        ({"peers": ["localhost"]}, "number of replicas behind the DNS name"),
+        ({"managers": 0}, "positive integer"),
+        ({"managers": 3}, "only 2 peers"),
+        ({"listen_addr": "127.0.0.1:0"}, "fixed port"),
+        ({"listen_addr": None, "network": MemoryNetwork()}, "must be a TlsNetwork"),
+    ],
+)
+def test_arguments_are_checked_at_once(tmp_path: Path, options: Any, message: str) -> None:
+    valid = {"listen_addr": "127.0.0.1", "peers": ["127.0.0.1", "127.0.0.2"], "secret": SECRET}
+    with pytest.raises(InvalidArgument, match=message):
+        Cluster.form(tmp_path / "state", **valid | options)
+    assert not (tmp_path / "state").exists()
