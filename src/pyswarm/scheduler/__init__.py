@@ -15,6 +15,7 @@ from pyswarm.scheduler.explain import Candidate, Explainer, Explanation, Rejecte
 from pyswarm.scheduler.filters import FILTERS, Filter, FilterFunction
 from pyswarm.scheduler.group import TaskGroup
 from pyswarm.scheduler.node import NodeInfo
+from pyswarm.scheduler.picture import Picture
 from pyswarm.scheduler.placement import Decision
 from pyswarm.scheduler.plan import Assignment, PendingTask, Plan, plan
 from pyswarm.scheduler.planfile import PlanInput, parse_plan, plan_to_dict
@@ -27,7 +28,7 @@ __all__ = [
     "FILTERS", "STRATEGIES", "Assignment", "BinPack", "Candidate", "Constraint", "Decision",
     "Explainer", "Explanation", "Filter", "Move", "NodeInfo", "PendingTask", "Plan", "PlanInput",
     "Rejected", "Scheduler", "Spread", "Strategy", "TaskGroup", "explain", "parse_plan", "plan",
-    "plan_to_dict", "ClusterView", "FilterFunction", "Weighted", "Policy",
+    "plan_to_dict", "Picture", "ClusterView", "FilterFunction", "Weighted", "Policy",
 ]  # fmt: skip
 
 export_classes(globals())

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import attrs
 
-from pyswarm.errors import InvalidArgument, NotFound
+from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import Endpoint, Network, NetworkAttachment, Node, Service, Task
 from pyswarm.model.policies import policy_of, untolerated, with_slot_nodes
 from pyswarm.model.replace import replace
@@ -25,7 +25,9 @@ from pyswarm.scheduler.constraint import Constraint
 from pyswarm.scheduler.explain import Rejected, rejections_of, show_rejections
 from pyswarm.scheduler.filters import Filter, FilterFunction
 from pyswarm.scheduler.group import TaskGroup
+from pyswarm.scheduler.lookup import label_values, not_found
 from pyswarm.scheduler.node import NodeInfo, is_invalid_node
+from pyswarm.scheduler.picture import Picture, default_label, draw
 from pyswarm.scheduler.policy import check_policy
 from pyswarm.scheduler.rebalance import Move, rebalance
 from pyswarm.scheduler.scheduler import Scheduler
@@ -147,19 +149,21 @@ class Plan:
                 counts = self.scheduler.services.get(service_id, {})
                 infos = self.scheduler.by_id.values()
                 return {self._names[info.id]: counts.get(info.index, 0) for info in infos}
-        known = ", ".join(sorted(self._services.values()))
-        raise NotFound(f"service {service_name} is not in the plan", hint=f"it has: {known}")
+        problem = f"service {service_name} is not in the plan"
+        raise not_found(problem, service_name, self._services.values())
 
     def by_label(self, service_name: str, label: str) -> dict[str, int]:
         """Return the number of a service's tasks for each value of a node label, 0 included.
 
-        Nodes without the label count under the empty value.
+        ``label`` is ``zone``, ``node.labels.zone``, ``engine.labels.zone`` or a property such as
+        ``node.role``. Nodes without it count under the empty value. Raises ``NotFound`` if no node
+        has it.
         """
         found: dict[str, int] = {}
         counts = self.counts(service_name)
-        for info in self.scheduler.by_id.values():
-            value = info.node.spec.labels.get(label, "")
-            found[value] = found.get(value, 0) + counts[self.name_of(info)]
+        nodes = [info.node for info in self.scheduler.by_id.values()]
+        for id, value in label_values(nodes, label).items():
+            found[value] = found.get(value, 0) + counts[self._names[id]]
         return found
 
     def name_of(self, info: NodeInfo) -> str:
@@ -239,10 +243,17 @@ class Plan:
             numbers[key] = numbers.get(key, 0) + 1
         return [(service, node, count, why) for (service, node, why), count in numbers.items()]
 
+    def picture(self, by: str | None = None) -> Picture:
+        """Return a drawing for notebooks: the nodes with their load, grouped by the label ``by``,
+        and the pending tasks. By default, the label is the one that most tasks are spread over."""
+        infos = self.scheduler.by_id.values()
+        html = draw(infos, self._names, default_label(infos) if by is None else by)
+        if self.pending:
+            html += table(("service", "tasks", "waiting because"), self.pending_counts())
+        return Picture(html)
+
     def _repr_html_(self) -> str:
-        placed = [(one.service, one.slot or "", one.node, "") for one in self.assignments]
-        waiting = [(one.service, one.slot or "", "", one.reason) for one in self.pending]
-        return table(("service", "slot", "node", "waits because"), [*waiting, *placed], repr(self))
+        return self.picture().html
 
     def __repr__(self) -> str:
         lost = f", {len(self.lost)} lost" if self.lost else ""

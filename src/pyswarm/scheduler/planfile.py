@@ -18,7 +18,8 @@ names are optional::
      "strategy": "spread"}
 
 A node offers only what the file lists: without ``cpus``, no task that reserves CPUs fits on it. A
-generic resource of a node is a number or a list of names.
+generic resource of a node is a number or a list of names. An existing task has the reservations and
+ports of its service, unless its entry states others.
 """
 
 from __future__ import annotations
@@ -280,15 +281,15 @@ def parse_plan(data: object, where: str = "plan") -> PlanInput:
             raise place.refuse(f"node {node.hostname!r} is defined twice")
         nodes[node.id] = node
         infos[node.id] = infos[node.hostname] = NodeInfo(len(nodes), node, 0)
-    existing: list[Task] = []
-    for place in top.get("existing", ()):
-        existing += _existing(place, infos, len(existing))
     services: dict[str, ServiceSpec] = {}
     for place in top.get("services", ()):
         spec = _service(place)
         if spec.name in services:
             raise place.refuse(f"service {spec.name!r} is defined twice")
         services[spec.name] = spec
+    existing: list[Task] = []
+    for place in top.get("existing", ()):
+        existing += _existing(place, infos, services, len(existing))
     networks = networks_of(services.values())
     strategy = top.get("strategy", "spread")
     return PlanInput(
@@ -330,14 +331,16 @@ def _node(place: Place) -> Node:
     )
 
 
-def _existing(place: Place, infos: Mapping[str, NodeInfo], number: int) -> list[Task]:
+def _existing(
+    place: Place, infos: Mapping[str, NodeInfo], services: Mapping[str, ServiceSpec], number: int
+) -> list[Task]:
     """Return the running tasks of one entry."""
     given = _fields(place, EXISTING_KEYS, "service", "node")
     name, count = given.pop("service"), given.pop("count", 1)
     info = infos.get(node := given.pop("node"))
     if info is None:
         raise place.at("node").refuse(f"there is no node {node!r}")
-    spec = service_spec(name, **given)
+    spec = _existing_spec(service_spec(name, **given), given, services.get(name))
     reserved = spec.task.resources.reservations.generic
     tasks = []
     for slot in range(number + 1, number + count + 1):
@@ -347,6 +350,7 @@ def _existing(place: Place, infos: Mapping[str, NodeInfo], number: int) -> list[
             id=f"{name}.{slot}.existing",
             service_id=name,
             service_name=name,
+            service_labels=spec.labels,
             spec=spec.task,
             spec_version=1,
             slot=slot,
@@ -359,6 +363,22 @@ def _existing(place: Place, infos: Mapping[str, NodeInfo], number: int) -> list[
             info.add(task)
         tasks.append(task)
     return tasks
+
+
+def _existing_spec(
+    own: ServiceSpec, given: Mapping[str, object], service: ServiceSpec | None
+) -> ServiceSpec:
+    """Return the spec of existing tasks: their service's, except for the keys that they have."""
+    if service is None:
+        return own
+    fields = {"reserve_cpu": "nano_cpus", "reserve_memory": "memory_bytes", "generic": "generic"}
+    reserved, resources = own.task.resources.reservations, service.task.resources
+    stated = {field: getattr(reserved, field) for key, field in fields.items() if key in given}
+    resources = attrs.evolve(resources, reservations=attrs.evolve(resources.reservations, **stated))
+    task = attrs.evolve(service.task, resources=resources)
+    return attrs.evolve(
+        service, task=task, endpoint=(own if "ports" in given else service).endpoint
+    )
 
 
 def _service(place: Place) -> ServiceSpec:

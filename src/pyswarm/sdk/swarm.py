@@ -17,7 +17,7 @@ from pyswarm.model import NodeState, Role, Service, Swarm, SwarmSpec, Task
 from pyswarm.model.requests import UpdateSwarm
 from pyswarm.node.explain import explain_service, explain_task
 from pyswarm.node.lookup import find
-from pyswarm.node.whatif import Hypothesis, WhatIf, what_if
+from pyswarm.node.whatif import Hypothesis, Prediction, WhatIf
 from pyswarm.runtime.node import RunningNode
 from pyswarm.scheduler.explain import Explanation
 from pyswarm.sdk.authority import check_external, with_root
@@ -185,14 +185,19 @@ def _changed(spec: SwarmSpec, settings: Mapping[str, Any]) -> SwarmSpec:
 
 
 async def plan(member: Member, changes: Hypothesis | Sequence[Hypothesis]) -> WhatIf:
-    """Return what ``changes`` would do. The decisions are made on a fork of the state."""
+    """Return what ``changes`` would do. The decisions are made on a copy of the state."""
     rng = Rng(int.from_bytes(system_entropy(8), "big"))
 
-    def ask(store: Store) -> WhatIf:
+    def ask(store: Store) -> Prediction:
         now, make = SystemClock().realtime(), member.make_scheduler
-        return what_if(store, changes, now, rng, make, is_own=member.tells_all)
+        return Prediction(store, changes, now, rng, make, is_own=member.tells_all)
 
-    return await member.read(ask)
+    prediction = await member.read(ask)
+    for (
+        _
+    ) in prediction.settling():  # a long update takes many turns, and the node must keep running
+        await trio.lowlevel.checkpoint()
+    return prediction.result()
 
 
 async def explain(

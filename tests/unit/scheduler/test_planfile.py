@@ -102,7 +102,10 @@ NODES = [{"name": "a", "cpus": 4, "generic": {"gpu": 1}}]
             {"nodes": [{"name": "a", "cpus": float("nan")}]},
             "f: nodes[0].cpus: invalid number",
         ),
-        ({"nodes": [{"name": "a", "cpus": -1}]}, "f: nodes[0].cpus: -1 is not an amount"),
+        (
+            {"nodes": [{"name": "a", "cpus": -1}]},
+            "f: nodes[0].cpus: -1 is not a non-negative amount",
+        ),
         (
             {"nodes": [{"name": "a", "cpus": True}]},
             "f: nodes[0].cpus: invalid number",

@@ -1,0 +1,61 @@
+"""Finds the labels, nodes and services that a question about a plan names.
+
+A name that matches nothing is an error, because a mistyped one would let an assertion pass.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from difflib import get_close_matches
+
+from pyswarm.errors import NotFound
+from pyswarm.model.objects import Node
+
+NAMES_SHOWN_MAX = 20
+
+PROPERTIES: dict[str, Callable[[Node], str]] = {
+    "node.id": lambda node: node.id,
+    "node.hostname": lambda node: node.hostname,
+    "node.role": lambda node: str(node.role),
+    "node.platform.os": lambda node: node.description.platform.os if node.description else "",
+    "node.platform.arch": lambda node: (
+        node.description.platform.architecture if node.description else ""
+    ),
+}
+
+
+def not_found(problem: str, name: str, known: Iterable[str]) -> NotFound:
+    """Return the error for a ``name`` that is not among the ``known`` ones, with the nearest."""
+    names = sorted(dict.fromkeys(known))
+    folded = {one.lower(): one for one in names}
+    nearest = [folded[one] for one in get_close_matches(name.lower(), folded, n=1)]
+    nearest += [one for one in names if one.endswith((f"_{name}", f".{name}"))]
+    if nearest:
+        problem += f". Did you mean {nearest[0]!r}?"
+    listed = ", ".join(names[:NAMES_SHOWN_MAX]) + (", …" if len(names) > NAMES_SHOWN_MAX else "")
+    return NotFound(problem, hint=f"it has: {listed or 'none'}")
+
+
+def label_values(nodes: Collection[Node], label: str) -> dict[str, str]:
+    """Return each node's value of a label, by node id; "" for a node without the label.
+
+    ``label`` is ``zone``, ``node.labels.zone``, ``engine.labels.zone`` or one of
+    :data:`PROPERTIES`. Raises ``NotFound`` if no node has it.
+    """
+    labels = {node.id: _labels_of(node) for node in nodes}
+    if any(label in own for own in labels.values()):
+        return {id: own.get(label, "") for id, own in labels.items()}
+    if label in PROPERTIES:
+        return {node.id: PROPERTIES[label](node) for node in nodes}
+    is_long = label.startswith("node.")
+    known = (key for own in labels.values() for key in own if key.startswith("node.") == is_long)
+    raise not_found(f"no node has the label {label!r}", label, known)
+
+
+def _labels_of(node: Node) -> dict[str, str]:
+    engine = node.description.engine_labels if node.description else {}
+    return {
+        **{f"engine.labels.{key}": value for key, value in engine.items()},
+        **{f"node.labels.{key}": value for key, value in node.spec.labels.items()},
+        **node.spec.labels,
+    }

@@ -1,0 +1,181 @@
+"""Assertions about a plan, a fleet or a swarm's what-if, with failures that explain the cause."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import NoReturn, Protocol
+
+from pyswarm.errors import InvalidArgument
+from pyswarm.model import Task, replace
+from pyswarm.scheduler import NodeInfo, Plan, TaskGroup
+from pyswarm.scheduler.explain import SHOWN_MAX, rejections_of
+from pyswarm.scheduler.lookup import label_values
+from pyswarm.testing.placement.builders import Where, describe, select
+from pyswarm.testing.placement.fleets import Fleet
+
+
+class HasPlacement(Protocol):
+    """The result of ``cluster.plan``."""
+
+    @property
+    def placement(self) -> Plan:
+        """The nodes for the tasks that would be created or moved."""
+        ...
+
+
+def assert_placed(
+    made: Plan | Fleet | HasPlacement,
+    service: str,
+    tasks: int | None = None,
+    *,
+    on: Where | None = None,
+) -> None:
+    """Assert that tasks of ``service`` are placed: ``tasks`` of them, or all wanted ones. This
+    fails if an update of the service does not complete.
+
+    ``on`` says where: a node's name, names, or labels (``{"rack": 3}``, ``{"rack": [1, 2]}``). With
+    it every task must be there, or, if ``tasks`` is given, exactly that number.
+    """
+    __tracebackhide__ = True
+    answer = plan_of(made)
+    counts = answer.counts(service)
+    total = sum(counts.values())
+    if on is not None and not isinstance(on, str | Mapping):
+        on = list(on)
+    there = [] if on is None else _names(answer, on)
+    _check_update(made, service)
+    waiting = sum(pending.service == service for pending in answer.pending)
+    missing = max(waiting, getattr(made, "missing", {}).get(service, 0))
+    rest = f"{waiting} wait" if missing == waiting else f"{missing} are missing"
+    if on is None:
+        if total != tasks if tasks is not None else (missing or not total):
+            wanted = "all" if tasks is None else str(tasks)
+            _fail(answer, service, f"expected {wanted} placed, {total} are and {rest}")
+        return
+    number = sum(counts[name] for name in there)
+    where = describe(on)
+    if tasks is not None and number != tasks:
+        _fail(answer, service, f"expected {tasks} on {where}, found {number} of {total}", there)
+    if tasks is None and (number != total or missing or not total):
+        text = f"expected all on {where}, found {number} of {total}, and {rest}"
+        _fail(answer, service, text, there)
+
+
+def assert_pending(
+    made: Plan | Fleet | HasPlacement, service: str, tasks: int | None = None, *, because: str = ""
+) -> None:
+    """Assert that tasks of ``service`` wait, with ``because`` in each reason."""
+    __tracebackhide__ = True
+    answer = plan_of(made)
+    answer.counts(service)
+    reasons = [pending.reason for pending in answer.pending if pending.service == service]
+    if len(reasons) != tasks if tasks is not None else not reasons:
+        wanted = "some" if tasks is None else str(tasks)
+        _fail(answer, service, f"expected {wanted} to wait, {len(reasons)} do")
+    if any(because not in reason for reason in reasons):
+        _fail(answer, service, f"expected them to wait because of {because!r}")
+
+
+def assert_spread(
+    made: Plan | Fleet | HasPlacement, service: str, over: str = "", *, within: int = 1
+) -> None:
+    """Assert that tasks of ``service`` are spread evenly over a label's values, or over nodes. The
+    fullest may have ``within`` tasks more than the emptiest.
+
+    Only the nodes that the service may use count, and the values that they have. Such a node is
+    ready and active, is large enough for one task, and passes the constraints and all other
+    filters. A node that is merely full does count.
+    """
+    __tracebackhide__ = True
+    answer = plan_of(made)
+    counts = answer.by_label(service, over) if over else answer.counts(service)
+    _check_update(made, service)
+    task = answer.sample(service)
+    if task is None or not any(counts.values()):
+        _fail(answer, service, "expected tasks, found none")
+    infos = answer.scheduler.by_id.values()
+    values = label_values([info.node for info in infos], over) if over else {}
+    usable = _usable_nodes(answer, task)
+    keys = dict.fromkeys(values[info.id] if over else answer.name_of(info) for info in usable)
+    numbers = [counts[key] for key in keys]
+    if not numbers or max(numbers) - min(numbers) > within:
+        shown = ", ".join(f"{key or '(none)'}: {counts[key]}" for key in keys) or "no usable node"
+        unit = over or "nodes"
+        _fail(answer, service, f"expected to be even over {unit} (within {within}), found {shown}")
+
+
+def plan_of(made: Plan | Fleet | HasPlacement) -> Plan:
+    """Return a plan itself, or that of a fleet or of a swarm's what-if."""
+    if isinstance(made, Plan):
+        return made
+    if isinstance(made, Fleet):
+        return made.plan
+    found = getattr(made, "placement", None)
+    if not isinstance(found, Plan):
+        raise InvalidArgument(f"neither a plan nor a fleet: {type(made).__name__}")
+    return found
+
+
+def _check_update(made: Plan | Fleet | HasPlacement, service: str) -> None:
+    """Fail if the counts include tasks of an older spec, because the update does not complete."""
+    __tracebackhide__ = True
+    if problem := getattr(made, "unfinished_updates", {}).get(service):
+        _fail(plan_of(made), service, problem)
+
+
+def _usable_nodes(answer: Plan, task: Task) -> list[NodeInfo]:
+    scheduler = answer.scheduler
+    is_sticky = scheduler.policy(task.service_id).is_sticky
+    group = scheduler.group_of(replace(task, slot=0) if is_sticky else task)
+
+    def is_usable(info: NodeInfo) -> bool:
+        if group.count_on(info):
+            return info.ready
+        filters = scheduler.guarded_filters
+        return _could_run(info, group) and all(one.check(info, group) for one in filters)
+
+    return list(filter(is_usable, scheduler.by_id.values()))
+
+
+def _could_run(info: NodeInfo, group: TaskGroup) -> bool:
+    shape, empty = group.shape, NodeInfo(info.index, info.node, info.class_id)
+    return shape.admits(info) and shape.has_room(empty) and shape.neighbours_fit(info)
+
+
+def _names(answer: Plan, on: Where) -> list[str]:
+    infos = answer.scheduler.by_id
+    found = select([info.node for info in infos.values()], on)
+    if not found:
+        raise InvalidArgument("the list of nodes is empty, so the assertion would check nothing")
+    return [answer.name_of(infos[node.id]) for node in found]
+
+
+def _fail(answer: Plan, service: str, what: str, there: Sequence[str] = ()) -> NoReturn:
+    """Fail with the expectation, the reason, and the plan."""
+    __tracebackhide__ = True
+    lines = [f"{service}: {what}"]
+    if why := answer.explain(service):
+        lines += ["", why]
+    if there:
+        lines += ["", *_why_not(answer, service, there)]
+    raise AssertionError("\n".join([*lines, "", str(answer)]))
+
+
+def _why_not(answer: Plan, service: str, there: Sequence[str]) -> list[str]:
+    """Explain why each of these nodes accepts or refuses one more task of the service."""
+    task = answer.sample(service)
+    if task is None:
+        return []
+    rejected = {
+        node.node: f"{name}: {node.missing}"
+        for name, nodes in rejections_of(answer.scheduler, answer.scheduler.group_of(task)).items()
+        for node in nodes
+    }
+    infos: dict[str, NodeInfo] = {answer.name_of(i): i for i in answer.scheduler.by_id.values()}
+    lines = ["one more task there:"]
+    for name in there[:SHOWN_MAX]:
+        says = rejected.get(infos[name].name)
+        tasks = infos[name].active_tasks
+        lines.append(f"  {says}" if says else f"  {name} could take one; it has {tasks} tasks")
+    more = len(there) - SHOWN_MAX
+    return [*lines, f"  and {more} more nodes"] if more > 0 else lines

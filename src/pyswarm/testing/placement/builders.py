@@ -1,0 +1,119 @@
+"""Builds nodes and services from the keys of a plan file, and selects nodes by name or label."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import TypedDict, Unpack
+
+from pyswarm.errors import InvalidArgument, NotFound
+from pyswarm.model import Node, ServiceSpec
+from pyswarm.scheduler import parse_plan
+from pyswarm.scheduler.lookup import label_values, not_found
+
+LabelValue = str | int | bool
+LabelValues = LabelValue | Iterable[LabelValue]
+Where = str | Iterable[str] | Mapping[str, LabelValues]
+"""Nodes, by a name, names, or labels with the value (or one of the values) that each must have."""
+
+
+class NodeKeys(TypedDict, total=False):
+    """The keywords of :func:`node`: the keys of a node in a plan file."""
+
+    id: str
+    labels: Mapping[str, LabelValue]
+    engine_labels: Mapping[str, LabelValue]
+    cpus: float | str
+    memory: int | str
+    availability: str
+    state: str
+    role: str
+    os: str
+    arch: str
+    addr: str
+    plugins: Sequence[str]
+    generic: Mapping[str, int | Sequence[str]]
+    taints: Sequence[str]
+
+
+class ServiceKeys(TypedDict, total=False):
+    """The keywords of :func:`service`: the keys of a service in a plan file."""
+
+    replicas: int
+    mode: str
+    constraints: Sequence[str]
+    preferences: Sequence[str]
+    max_replicas_per_node: int
+    platforms: Sequence[str]
+    log_driver: str
+    volume_drivers: Sequence[str]
+    network_drivers: Sequence[str]
+    reserve_cpu: float | str
+    reserve_memory: int | str
+    generic: Mapping[str, int]
+    ports: Sequence[int | str]
+    labels: Mapping[str, LabelValue]
+    priority: int
+    gang: bool
+    sticky: bool
+    tolerations: Sequence[str]
+    affinities: Mapping[str, int]
+
+
+def node(name: str, **keys: Unpack[NodeKeys]) -> Node:
+    """Return a node from plan file keys: ``node("a", cpus=4, memory="8g", labels={"rack": 1})``."""
+    (made,) = parse_plan({"nodes": [{"name": name, **keys}]}, f"node {name!r}").nodes
+    return made
+
+
+def nodes(count: int, name: str = "node", **keys: Unpack[NodeKeys]) -> tuple[Node, ...]:
+    """Return ``count`` equal nodes: ``node-1``, ``node-2`` …"""
+    return tuple(node(f"{name}-{number}", **keys) for number in range(1, count + 1))
+
+
+def service(name: str, **keys: Unpack[ServiceKeys]) -> ServiceSpec:
+    """Return a service from plan file keys: ``service("web", replicas=6, reserve_cpu=0.5)``."""
+    document = {"services": [{"name": name, **keys}]}
+    (made,) = parse_plan(document, f"service {name!r}").services
+    return made
+
+
+def select(among: Collection[Node], where: Where) -> list[Node]:
+    """Return the nodes that ``where`` means. Each name, label and value in it must match a node."""
+    if not isinstance(where, Mapping):
+        found: dict[str, Node] = {}
+        for name in [where] if isinstance(where, str) else where:
+            named = {one.id: one for one in among if name in (one.hostname, one.id)}
+            if not named:
+                known = (one.hostname or one.id for one in among)
+                raise not_found(f"there is no node {name!r}", str(name), known)
+            found |= named
+        return list(found.values())
+    selected = list(among)
+    for label, wanted in where.items():
+        values = label_values(among, label)
+        texts = [*map(_text, wanted if _is_several(wanted) else [wanted])]  # type: ignore[arg-type]
+        if not texts:
+            raise InvalidArgument(f"the list of values for the label {label!r} is empty")
+        for text in texts:
+            if text not in values.values():
+                raise not_found(f"no node has {label}={text}", text, filter(None, values.values()))
+        selected = [one for one in selected if values[one.id] in texts]
+    if not selected:
+        raise NotFound(f"no node has {describe(where)}")
+    return selected
+
+
+def describe(where: Where) -> str:
+    """Return ``where`` as a text for messages."""
+    if isinstance(where, Mapping):
+        return ", ".join(f"{key}={value}" for key, value in where.items())
+    return where if isinstance(where, str) else ", ".join(where)
+
+
+def _is_several(value: object) -> bool:
+    return isinstance(value, Iterable) and not isinstance(value, str)
+
+
+def _text(value: object) -> str:
+    """Return a label's value as plan files read it."""
+    return str(value).lower() if isinstance(value, bool) else str(value)

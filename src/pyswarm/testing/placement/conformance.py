@@ -1,0 +1,158 @@
+"""Checks a custom filter or strategy for the mistakes that a swarm would contain silently.
+
+The plug-in is called directly, without the scheduler's guards, for every pair of a node and a task
+of a fleet that the built-in scheduler has placed.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Hashable, Iterator
+from copy import copy, deepcopy
+from numbers import Real
+from typing import Any, NamedTuple
+
+from pyswarm.model import Role, replace
+from pyswarm.scheduler import Filter, FilterFunction, NodeInfo, Strategy, TaskGroup
+from pyswarm.scheduler.filters import as_filter
+from pyswarm.scheduler.strategy import as_score, strategy_of
+from pyswarm.testing.placement.builders import node, service
+from pyswarm.testing.placement.fleets import Fleet
+
+SLOTS_MAX = 3  # the tasks of each service that are asked about
+
+
+class Question(NamedTuple):
+    """The arguments of one call of a plug-in."""
+
+    node: NodeInfo
+    group: TaskGroup
+
+    def __str__(self) -> str:
+        return f"{self.group.service_name}.{self.group.slot} on {self.node.name}"
+
+
+def check_plugin(plugin: Filter | FilterFunction | Strategy, fleet: Fleet | None = None) -> None:
+    """Assert that a filter or strategy is fit for a swarm.
+
+    It must not raise, must return a usable result (not None or NaN), must not change its arguments,
+    must answer the same whatever it was asked before, and must keep the promise of ``by_shape``.
+    It is asked about sample nodes and services, some without labels or resources, and about those
+    of ``fleet``. Pass a fleet to reach the code for the labels that your plug-in reads.
+
+    Raises:
+        InvalidArgument: the object is neither a filter nor a strategy, or is asynchronous.
+    """
+    __tracebackhide__ = True
+    given: Any = plugin
+    is_strategy = hasattr(plugin, "score")
+    checked: Any = strategy_of(given) if is_strategy else as_filter(given)
+    for one in [_samples(), *([fleet] if fleet is not None else [])]:
+        problem = next(_problems(checked, is_strategy, _questions(one)), None)
+        if problem is not None:
+            text, cause = problem
+            kind = "strategy" if is_strategy else "filter"
+            raise AssertionError(f"{kind} {checked.name} {text}") from cause
+
+
+def _samples() -> Fleet:
+    nodes = [
+        node("manager", role=str(Role.MANAGER), cpus=2, memory="4g", labels={"zone": "a"}),
+        node("large", cpus=16, memory="64g", labels={"zone": "b", "rack": 1}, generic={"gpu": 2}),
+        node("full", cpus=1, memory="1g", labels={"zone": "a", "rack": 2}, addr="192.0.2.1"),
+        node("bare"),
+    ]
+    services = [
+        service("batch", reserve_cpu=1, reserve_memory="1g", constraints=["node.hostname==full"]),
+        service("web", replicas=5, labels={"team": "shop"}),
+        service("cache"),
+        service("db", replicas=2, reserve_cpu=1, reserve_memory="1g"),
+        service("queue", reserve_cpu=1, reserve_memory="1g", labels={"team": "data"}),
+        service("agent", mode="global"),
+    ]
+    return Fleet(nodes, services)
+
+
+def _questions(fleet: Fleet) -> list[Question]:
+    plan = Fleet(fleet.nodes, fleet.services, networks=fleet.networks).plan
+    scheduler = plan.scheduler
+    tasks = [*(one.task for one in plan.assignments), *(one.task for one in plan.pending)]
+    distinct = {(task.service_id, task.slot): task for task in tasks if task.slot <= SLOTS_MAX}
+    groups = [
+        scheduler.group_of(t if not t.slot else replace(t, node_id="")) for t in distinct.values()
+    ]
+    return [Question(i, g) for g in groups for i in scheduler.by_id.values() if i.ready]
+
+
+def _problems(
+    plugin: Any, is_strategy: bool, questions: list[Question]
+) -> Iterator[tuple[str, Exception | None]]:
+    ask: Callable[[Any, Question], object] = _score if is_strategy else _verdict
+    try:
+        untouched = deepcopy(plugin)
+    except Exception:  # it holds a lock or a connection, for example
+        untouched = plugin
+    answers = []
+    question = None
+    try:
+        for question in questions:
+            before = _contents(question)
+            answers.append(ask(plugin, question))
+            for name, value in _contents(question).items():
+                if value != before[name]:
+                    yield f"changed {name} when it was asked about {question}", None
+        for subject in (untouched, plugin):
+            for question, first in zip(questions[::-1], answers[::-1], strict=True):
+                if (again := ask(subject, question)) != first:
+                    text = f"answered {first} and then {again} for {question}"
+                    yield f"keeps state, or reads a clock or random numbers: it {text}", None
+    except Exception as error:
+        yield f"failed for {question}: {type(error).__name__}: {error}", error
+    if is_strategy and getattr(plugin, "by_shape", False):
+        firsts: dict[Hashable, tuple[Question, object]] = {}
+        for question, answer in zip(questions, answers, strict=True):
+            key = (question.node.id, question.group.shape.needs)
+            other, expected = firsts.setdefault(key, (question, answer))
+            if answer != expected:
+                text = f"scored {expected} for {other} and {answer} for {question}"
+                yield f"declares by_shape, but {text}, whose tasks have the same needs", None
+
+
+def _score(plugin: Strategy, question: Question) -> object:
+    score: tuple[object, ...] = as_score(plugin.score(*question))
+    for part in score:
+        if not isinstance(part, Real | str) or part != part:
+            raise TypeError(f"the score contains {_shown(part)}, expected numbers")
+    return score
+
+
+def _verdict(plugin: Filter, question: Question) -> object:
+    answer: object = plugin.check(*question)
+    if answer is None or answer != answer or inspect.iscoroutine(answer):
+        raise TypeError(f"the result is {_shown(answer)}, expected True or False")
+    for text in () if answer else (plugin.explain(1), plugin.missing(*question)):
+        if not isinstance(text, str):
+            raise TypeError(f"an explanation is {_shown(text)}, expected a string")
+    return bool(answer)
+
+
+def _shown(value: object) -> str:
+    if inspect.iscoroutine(value):
+        value.close()
+        return "a coroutine"
+    return repr(value)
+
+
+def _contents(question: Question) -> dict[str, object]:
+    """Return a copy of all that a plug-in could change through its arguments."""
+    objects = {"group": question.group, "node": question.node}
+    others = (one for one in question.group.cluster.nodes if one is not question.node)
+    found: dict[str, object] = {
+        f"{name}.{slot}": copy(value) if type(value := getattr(one, slot)) is dict else value
+        for name, one in objects.items()
+        for slot in one.__slots__  # type: ignore[attr-defined]
+    }
+    found["another node"] = [
+        (o.active_tasks, o.nano_cpus, o.memory_bytes, *o.tasks) for o in others
+    ]
+    return found

@@ -1,0 +1,154 @@
+"""Writes a fleet's nodes and services to the store of a preview.
+
+Services go through the swarm's own requests, so they are validated as in production. What a test
+need not spell out is filled in: an image, and the networks, secrets and configs that a spec names.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import attrs
+
+from pyswarm.errors import InvalidArgument
+from pyswarm.machine import Reason
+from pyswarm.model import (
+    Config,
+    ConfigSpec,
+    ContainerSpec,
+    Network,
+    NetworkSpec,
+    Node,
+    NodeState,
+    Secret,
+    SecretSpec,
+    Service,
+    ServiceSpec,
+    Swarm,
+    Task,
+    TaskState,
+    replace,
+)
+from pyswarm.model.formats import FORMAT
+from pyswarm.model.images import is_image_reference
+from pyswarm.model.references import named, references, with_container
+from pyswarm.model.requests import CreateNetwork, CreateService, RemoveService, UpdateService
+from pyswarm.node import control
+from pyswarm.node.context import Context
+from pyswarm.node.networks import INGRESS
+from pyswarm.node.stacks import with_chosen_versions
+from pyswarm.orchestrator.ports import is_ingress
+from pyswarm.orchestrator.task import is_pinned
+from pyswarm.scheduler.planfile import networks_of
+from pyswarm.store import Store, Transaction
+
+START = 1_700_000_000.0  # the cluster time at which every fleet begins
+IMAGE = "placeholder"
+UNOWNED = "unowned/"  # the prefix of the ids of tasks whose service does not exist yet
+GIVEN = Reason("fleet")
+
+
+def initial_store(
+    nodes: Iterable[Node], tasks: Iterable[Task], networks: Iterable[Network]
+) -> Store:
+    """Return a store without services. The tasks belong to none until :func:`deploy` creates one of
+    their name: they hold their resources, but no reconciler replaces or removes them."""
+    store = Store()
+    store.add_restored("swarm", [Swarm("fleet", format=FORMAT)])
+    store.add_restored("network", networks)
+    store.add_restored("node", nodes)
+    store.add_restored("task", map(_unowned, tasks))
+    store.restored(1, START)
+    return store
+
+
+def check_unique(kind: str, names: Iterable[str]) -> None:
+    """Raise ``InvalidArgument`` if a name occurs twice."""
+    seen = set()
+    for name in names:
+        if name in seen:
+            raise InvalidArgument(f"{kind} {name} is defined twice", details={kind: name})
+        seen.add(name)
+
+
+def set_nodes(nodes: Iterable[Node], tx: Transaction, context: Context) -> None:
+    """Add the nodes that are new, and give the others their state and spec."""
+    for node in nodes:
+        if (old := tx.node(node.id)) is None:
+            tx.create(node, GIVEN)
+        elif (old.state, old.spec) != (node.state, node.spec):
+            down_at = tx.now if node.state is NodeState.DOWN else 0.0
+            tx.update(replace(old, state=node.state, spec=node.spec, down_at=down_at), GIVEN)
+
+
+def deploy(spec: ServiceSpec, tx: Transaction, context: Context) -> None:
+    """Create or update a service. As in :func:`pyswarm.plan`, its id is its name."""
+    spec = _completed(spec, tx, context)
+    if (old := tx.service(spec.name)) is not None:
+        control.run(tx, UpdateService(old.id, old.version, spec), context)
+        return
+    savepoint = tx.savepoint()
+    created = control.run(tx, CreateService(spec), context)
+    tx.rollback(savepoint)
+    service = tx.create(replace(created, id=spec.name), GIVEN)
+    for task in [task for task in tx.tasks() if not task.service_id]:
+        if task.service_name == spec.name:
+            tx.delete("task", task.id, GIVEN)  # a stored task cannot change its service
+            tx.create(_adopted(task, service), GIVEN)
+
+
+def remove(name: str, tx: Transaction, context: Context) -> None:
+    """Remove a service."""
+    control.run(tx, RemoveService(name), context)
+
+
+def approve_updates(tx: Transaction, context: Context) -> None:
+    """Resume the updates that have paused for a person's approval."""
+    for service in list(tx.services()):
+        status = service.update_status
+        if status is not None and status.state.is_paused and status.held_at:
+            control.run(tx, UpdateService(service.id, service.version, resume=True), context)
+
+
+def as_given(task: Task) -> Task:
+    """Return a task with the ids that the caller knows, even if it belongs to no service."""
+    return replace(task, id=task.id.removeprefix(UNOWNED), service_id=task.service_name)
+
+
+def _unowned(task: Task) -> Task:
+    name = task.service_name or task.service_id
+    return replace(task, id=UNOWNED + task.id, service_id="", service_name=name)
+
+
+def _adopted(task: Task, service: Service) -> Task:
+    job = service.job_status
+    is_running_job = job is not None and task.desired_state is TaskState.RUNNING
+    return replace(
+        as_given(task),
+        spec_version=service.spec_version,
+        slot=0 if is_pinned(service) else task.slot,
+        job_iteration=None if job is None else job.iteration,
+        desired_state=TaskState.COMPLETE if is_running_job else task.desired_state,
+    )
+
+
+def _completed(spec: ServiceSpec, tx: Transaction, context: Context) -> ServiceSpec:
+    """Create the objects that ``spec`` needs, and return it with their ids and with an image."""
+    if spec.task.container is None:
+        spec = attrs.evolve(spec, task=attrs.evolve(spec.task, container=ContainerSpec(IMAGE)))
+    elif not is_image_reference(spec.task.container.image):
+        spec = with_container(spec, image=IMAGE)
+    if spec.endpoint and any(map(is_ingress, spec.endpoint.ports)):  # noqa: SIM102
+        if not context.leases.ingress(tx):
+            control.run(tx, CreateNetwork(NetworkSpec(INGRESS, ingress=True)), context)
+    drivers = {network.id: network.spec.driver for network in networks_of([spec])}
+    for name in (config.target for config in spec.task.networks):
+        if tx.network(name) is None and tx.by_name("network", name) is None:
+            # The size of an unknown network is unknown too, so it gets a driver without addresses.
+            tx.create(Network(name, NetworkSpec(name, driver=drivers.get(name, "bridge"))), GIVEN)
+    for kind, _, name, _ in map(named, references(spec.task)):
+        if tx.by_name(kind, name) is None:
+            is_secret = kind == "secret"
+            made = Secret(name, SecretSpec(name)) if is_secret else Config(name, ConfigSpec(name))
+            tx.create(made, GIVEN)
+    return with_chosen_versions(tx, spec, {})

@@ -1,0 +1,43 @@
+"""A what-if says where the swarm would settle."""
+
+import runpy
+from pathlib import Path
+
+import pytest
+import trio
+
+from pyswarm import AddService, CallableExecutor, ChangeService, Cluster, Remove, service_spec
+from pyswarm.testing.placement import assert_placed
+
+
+async def test_stopped_tasks_free_their_room_and_updates_are_followed():
+    def spec(name, cpu, **more):
+        return service_spec(name, image="idle", replicas=4, reserve_cpu=cpu, **more)
+
+    async def idle(task):
+        await trio.sleep_forever()
+
+    executor = CallableExecutor({"idle": idle}, cpus=4)
+    async with Cluster.init(executor=executor) as cluster:
+        await (await cluster.services.create(spec("low", 0.5))).wait_converged(timeout=30)
+        swapped = await cluster.plan([Remove("low"), AddService(spec("high", 1))])
+        assert (len(swapped.stopped), swapped.unmet, swapped.missing) == (4, (), {})
+
+        updated = await cluster.plan(ChangeService(spec("low", 1, update_delay="1h")))
+        assert len(updated.stopped) == len(updated.placement.assignments) == 4
+        assert_placed(updated, "low", 4)
+
+        stuck = await cluster.plan(ChangeService(spec("low", 1.5, update_order="start-first")))
+        assert len(stuck.stopped) == len(stuck.unmet) == 1
+        assert "low: the update is stuck after 1 of 4 tasks" in str(stuck)
+        with pytest.raises(AssertionError, match="stuck"):
+            assert_placed(stuck, "low", 4)
+
+
+def test_the_production_example_passes():
+    example = runpy.run_path(str(Path(__file__).parents[3] / "examples" / "test_production.py"))
+    tests = [test for name, test in example.items() if name.startswith("test_")]
+    fleet = example["production"]("1.4")
+    assert len(tests) == 6
+    for test in tests:
+        test(fleet)

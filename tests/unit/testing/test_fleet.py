@@ -1,0 +1,236 @@
+"""Fleets behave as a swarm does, and answer questions about losses, updates and plug-ins."""
+
+import json
+import random
+from itertools import combinations
+from pathlib import Path
+
+import pytest
+
+from pyswarm import service_spec
+from pyswarm.errors import InvalidArgument, NotFound
+from pyswarm.scheduler import STRATEGIES, parse_plan
+from pyswarm.testing import placement as p
+
+PRODUCTION = Path(__file__).parents[3] / "examples" / "production"
+
+
+def zones(*specs, **options):
+    nodes = [p.node(f"n{i}", cpus=4, labels={"zone": zone}) for i, zone in enumerate("aab")]
+    return p.fleet(nodes, specs, **options).settled()
+
+
+def web(replicas=6, cpu=1, **more):
+    return service_spec("web", image="web", replicas=replicas, reserve_cpu=cpu, **more)
+
+
+@pytest.mark.parametrize("order", ["stop-first", "start-first"])
+def test_an_update_that_sticks_fails_every_assertion(order):
+    fleet, large = zones(web()), web(cpu=64, update_order=order)
+    stuck = fleet.deploy(large)
+    for check in (
+        lambda: p.assert_placed(stuck, "web", 6),
+        lambda: p.assert_spread(stuck, "web"),
+        lambda: fleet.assert_rolls_out(large),
+    ):
+        with pytest.raises(AssertionError, match=r"(?s)stuck after 0 of 6 tasks.*needs 64.0 CPUs"):
+            check()
+    p.assert_pending(stuck, "web", 1)
+    p.assert_placed(stuck.settled().deploy(web(cpu=2)), "web", 6)
+
+
+def test_an_update_is_followed_through_delays_and_approval():
+    fleet = zones(web())
+    fleet.assert_rolls_out(web(cpu=2, update_delay="1h", pause_after=1))
+    assert len(fleet.deploy(web(cpu=2)).plan.assignments) == 6
+    with pytest.raises(AssertionError, match="stuck after 1 of 6"):
+        zones(web(6, 1.5), strategy="binpack").assert_rolls_out(web(6, 2.5))
+    with pytest.raises(NotFound, match="Did you mean 'web'"):
+        fleet.assert_rolls_out(p.service("webb"))
+
+
+def test_restart_policies_scaling_down_and_removal():
+    lost = zones(web(3, restart_condition="none")).lose("n2")
+    assert lost.missing == {"web": 1}
+    with pytest.raises(AssertionError, match="2 are and 1 are missing"):
+        p.assert_placed(lost, "web")
+    full = zones(web(12), p.service("db", reserve_cpu=4))
+    assert full.missing == {"db": 1} and not full.remove("web").missing
+    p.assert_placed(full.scale("web", 2), "web", 2)
+    with pytest.raises(InvalidArgument, match="global"):
+        zones(p.service("agent", mode="global")).scale("agent", 5)
+    assert zones(web()).lose("n0").restore("n0").plan.counts("web")["n0"] == 0
+
+
+def test_priorities_and_addresses_count():
+    fleet = zones(web(12), p.service("urgent", replicas=0, reserve_cpu=1, priority=5))
+    assert fleet.capacity("urgent") == 0
+    after = fleet.scale("urgent", 2)
+    assert after.missing == {"web": 2} and len(after.plan.evicted) == 2
+    p.assert_pending(zones(p.service("web", replicas=260, ports=[80])), "web", because="address")
+
+
+def test_names_that_match_nothing_are_errors_with_the_nearest_name():
+    fleet = zones(web())
+    for nearest, call in (
+        ("zone", lambda: p.assert_spread(fleet, "web", over="zonee")),
+        ("node.labels.zone", lambda: fleet.plan.by_label("web", "node.label.zone")),
+        ("zone", lambda: p.assert_placed(fleet, "web", 0, on={"Zone": ""})),
+        ("zone", lambda: fleet.assert_survives(any_of="zones")),
+        ("a", lambda: fleet.lose(zone=["b", "aa"])),
+        ("n1", lambda: fleet.drain("n11")),
+        ("web", lambda: p.assert_pending(fleet, "wep", 0)),
+    ):
+        with pytest.raises(NotFound, match=f"Did you mean '{nearest}'"):
+            call()
+    assert fleet.plan.by_label("web", "node.labels.zone") == {"a": 4, "b": 2}
+
+
+def test_spread_counts_only_usable_nodes_and_needs_tasks():
+    small = p.node("small", cpus=0.5, labels={"zone": "c"})
+    fleet = zones(filters=[lambda node, group: node.name != "n0"]).add(small).deploy(web())
+    p.assert_spread(fleet, "web", over="node.labels.zone", within=0)
+    with pytest.raises(AssertionError, match="found none"):
+        p.assert_spread(zones(web(cpu=64)), "web")
+
+
+def test_existing_tasks_are_tasks_of_their_service():
+    data = {
+        "nodes": [{"name": "a", "cpus": 4}],
+        "services": [{"name": "web", "replicas": 2, "reserve_cpu": 3, "platforms": ["linux"]}],
+        "existing": [{"service": "web", "node": "a"}],
+    }
+    assert len(parse_plan(data).run().pending) == 1 and p.document(data).missing == {"web": 1}
+    assert p.document(data).deploy(web(1, 64)).unfinished_updates
+    data["existing"][0]["reserve_cpu"] = 1
+    assert not parse_plan(data).run().pending
+    data["services"][0]["ports"] = ["80:80/tcp@host"]
+    assert "port" in parse_plan(data).run().pending[0].reason
+
+
+def test_the_smallest_failing_loss_is_reported():
+    fleet = zones(web(5))
+    fleet.assert_survives()
+    with pytest.raises(AssertionError, match="after the loss of zone=a, web lacks 1 of its tasks"):
+        fleet.assert_survives(any_of="zone", count=2)
+    with pytest.raises(AssertionError, match="without any loss"):
+        fleet.scale("web", 13).assert_survives()
+    with pytest.raises(InvalidArgument, match="from 1 to 3"):
+        fleet.assert_survives(count=4)
+    managed = fleet.add(*p.nodes(2, "m", role="manager"))
+    with pytest.raises(AssertionError, match="loss of m-1, 1 of 2 managers"):
+        managed.assert_survives()
+    assert len(fleet.weakest_point("web")) == 2
+    host, manager = managed.add(p.node("x", cpus=9)).weakest_point("web")
+    assert (host[0], manager[0]) == ("n", "m")
+    assert fleet.scale("web", 13).weakest_point("web") == ()
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_shortcuts_agree_with_trying_every_loss(seed):
+    rng = random.Random(seed)
+    nodes = [p.node(f"n{i}", cpus=rng.choice([4, 6]), memory="8g") for i in range(5)]
+    extras = [{}, {"max_replicas_per_node": 1}, {"reserve_memory": "3g"}, {"sticky": seed == 3}]
+    specs = [
+        p.service(name, replicas=rng.randint(1, 3), reserve_cpu=rng.randint(1, 3), **more)
+        for name, more in zip("abc", rng.sample(extras, 3), strict=True)
+    ]
+    fleet = p.fleet(nodes, specs).settled()
+    losses = [c for size in (1, 2) for c in combinations([n.id for n in nodes], size)]
+    missing = {lost: fleet.lose(*lost).missing for lost in losses}
+    if any(missing.values()):
+        with pytest.raises(AssertionError):
+            fleet.assert_survives(count=2)
+    else:
+        fleet.assert_survives(count=2)
+    weakest = fleet.weakest_point("a")
+    assert "a" in fleet.lose(*weakest).missing
+    assert not [lost for lost in losses if "a" in missing[lost] and len(lost) < len(weakest)]
+
+
+SAVED = {
+    "as printed": lambda nodes: json.dumps(nodes, indent=4).encode(),
+    "by PowerShell": lambda nodes: (
+        json.dumps(nodes, indent=4).replace("\n", "\r\n").encode("utf-16")
+    ),
+    "one per line": lambda nodes: "\n".join(map(json.dumps, nodes)).encode("utf-8-sig"),
+    "appended twice": lambda nodes: (json.dumps(nodes[:7]) + json.dumps(nodes[5:])).encode(),
+}
+
+
+@pytest.mark.parametrize("way", SAVED)
+def test_nodes_load_as_people_save_them(way, tmp_path):
+    file = tmp_path / "nodes.json"
+    file.write_bytes(SAVED[way](json.loads((PRODUCTION / "nodes.json").read_text())))
+    assert p.load(nodes=file).nodes == p.load(nodes=PRODUCTION / "nodes.json").nodes
+
+
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        ('[\n// the managers\n{"ID": "a"}]', r"json:2: a comment begins here with //"),
+        ('# saved in May\n[{"ID": "a"}]', r"json:1: a comment begins here with #"),
+        ('{"nodes": [\n{"name": "a" /* old */}]}', r"json:2: a comment begins here with /\*"),
+        ('{"ID": "a", "Hostname": "b", "Status": "Ready"}', "'Spec' is missing"),
+        ('[{"ID": "a", "Spec": 1, "Description": 2, "Status": 3}]', "not the output of"),
+        ("ID:\tabc\nHostname:\tx", "json:1: not JSON"),
+        ("[]\n", "lists no node"),
+    ],
+)
+def test_files_with_mistakes(text, error, tmp_path):
+    (tmp_path / "nodes.json").write_text(text)
+    with pytest.raises(InvalidArgument, match=error):
+        p.load(nodes=tmp_path / "nodes.json")
+
+
+def test_plan_files_and_named_stacks_load(tmp_path):
+    (tmp_path / "plan.yml").write_text("nodes: [{name: a, cpus: 9}]\nservices: [{name: extra}]\n")
+    fleet = p.load(tmp_path / "plan.yml", stack=PRODUCTION / "stack.yml", name="shop")
+    p.assert_placed(fleet, "extra", on="a")
+    with pytest.raises(NotFound, match="Did you mean 'shop_web'"):
+        fleet.capacity("web")
+    assert p.load(nodes=tmp_path / "plan.yml").services == ()
+
+
+def test_a_plan_is_drawn_by_label():
+    fleet = zones(web(13)).add(p.node("<x>", labels={"rack": "<1>"}, state="down"))
+    html = fleet._repr_html_()
+    assert "zone=a" in html and "4 of 4 CPUs" in html and "insufficient resources" in html
+    assert "&lt;x&gt;</b> (down)" in html and "rack=&lt;1&gt;" in fleet.plan.picture("rack").html
+
+
+class Scoring:
+    name = "mine"
+
+    def __init__(self, score, by_shape=False):
+        self._score, self.by_shape, self.seen = score, by_shape, []
+
+    def score(self, node, group):
+        self.seen.append(node.name)
+        return self._score(self, node, group)
+
+
+@pytest.mark.parametrize(
+    ("plugin", "problem"),
+    [
+        (Scoring(lambda self, node, group: len(self.seen)), "keeps state"),
+        (Scoring(lambda self, node, group: self.seen[0] == node.name), "keeps state"),
+        (Scoring(lambda self, node, group: float("nan")), "contains nan"),
+        (Scoring(lambda self, node, group: 1 / node.offer.nano_cpus), "on bare: ZeroDivision"),
+        (Scoring(lambda self, node, group: group.count_on(node), True), "declares by_shape"),
+        (lambda node, group: node.labels["zone"] == "a", "on bare: KeyError"),
+        (lambda node, group: None, "the result is None"),
+        (lambda node, group: node.tasks.clear() or True, "changed node.tasks"),
+    ],
+)
+def test_check_plugin_finds(plugin, problem):
+    with pytest.raises(AssertionError, match=problem):
+        p.check_plugin(plugin)
+
+
+def test_check_plugin_accepts_sound_ones_and_uses_a_fleet():
+    cheapest = Scoring(lambda self, node, group: float(node.labels.get("price", "1")), True)
+    for plugin in (cheapest, *STRATEGIES.values(), lambda node, group: "rack" in node.labels):
+        p.check_plugin(plugin)
+    with pytest.raises(AssertionError, match=r"web\.1 on odd: ValueError"):
+        p.check_plugin(cheapest, p.fleet([p.node("odd", labels={"price": "0,50"})], [web()]))
