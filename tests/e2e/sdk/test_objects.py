@@ -126,6 +126,19 @@ async def test_a_watch_continues_across_an_election() -> None:
             assert await changes(stream, 2) == [("update", "orders", one) for one in "23"]
 
 
+async def test_a_watch_continues_when_another_process_takes_over(tmp_path) -> None:
+    owner = await Cluster.open_or_init(tmp_path, shared=True).start()
+    async with Cluster.open_or_init(tmp_path, shared=True) as cluster:
+        databases = cluster.objects(Database)
+        _, changed, removed = [await databases.create(name, Database("1")) for name in "abc"]
+        async with databases.watch() as stream:
+            assert await changes(stream, 3) == [("create", name, "1") for name in "abc"]
+            await owner.aclose()
+            await removed.remove()
+            await changed.update(Database("2"))
+            assert await changes(stream, 2) == [("remove", "c", "1"), ("update", "b", "2")]
+
+
 async def test_objects_are_in_events_and_backups(tmp_path) -> None:
     async with start(state_dir=tmp_path / "state") as cluster:
         async with cluster.events(kinds=["resource"]) as events:
