@@ -38,6 +38,7 @@ from pyswarm.sim.workloads.capacity import CapacityWorkload
 from pyswarm.sim.workloads.certificates import CertificateWorkload, RotationWorkload
 from pyswarm.sim.workloads.large import LargeWorkload
 from pyswarm.sim.workloads.lifecycle import LifecycleWorkload
+from pyswarm.sim.workloads.locks import LocksWorkload
 from pyswarm.sim.workloads.members import MemberWorkload
 from pyswarm.sim.workloads.objects import ObjectWorkload
 from pyswarm.sim.workloads.placement import PlacementWorkload
@@ -92,6 +93,7 @@ WORKLOADS: dict[str, type[Workload]] = {
     "capacity": CapacityWorkload,
     "policies": PolicyWorkload,
     "large": LargeWorkload,
+    "locks": LocksWorkload,
     "objects": ObjectWorkload,
 }
 """What the simulated users do: a little of everything, service life cycles, members that join and

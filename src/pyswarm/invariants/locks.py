@@ -1,0 +1,57 @@
+"""The rules for locks: one holder at a time, growing tokens, grants in order of arrival, and no
+write by a former holder. The rules do not call the code that they check.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from pyswarm.invariants.state import Violation
+from pyswarm.model import Lock
+from pyswarm.store import Commit
+
+LOCK_LABEL, TOKEN_LABEL = "lock", "token"
+"""The labels by which a simulated fenced write names its lease."""
+
+
+class LockHistory:
+    """Follows the locks through the commits of a history."""
+
+    def __init__(self) -> None:
+        self._queues: dict[str, dict[str, Lock]] = {}
+        self._tokens: dict[str, int] = {}
+
+    def check(self, commit: Commit) -> Iterator[Violation]:
+        """Check one commit. Call this for every commit, in order."""
+        held = self._held()
+        granted: list[Lock] = []
+        for kind, old, new, _ in commit.changes:
+            if kind != "lock":
+                continue
+            if new is None:
+                del self._queues[old.name][old.id]
+                continue
+            self._queues.setdefault(new.name, {})[new.id] = new
+            if new.token and (old is None or old.token != new.token):
+                granted.append(new)
+        for lock in granted:
+            yield from self._check_grant(lock)
+        held += self._held()  # a write may precede the release or follow the grant within a turn
+        for kind, old, new, _ in commit.changes:
+            labels = new.spec.labels if kind == "config" and old is None else {}
+            if LOCK_LABEL in labels and (labels[LOCK_LABEL], int(labels[TOKEN_LABEL])) not in held:
+                yield Violation("fenced writes", f"a former holder created {new.spec.name}")
+
+    def _held(self) -> list[tuple[str, int]]:
+        locks = (lock for queue in self._queues.values() for lock in queue.values())
+        return [(lock.name, lock.token) for lock in locks if lock.token]
+
+    def _check_grant(self, lock: Lock) -> Iterator[Violation]:
+        queue = list(self._queues[lock.name].values())
+        if sum(one.token > 0 for one in queue) > 1:
+            yield Violation("one holder", f"the store has two holders of {lock.name}")
+        elif queue[0].id != lock.id:
+            yield Violation("order of arrival", f"{lock.id} overtook {queue[0].id}")
+        if lock.token <= (last := self._tokens.get(lock.name, 0)):
+            yield Violation("growing tokens", f"{lock.name} has token {lock.token} after {last}")
+        self._tokens[lock.name] = lock.token
