@@ -49,7 +49,7 @@ CHUNK = 8  # histories that a process gets at once: a few seconds' work
         [
             *("mixed", "life", "members", "certificates", "rotations"),
             *("stacks", "timers", "placement", "capacity", "policies", "large"),
-            *("objects", "any"),
+            *("objects", "locks", "any"),
         ]
     ),
     default="mixed",
