@@ -63,7 +63,7 @@ if TYPE_CHECKING:
     from pyswarm.invariants.state import Violation as Violation
     from pyswarm.ioutil.observe import JsonFormatter as JsonFormatter, Observer as Observer
     from pyswarm.ioutil.startable import Startable as Startable
-    from pyswarm.machine import Reason as Reason
+    from pyswarm.machine import Caller as Caller, Reason as Reason
     from pyswarm.model import (
         Availability as Availability,
         Config as Config,
@@ -113,6 +113,11 @@ if TYPE_CHECKING:
         service_spec as service_spec,
     )
     from pyswarm.model.differences import Difference as Difference
+    from pyswarm.node.admission import (
+        AdmissionFunction as AdmissionFunction,
+        AdmissionRequest as AdmissionRequest,
+        SwarmView as SwarmView,
+    )
     from pyswarm.node.convergence import (
         Blocked as Blocked,
         Converged as Converged,
@@ -137,6 +142,10 @@ if TYPE_CHECKING:
     from pyswarm.raft import RaftConfig as RaftConfig
     from pyswarm.raftnode.statemachine import StateMachine as StateMachine
     from pyswarm.runtime.backup import Backup as Backup
+    from pyswarm.runtime.codec import (
+        decode_message as decode_message,
+        encode_message as encode_message,
+    )
     from pyswarm.runtime.network import (
         MemoryNetwork as MemoryNetwork,
         Transport as Transport,
@@ -232,7 +241,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.invariants.state": "Violation",
     "pyswarm.ioutil.observe": "JsonFormatter Observer",
     "pyswarm.ioutil.startable": "Startable",
-    "pyswarm.machine": "Reason",
+    "pyswarm.machine": "Caller Reason",
     "pyswarm.model": """
         Availability Config ConfigReference ConfigSpec ContainerSpec EndpointSpec FailureAction
         Global GlobalJob Healthcheck Limits Mount MountType Network NetworkAttachmentConfig
@@ -242,6 +251,7 @@ _NAMES_BY_MODULE = {
         Task TaskSpec TaskState UpdateConfig UpdateOrder UpdateState service_spec
     """,
     "pyswarm.model.differences": "Difference",
+    "pyswarm.node.admission": "AdmissionFunction AdmissionRequest SwarmView",
     "pyswarm.node.convergence": "Blocked Converged Failed Outcome Progress",
     "pyswarm.node.inputs": "SessionBroken",
     "pyswarm.node.stack_diff": "StackChange StackDiff",
@@ -251,6 +261,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.raft": "RaftConfig",
     "pyswarm.raftnode.statemachine": "StateMachine",
     "pyswarm.runtime.backup": "Backup",
+    "pyswarm.runtime.codec": "decode_message encode_message",
     "pyswarm.runtime.network": "MemoryNetwork Transport TransportEndpoint",
     "pyswarm.runtime.node_options": "JoinOptions NodeOptions",
     "pyswarm.runtime.secret_drivers": "DriverRequest",

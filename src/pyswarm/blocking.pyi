@@ -24,6 +24,7 @@ from pyswarm.docker.api.host_operations import HostStatus
 from pyswarm.docker.registry.resolver import ImageResolver
 from pyswarm.invariants.state import Violation
 from pyswarm.ioutil.observe import Observer
+from pyswarm.ipam.driver import IpamDriver
 from pyswarm.model.build import ServiceOptions
 from pyswarm.model.change import ServiceChanges
 from pyswarm.model.objects import Config
@@ -60,6 +61,7 @@ from pyswarm.model.states import TaskOrigin
 from pyswarm.model.states import TaskState
 from pyswarm.model.states import UpdateOrder
 from pyswarm.model.trust import Certificate
+from pyswarm.node.admission import AdmissionFunction
 from pyswarm.node.convergence import Outcome
 from pyswarm.node.convergence import Progress
 from pyswarm.node.stack_diff import StackDiff
@@ -106,6 +108,7 @@ from pyswarm.sdk.sources import Source
 from pyswarm.sdk.stacks import StackOutcome
 from pyswarm.sdk.status import Status
 from pyswarm.sdk.update_status import UpdateStep
+from pyswarm.storage.keyvalue import Storage
 from typing import Any
 from typing import ClassVar
 from typing import Generic
@@ -333,6 +336,9 @@ class Cluster(Block[Cluster]):
         raft: RaftConfig | None = None,
         strategy: Strategy | str | None = None,
         filters: Sequence[Filter | FilterFunction] | None = None,
+        admission: Sequence[AdmissionFunction] | None = None,
+        ipam: Mapping[str, IpamDriver] | None = None,
+        storage: Storage | None = None,
         root_cert: Pem | None = None,
         root_key: Pem | None = None,
     ) -> Self:
@@ -362,7 +368,7 @@ class Cluster(Block[Cluster]):
     @classmethod
     def open(
         cls,
-        state_dir: StateDir,
+        state_dir: StateDir | None = None,
         *,
         unlock_key: str | None = None,
         force_new_cluster: bool = False,
@@ -382,7 +388,7 @@ class Cluster(Block[Cluster]):
     @classmethod
     def open_or_init(
         cls,
-        state_dir: StateDir,
+        state_dir: StateDir | None = None,
         *,
         default_addr_pools: Sequence[str] = ('10.0.0.0/8',),
         subnet_size: int = 24,
@@ -399,7 +405,7 @@ class Cluster(Block[Cluster]):
     @classmethod
     def form(
         cls,
-        state_dir: StateDir,
+        state_dir: StateDir | None,
         *,
         peers: str | Sequence[str],
         secret: str | Sequence[str],
@@ -434,9 +440,8 @@ class Cluster(Block[Cluster]):
         ``url`` is ``unix:///path`` of a daemon's control socket (see docs/daemon.md) or of a Docker
         engine, ``tcp://`` (with ``certificates``, a directory with ``ca.pem``, ``cert.pem`` and
         ``key.pem``) or ``ssh://`` of an engine, a docker context's name, or ``"docker"`` for the
-        engine that the docker CLI would use (see docs/docker-swarm.md).
-
-        ``write`` allows changes to the swarm. None allows them for pyswarm's, not for Docker's.
+        engine that the docker CLI would use (see docs/docker-swarm.md). ``write`` allows changes
+        to the swarm. None allows them for pyswarm's, not for Docker's.
 
         This process does not become a member. Leaving the block disconnects. Raises ``Unavailable``
         if nothing answers, and ``FailedPrecondition`` or ``Locked`` if what answers is not a
@@ -532,9 +537,7 @@ class Cluster(Block[Cluster]):
         """
     def objects(self, cls: type[T], *, kind: str | None = None) -> Objects[T]:
         """Return the collection of objects whose specs are instances of ``cls``, an attrs class or
-        a dataclass. They are stored under the name ``kind``, by default that of the class.
-
-        See docs/objects.md.
+        a dataclass. Their ``kind`` defaults to the name of the class. See docs/objects.md.
         """
     def transaction(self) -> Startable[ClusterTransaction]:
         """Collect changes in a block, and commit them at its end: all of them, or none.
@@ -646,9 +649,8 @@ class Cluster(Block[Cluster]):
         scale: Mapping[str, int] | None = None,
         remove: str | Sequence[str] = (),
     ) -> WhatIf:
-        """Return what ``change`` would do at once, without doing it: :class:`Drain`, :class:`Lose`,
-        :class:`Scale`, :class:`AddService`, :class:`ChangeService`, :class:`Remove`,
-        :class:`Rebalance`.
+        """Predict the effects of ``change``: :class:`Drain`, :class:`Lose`, :class:`Scale`,
+        :class:`AddService`, :class:`ChangeService`, :class:`Remove` or :class:`Rebalance`.
 
         The keywords are short for these: ``plan(drain="node-3", scale={"web": 9})``. Nodes are
         given by name or by a constraint: ``lose="node.labels.rack==3"``.
@@ -688,6 +690,8 @@ class Cluster(Block[Cluster]):
         """Try every waiting task again, because data that a custom filter or strategy reads has
         changed. The scheduler otherwise reuses their answers. Running tasks stay where they are.
         """
+    def remove_plugin(self, name: str) -> None:
+        """Stop requiring a plug-in of ``Swarm.plugins``, which no manager may still have."""
     def check(self) -> builtins.list[Violation]:
         """Return the invariants that the swarm's state breaks; each is a bug of pyswarm."""
 
@@ -852,6 +856,7 @@ class NetworkHandle(Handle[Network_]):
     ipam: tuple[IPAMConfig, ...]
     driver_state: Mapping[str, str]
     pending_delete: bool
+    ipam_error: str
     is_encrypted: bool
     owner: str
     @property
@@ -882,7 +887,7 @@ class Networks(Collection[NetworkHandle]):
 
         Without a ``subnet``, the network gets the next free one of the pools. Raises
         ``InvalidArgument`` (bad name or CIDR, subnet in use, unknown IPAM driver),
-        ``AlreadyExists``, ``PoolExhausted``.
+        ``AlreadyExists``, ``PoolExhausted``, and ``FailedPrecondition`` if an IPAM driver fails.
         """
 
 class NodeHandle(Handle[Node]):

@@ -1,9 +1,8 @@
 """The public classes: a swarm in your program.
 
 ``async with Cluster.init() as cluster`` founds a swarm with this node as its first manager;
-``Cluster.join`` makes this node part of one, ``Cluster.open`` restarts the node of a state
-directory. The swarm's objects are attributes (``cluster.services``) with methods of their own, and
-each method here is one call into :mod:`pyswarm.sdk`, which does the work.
+``Cluster.join`` joins one, and ``Cluster.open`` restarts a node. The swarm's objects are attributes
+(``cluster.services``), and each method here is one call into :mod:`pyswarm.sdk`.
 
 It works under asyncio and trio. Leaving the block stops this node, which stays a member of its
 swarm until ``await cluster.leave()``. Without a block, use ``await Cluster.init().start()`` and
@@ -87,6 +86,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         raft: sdk.RaftConfig | None = None,
         strategy: scheduler.Strategy | str | None = None,
         filters: Sequence[scheduler.Filter | scheduler.FilterFunction] | None = None,
+        admission: Sequence[sdk.AdmissionFunction] | None = None,
+        ipam: Mapping[str, sdk.IpamDriver] | None = None,
+        storage: sdk.Storage | None = None,
         root_cert: sdk.authority.Pem | None = None,
         root_key: sdk.authority.Pem | None = None,
     ) -> Startable[Cluster]:
@@ -129,7 +131,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     @checks_keywords
     def open(
         cls,
-        state_dir: sdk.StateDir,
+        state_dir: sdk.StateDir | None = None,
         *,
         unlock_key: str | None = None,
         force_new_cluster: bool = False,
@@ -154,7 +156,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     @checks_keywords
     def open_or_init(
         cls,
-        state_dir: sdk.StateDir,
+        state_dir: sdk.StateDir | None = None,
         *,
         default_addr_pools: Sequence[str] = ("10.0.0.0/8",),
         subnet_size: int = 24,
@@ -180,7 +182,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     @checks_keywords
     def form(
         cls,
-        state_dir: sdk.StateDir,
+        state_dir: sdk.StateDir | None,
         *,
         peers: str | Sequence[str],
         secret: str | Sequence[str],
@@ -223,9 +225,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         ``url`` is ``unix:///path`` of a daemon's control socket (see docs/daemon.md) or of a Docker
         engine, ``tcp://`` (with ``certificates``, a directory with ``ca.pem``, ``cert.pem`` and
         ``key.pem``) or ``ssh://`` of an engine, a docker context's name, or ``"docker"`` for the
-        engine that the docker CLI would use (see docs/docker-swarm.md).
-
-        ``write`` allows changes to the swarm. None allows them for pyswarm's, not for Docker's.
+        engine that the docker CLI would use (see docs/docker-swarm.md). ``write`` allows changes
+        to the swarm. None allows them for pyswarm's, not for Docker's.
 
         This process does not become a member. Leaving the block disconnects. Raises ``Unavailable``
         if nothing answers, and ``FailedPrecondition`` or ``Locked`` if what answers is not a
@@ -381,10 +382,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
     def objects(self, cls: type[T], *, kind: str | None = None) -> sdk.Objects[T]:
         """Return the collection of objects whose specs are instances of ``cls``, an attrs class or
-        a dataclass. They are stored under the name ``kind``, by default that of the class.
-
-        See docs/objects.md.
-        """
+        a dataclass. Their ``kind`` defaults to the name of the class. See docs/objects.md."""
         return sdk.Objects(self._member, cls, kind)
 
     def transaction(self) -> Startable[sdk.ClusterTransaction]:
@@ -524,9 +522,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         scale: Mapping[str, int] | None = None,
         remove: str | Sequence[str] = (),
     ) -> sdk.WhatIf:
-        """Return what ``change`` would do at once, without doing it: :class:`Drain`, :class:`Lose`,
-        :class:`Scale`, :class:`AddService`, :class:`ChangeService`, :class:`Remove`,
-        :class:`Rebalance`.
+        """Predict the effects of ``change``: :class:`Drain`, :class:`Lose`, :class:`Scale`,
+        :class:`AddService`, :class:`ChangeService`, :class:`Remove` or :class:`Rebalance`.
 
         The keywords are short for these: ``plan(drain="node-3", scale={"web": 9})``. Nodes are
         given by name or by a constraint: ``lose="node.labels.rack==3"``.
@@ -578,6 +575,11 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """Try every waiting task again, because data that a custom filter or strategy reads has
         changed. The scheduler otherwise reuses their answers. Running tasks stay where they are."""
         await sdk.reschedule(self._member)
+
+    @writes
+    async def remove_plugin(self, name: str) -> None:
+        """Stop requiring a plug-in of ``Swarm.plugins``, which no manager may still have."""
+        await sdk.remove_plugin(self._member, name)
 
     @reads
     async def check(self) -> list[Violation]:

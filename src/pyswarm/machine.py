@@ -41,12 +41,35 @@ class Effect:
 
 
 @exported_by("pyswarm")
+@attrs.frozen
+class Caller:
+    """The origin of a request, as the manager that accepted it determined it."""
+
+    node_id: str = ""
+    """That manager's id."""
+    node_name: str = ""
+    via: str = "unknown"
+    """The entry point: ``"python"`` (the program that runs the manager), ``"control-socket"`` or
+    ``"engine-api"``. A forwarded request has none while some managers run an older version."""
+    user: str = ""
+    """The name of the user who connected to the Unix socket, if the system reports it."""
+    uid: int | None = None
+    """That user's numeric id."""
+
+    def __str__(self) -> str:
+        who = f"{self.user} through " if self.user else ""
+        return f"{who}{self.via} on {self.node_name or self.node_id or 'an unknown node'}"
+
+
+@exported_by("pyswarm")
 @frozen
 class Reason:
     """The reason for a change, stored with it: a code and its arguments."""
 
     code: str
     args: tuple[str | int | float, ...] = ()
+    caller: Caller | None = attrs.field(default=None, eq=False, repr=False, metadata={"since": 3})
+    """The origin of the request that made the change; None for the swarm's own decisions."""
 
     def __str__(self) -> str:
         return f"{self.code}({', '.join(map(str, self.args))})" if self.args else self.code

@@ -110,6 +110,7 @@ HARMLESS = {
 STDLIB_EXCEPTIONS = {
     ("sdk", "pyswarm.Cluster"): "for annotations only: a lease gives access to a cluster",
     ("exports", "importlib.import_module"): "names that are imported when first used",
+    ("node", "inspect"): "whether an admission function is a coroutine function",
     ("scheduler", "inspect"): "whether a plug-in is a coroutine function",
     ("scheduler", "numbers.Real"): "whether a score is a number",
     ("keywords", "inspect"): "the signatures of functions",

@@ -114,6 +114,11 @@ def demo() -> None:
 @click.option(
     "--web-key", type=click.Path(dir_okay=False, path_type=Path), help="The certificate's key."
 )
+@click.option(
+    "--plugins",
+    metavar="MODULE",
+    help="A Python module that defines admission, filters, strategy or ipam.",
+)
 @click.option("--log-json", is_flag=True, help="Log each event as one line of JSON.")
 @click.option("-D", "--debug", is_flag=True, help="Log debugging details.")
 def daemon(**options: Any) -> None:

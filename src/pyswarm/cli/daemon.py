@@ -21,8 +21,10 @@ from pyswarm.ioutil.observe import JsonFormatter
 from pyswarm.ioutil.paths import absolute_socket_path, checked_path
 from pyswarm.model import GenericResource
 from pyswarm.model.strings import trimmed
+from pyswarm.runtime.custom_parts import with_checked_plugins
 
 LOG_FORMAT = "%(asctime)s %(levelname)s %(message)s"
+PLUGIN_OPTIONS = ("admission", "filters", "strategy", "ipam")
 
 
 def pairs(given: tuple[str, ...], option: str) -> dict[str, str]:
@@ -71,6 +73,21 @@ def images(given: tuple[str, ...]) -> dict[str, Image]:
     return found
 
 
+def load_plugins(name: str) -> dict[str, object]:
+    """Import a module, and return the node options that it defines, checked."""
+    try:
+        module = import_module(name)
+    except ImportError as error:
+        problem = f"{error}; install the module, or add its directory to PYTHONPATH"
+        raise click.BadParameter(problem, param_hint="--plugins") from None
+    found = {key: getattr(module, key) for key in PLUGIN_OPTIONS if hasattr(module, key)}
+    if not found:
+        problem = f"{name} defines none of {', '.join(PLUGIN_OPTIONS)}"
+        raise click.BadParameter(problem, param_hint="--plugins")
+    with_checked_plugins(found)
+    return found
+
+
 def executor_maker(
     kind: str,
     state_dir: Path,
@@ -115,6 +132,7 @@ def run(options: dict[str, Any]) -> None:
         name=name,
         labels=pairs(options["label"], "--label"),
         tune_gc=True,
+        plugins=load_plugins(options["plugins"]) if options["plugins"] else {},
     )
     cert, key = options["web_cert"], options["web_key"]
     if (cert is None) != (key is None):

@@ -38,6 +38,7 @@ from pyswarm.ioutil.operations import TARGETS, has_state, remote_methods
 from pyswarm.model import Node
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.requests import RequestScope
+from pyswarm.runtime import callers
 from pyswarm.runtime.request_ids import repeatable
 from pyswarm.sdk.events import EVENT_KINDS
 from pyswarm.sdk.handles import Handle
@@ -79,6 +80,7 @@ class Control:
 
     async def serve(self, stream: SocketStream) -> None:
         """Serve one connection to its end."""
+        callers.client.set(stream.caller("control-socket"))
         frames = Frames(stream, bytes_max=QUESTION_BYTES_MAX)
         try:
             await _Client(self._host, self._make_cluster, frames).run()

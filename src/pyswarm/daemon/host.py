@@ -96,6 +96,8 @@ class HostConfig:
     tune_gc: bool = False
     observer: Observer | None = None
     raft: RaftConfig | None = None
+    plugins: Mapping[str, object] = attrs.field(factory=dict)
+    """The node options ``admission``, ``filters``, ``strategy`` and ``ipam``."""
 
 
 class Host:
@@ -465,6 +467,7 @@ class Host:
                 "tune_gc": config.tune_gc,
                 "observer": config.observer,
                 "raft": config.raft,
+                **config.plugins,
             }
         )
 

@@ -8,13 +8,16 @@ from __future__ import annotations
 
 import errno
 import os
+import pwd
 import select
 import socket
 import stat
+import struct
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from ipaddress import ip_address
 from pathlib import Path
+from typing import Literal
 from urllib.parse import urlsplit
 
 import attrs
@@ -23,7 +26,8 @@ import trio
 from pyswarm.errors import AlreadyExists, InvalidArgument, Unavailable
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.private_paths import private
-from pyswarm.model.strings import trimmed
+from pyswarm.machine import Caller
+from pyswarm.model.strings import printable, trimmed
 
 SOCKET_MODE = 0o660
 TCP_PORT = 2375
@@ -91,6 +95,9 @@ def names_loopback(host: str) -> bool:
 KEEPALIVE_S = 60  # the idle time after which the kernel probes whether the peer is still there
 
 
+_UCRED = struct.Struct("iII")  # pid, uid and gid
+
+
 class SocketStream:
     """A connected socket. A receive takes one pass of the event loop, a send that fits none."""
 
@@ -104,6 +111,17 @@ class SocketStream:
         self._socket = fork.close_on_fork(sock)
         self._poll = select.poll()
         self._poll.register(sock, 0)
+
+    def caller(self, via: Literal["control-socket", "engine-api"]) -> Caller:
+        """Return the peer as a caller. Linux reports the user of a Unix socket's peer."""
+        option = getattr(socket, "SO_PEERCRED", None)
+        if self._socket.family != socket.AF_UNIX or option is None:
+            return Caller(via=via)
+        _, uid, _ = _UCRED.unpack(self._socket.getsockopt(socket.SOL_SOCKET, option, _UCRED.size))
+        name = str(uid)
+        with suppress(KeyError):
+            name = printable(pwd.getpwuid(uid).pw_name)
+        return Caller(via=via, user=name, uid=uid)
 
     def has_gone(self) -> bool:
         """Whether the peer has closed both directions, not only its sending one.

@@ -15,7 +15,7 @@ from pyswarm.compose.stack import ExportedStack, External, Stack
 from pyswarm.docker.api.host_operations import HostState, HostStatus, RemoteManager
 from pyswarm.durations import Histogram
 from pyswarm.invariants.state import Violation
-from pyswarm.machine import Reason
+from pyswarm.machine import Caller, Reason
 from pyswarm.model import container, objects, progress, resources, specs, states, trust
 from pyswarm.model.differences import Difference
 from pyswarm.model.requests import Fence, RequestScope
@@ -43,7 +43,7 @@ _RENAMED: dict[type, str] = {Reason: "Because"}
 _VALUES: tuple[type, ...] = (
     *(HostState, HostStatus, RemoteManager),
     *(Status, ManagerState, LogStatus, Follower, Histogram, Violation, Backup, RotationProgress),
-    *(Event, Position, Reason, TaskLine, TaskUsage, Resolved),
+    *(Event, Position, Reason, Caller, TaskLine, TaskUsage, Resolved),
     *(RequestScope, Fence),
     *(Converged, Failed, Blocked, Progress, SlotStep, UpdateStep),
     *(Stack, External, DeployedStack, ExportedStack, StackOutcome),

@@ -9,6 +9,7 @@ clock, randomness or I/O.
 from pyswarm.exports import export_classes
 
 from .cidr import check_ipam_config
+from .driver import IpamDriver, SubnetRequest
 from .errors import (
     AddressesExhausted,
     AddressInUse,
@@ -32,6 +33,7 @@ __all__ = [
     "DEFAULT_SUBNET_SIZE", "Holder", "InvalidPool", "Journal", "NotLeased", "PoolExhausted",
     "PoolOverlap", "PortAllocator", "PortInUse", "PortLease", "PortsExhausted", "Subnet",
     "VxlanIds", "VxlanIdsExhausted", "check_ipam_config", "check_pools",
+    "IpamDriver", "SubnetRequest",
 ]  # fmt: skip
 
 export_classes(globals())

@@ -353,6 +353,8 @@ class Network(Serializable):
     pending_delete: bool = False
     owner: str = attrs.field(default="", metadata=since(3))
     """The id of the object whose controller created this one, and with which it is removed."""
+    ipam_error: str = attrs.field(default="", metadata=since(3))
+    """Why a custom IPAM driver has not leased subnets yet; "" unless its last call failed."""
 
     @property
     def is_encrypted(self) -> bool:
@@ -427,6 +429,10 @@ class Swarm(Serializable):
     """The expiry of the last certificate issued before the validity was shortened."""
     reschedules: int = attrs.field(default=0, metadata=since(3))
     """The number of calls of ``reschedule()``. The scheduler watches it."""
+    plugins: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
+    """The plug-ins that the leader must have, such as ``"admission:team_quota"``."""
+    subnet_releases: tuple[tuple[str, str], ...] = attrs.field(default=(), metadata=since(3))
+    """The id and IPAM driver of each removed network whose subnets are still to be released."""
 
 
 @value

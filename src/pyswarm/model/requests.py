@@ -12,12 +12,14 @@ from __future__ import annotations
 
 import attrs
 
+from pyswarm.machine import Caller
 from pyswarm.model.identity import Identity
 from pyswarm.model.labels import Labels, no_labels
 from pyswarm.model.objects import Certificate, NodeDescription, RootCAState, Sealed, TaskStatus
 from pyswarm.model.specs import (
     ConfigSpec,
     ExtensionSpec,
+    IPAMConfig,
     NetworkSpec,
     NodeSpec,
     ResourceSpec,
@@ -267,6 +269,7 @@ class UpdateSwarm:
     rotate_unlock_key: bytes | None = attrs.field(default=None, repr=False)
     root_ca: RootCAState | None = attrs.field(default=None, repr=False)
     reschedule: bool = attrs.field(default=False, metadata=since(3))
+    remove_plugin: str = attrs.field(default="", metadata=since(3))
 
 
 @value
@@ -403,6 +406,24 @@ class SetNodeStates:
     states: tuple[tuple[str, NodeState, str], ...] = ()
 
 
+@value
+@attrs.frozen(weakref_slot=False)
+class AssignSubnets:
+    """A custom IPAM driver has leased these subnets to a network, or has failed with ``error``."""
+
+    network_id: str = attrs.field(default="", metadata=since(3))
+    configs: tuple[IPAMConfig, ...] = attrs.field(default=(), metadata=since(3))
+    error: str = attrs.field(default="", metadata=since(3))
+
+
+@value
+@attrs.frozen(weakref_slot=False)
+class SubnetsReleased:
+    """A custom IPAM driver has released the subnets of a removed network."""
+
+    network_id: str = attrs.field(default="", metadata=since(3))
+
+
 UserBody = (
     CreateService
     | UpdateService
@@ -440,7 +461,7 @@ UserBody = (
     | RenewLock
     | ReleaseLock
 )
-InternalBody = RegisterNode | RecordStatuses | SetNodeStates
+InternalBody = RegisterNode | RecordStatuses | SetNodeStates | AssignSubnets | SubnetsReleased
 Body = UserBody | InternalBody
 
 
@@ -472,3 +493,4 @@ class Request:
     body: Body
     identity: Identity | None = None
     scope: RequestScope | None = attrs.field(default=None, metadata=since(3))
+    caller: Caller | None = attrs.field(default=None, metadata=since(3))

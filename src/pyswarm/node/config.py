@@ -15,6 +15,7 @@ from pyswarm.agent import SavedTask
 from pyswarm.model import Identity, NodeDescription, Swarm
 from pyswarm.model.session import ManagerAddress
 from pyswarm.model.states import Availability
+from pyswarm.node.admission import AdmissionFunction
 from pyswarm.raft import Entry, HardState, RaftConfig, Snapshot
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.policy import MakeScheduler
@@ -61,3 +62,6 @@ class NodeConfig:
     """Timings to use; its id is replaced by the member's own."""
     make_scheduler: MakeScheduler = Scheduler
     """Makes the scheduler that places tasks while this node leads, and that explains placements."""
+    admission: tuple[AdmissionFunction, ...] = ()
+    plugins: tuple[str, ...] = ()
+    """The names of all of this node's plug-ins; see :mod:`pyswarm.node.plugins`."""

@@ -9,6 +9,7 @@ import attrs
 from pyswarm.env import Rng
 from pyswarm.model import ServiceSpec
 from pyswarm.model.requests import RequestScope
+from pyswarm.node.admission import Admission
 from pyswarm.orchestrator.allocate import Allocator
 from pyswarm.orchestrator.leases import Leases
 from pyswarm.store import Transaction
@@ -28,6 +29,7 @@ class Context:
     same."""
     scope: RequestScope | None = None
     """The scope of the request, if it came through a lease."""
+    admission: Admission = Admission()
 
     def check_ports(self, tx: Transaction, spec: ServiceSpec, service_id: str) -> None:
         """Refuse ports that a service other than ``service_id`` publishes ("" for a new one)."""

@@ -51,6 +51,7 @@ def in_slices(tx: Transaction, request: requests.Together, context: Context) -> 
     step's object."""
     check_size(payload_size(request))
     check_expected(tx, request.expect)
+    mark = tx.mark()
     later: dict[str, None] = {}
     context = attrs.evolve(context, later=later)
     removed = [
@@ -75,7 +76,7 @@ def in_slices(tx: Transaction, request: requests.Together, context: Context) -> 
                 raise
     for stack in dict.fromkeys(one.spec.labels.get(NAMESPACE, "") for one in removed if one):
         forget_without_services(tx, stack, context.rng)
-    if request.stack:
+    if request.stack and (tx.mark() > mark or not request.steps):  # admission may undo all steps
         mark = tx.mark()
         remember(tx, request.stack, request.back, context.rng)
         _adopt(tx, mark, context)
@@ -119,6 +120,8 @@ CONTROL: dict[type, Callable[[Transaction, Any, Context], Any]] = {
     requests.RegisterNode: nodes.register_node,
     requests.SetNodeStates: nodes.set_node_states,
     requests.RecordStatuses: nodes.record_statuses,
+    requests.AssignSubnets: networks.assign_subnets,
+    requests.SubnetsReleased: networks.subnets_released,
     requests.Together: together,
 }
 """The function for each request class. The leader's own dispatcher sends ``RegisterNode`` and the

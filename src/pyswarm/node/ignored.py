@@ -12,6 +12,7 @@ import attrs
 
 from pyswarm.agent.abilities import DeclaresFields
 from pyswarm.model import GlobalJob, NetworkSpec, PublishMode, ReplicatedJob, ServiceSpec
+from pyswarm.orchestrator.address_usage import has_custom_ipam
 from pyswarm.scheduler.shape import level_of
 
 
@@ -52,10 +53,11 @@ def ignored_limits(spec: ServiceSpec, executor: object) -> Iterator[str]:
 
 def ignored_in_network(spec: NetworkSpec) -> Iterator[str]:
     """Yield a warning for each setting of a network that has no effect."""
-    if spec.ipam.options:
+    if spec.ipam.options and not has_custom_ipam(spec):
         names = ", ".join(spec.ipam.options)
         yield f"network {spec.name}: the default IPAM driver has no options, and ignores {names}"
-    if spec.ipv6 and not any(":" in config.subnet for config in spec.ipam.configs):
+    has_ipv6 = any(":" in config.subnet for config in spec.ipam.configs)
+    if spec.ipv6 and not has_ipv6 and not has_custom_ipam(spec):
         yield f"network {spec.name} gets no IPv6 addresses; give it an IPv6 subnet"
     if spec.config_from:
         yield (

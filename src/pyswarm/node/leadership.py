@@ -34,6 +34,7 @@ from pyswarm.model.requests import (
     Together,
 )
 from pyswarm.node import control, replacement
+from pyswarm.node.admission import Admission
 from pyswarm.node.clock import ClusterClock, Times, earlier
 from pyswarm.node.config import NodeConfig
 from pyswarm.node.context import Context
@@ -41,7 +42,9 @@ from pyswarm.node.locks import LockTimers, check_fences, expire_lock
 from pyswarm.node.membership import RaftMembership, check_demotion, manager_addresses
 from pyswarm.node.networks import create_predefined
 from pyswarm.node.outbox import Outbox
+from pyswarm.node.plugins import scheduler_for
 from pyswarm.node.reconcilers import Reconciling, concerns_reconcilers
+from pyswarm.node.succession import Succession
 from pyswarm.node.supervisor import Supervisor
 from pyswarm.node.turn import TURN_BYTES_MAX, Turn, Work, internal, kind_of, run_requests
 from pyswarm.orchestrator.allocate import Allocator
@@ -49,6 +52,7 @@ from pyswarm.orchestrator.leases import Leases
 from pyswarm.orchestrator.order import RECONCILERS
 from pyswarm.orchestrator.schedules import Schedules, run_due
 from pyswarm.raft import Replica
+from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.node import RECONNECTING, is_up
 from pyswarm.store import TURN_CHANGES_MAX, Change, Commit, Store, Transaction
 
@@ -100,12 +104,18 @@ class Leadership:
         self._store = store
         self._out = out
         self._rng = rng
-        self._context = Context(rng.child("control"), Leases(), wall=self.clock.wall)
+        self._context = Context(
+            rng.child("control"),
+            Leases(),
+            wall=self.clock.wall,
+            admission=Admission(config.admission),
+        )
+        self._succession = Succession(config, replica, store, out)
         self._queue: deque[Work] = deque()
         self._deciding: _Deciding | None = None
         self._turn: Turn | None = None
         self._membership: int | None = None
-        self._supervisor = Supervisor(store, RECONCILERS, config.make_scheduler, rng, out)
+        self._supervisor = Supervisor(store, RECONCILERS, self._make_scheduler, rng, out)
         self._managers = replica.configuration, manager_addresses(replica.configuration)
         self._quiet_until = float("-inf")
         self._now = now
@@ -121,6 +131,9 @@ class Leadership:
                 "only the first node can have a log without a swarm"
             )
             self._queue.append(Work(self._found, _nobody))
+
+    def _make_scheduler(self) -> Scheduler:
+        return scheduler_for(self._store, self._config.plugins, self._config.make_scheduler)()
 
     def _furnish(self, now: float) -> None:
         """Start rebuilding the reconcilers from the committed store; sessions may open at once."""
@@ -167,6 +180,8 @@ class Leadership:
         body = request.body
         try:
             check_demotion(self._store, body, self._replica)
+            if self._succession.missing:
+                self._succession.check(body)
             replaced = replacement.predecessors(self._store, request, self._replica, self._config)
             if self._store.has_swarm:  # a manager of an older version forwards what it cannot check
                 check_within(body, self._store.swarm.format)
@@ -184,6 +199,7 @@ class Leadership:
                 done,
                 request.id,
                 control.payload_size(body),
+                request.caller,
             )
         )
 
@@ -246,6 +262,8 @@ class Leadership:
             return
         if self._schedules.are_used:
             self._run_schedules(now)
+        if self._succession.missing and self._deciding is None:
+            self._succession.hand_over(now)
         # During a leadership transfer nothing is proposed, and requests continue waiting.
         while self._turn is None and self._membership is None and self._replica.transferee is None:
             if self._deciding is None and self._propose_membership():
@@ -400,6 +418,8 @@ class Leadership:
             elif change.kind == "swarm" and change.new is not None and self.dispatcher:
                 period = heartbeat_period(change.new.spec.heartbeat_period)
                 self.dispatcher.set_period(period)
+                if self._succession.update():  # the scheduler must stop, or may start, placing
+                    self._supervisor.start(self.clock.at(self._now))
 
     def _answer(self, turn: Turn) -> None:
         for answer in turn.answers:

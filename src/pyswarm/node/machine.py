@@ -81,6 +81,7 @@ from pyswarm.node.outbox import Outbox
 from pyswarm.node.record import RECORD, NodeRecord
 from pyswarm.raft import HardState, Message
 from pyswarm.store import Store
+from pyswarm.store.transaction import CALLERS_FORMAT
 
 NOT_A_MANAGER = (
     "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state. "
@@ -379,6 +380,8 @@ class NodeMachine:
         elif (leader := manager.leader) is None or leader.node_id == self.node_id:
             done(None, manager.no_leader())
         else:
+            if not manager.store.has_swarm or manager.store.swarm.format < CALLERS_FORMAT:
+                request = attrs.evolve(request, caller=None)  # the leader may not know the field
             self._calls.forward(leader, request, done, self._now, deadline)
 
     def _serve_forwarded(

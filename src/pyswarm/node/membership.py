@@ -23,6 +23,8 @@ from pyswarm.model import ManagerStatus, Node, Role, replace
 from pyswarm.model.formats import FORMAT, format_of
 from pyswarm.model.requests import UpdateNode
 from pyswarm.model.session import ManagerAddress
+from pyswarm.node.plugins import plugins_of, plugins_to_record
+from pyswarm.orchestrator.reasons import because
 from pyswarm.raft import (
     AddMember,
     Configuration,
@@ -109,8 +111,8 @@ class RaftMembership:
             self._still = configuration
 
     def behind(self, view: Reader, configuration: Configuration) -> bool:
-        """Return True if the node objects, or the swarm's ``format``, do not show the configuration
-        yet."""
+        """Return True if the node objects, or the swarm's ``format`` and ``plugins``, do not show
+        the configuration yet."""
         members = {holder(member).node_id: member.id for member in configuration.members}
         for node_id, member_id in members.items():
             node = view.node(node_id)
@@ -122,6 +124,7 @@ class RaftMembership:
             ):
                 return True
         is_newer = self._format(view, members) > view.swarm.format
+        is_newer |= self._plugins(view, members) != view.swarm.plugins
         return is_newer or any(node_id not in members for node_id in self._members)
 
     def _format(self, view: Reader, members: Iterable[str]) -> int:
@@ -130,12 +133,18 @@ class RaftMembership:
         read = [format_of(node.description if node is not None else None) for node in nodes]
         return min([FORMAT, *read])
 
+    @staticmethod
+    def _plugins(view: Reader, node_ids: Iterable[str]) -> tuple[str, ...]:
+        return plugins_to_record(view.swarm, map(view.node, node_ids))
+
     def write(self, tx: Transaction, configuration: Configuration) -> None:
         """Write the configuration into the node objects."""
         members = {holder(member).node_id: member for member in configuration.members}
         self._dismiss(tx, configuration, members)
         if (common := self._format(tx, members)) > tx.swarm.format:
             tx.update(replace(tx.swarm, format=common), Reason("format", (common,)))
+        if (plugins := self._plugins(tx, members)) != tx.swarm.plugins:
+            tx.update(replace(tx.swarm, plugins=plugins), because("plugins", ", ".join(plugins)))
         for node_id, member in members.items():
             node = tx.node(node_id)
             if node is None:
@@ -196,6 +205,7 @@ def _concerns_membership(old: Node | None, new: Node | None) -> bool:
         or old.role is not new.role
         or old.manager != new.manager
         or format_of(old.description) != format_of(new.description)
+        or (old.description is not new.description and plugins_of(old) != plugins_of(new))
     )
 
 

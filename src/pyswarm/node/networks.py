@@ -1,6 +1,8 @@
-"""The requests about networks: create and remove. Networks cannot be changed."""
+"""The requests about networks: create, remove, and the answers of custom IPAM drivers."""
 
 from __future__ import annotations
+
+from collections.abc import Iterable
 
 from pyswarm.errors import (
     AlreadyExists,
@@ -11,27 +13,34 @@ from pyswarm.errors import (
 )
 from pyswarm.ipam import Subnet, check_ipam_config
 from pyswarm.machine import Reason
-from pyswarm.model import Network, NetworkSpec, TaskState
+from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec, TaskState, replace
+from pyswarm.model.limits import check_spec
 from pyswarm.model.objects import PREDEFINED_LABEL
-from pyswarm.model.requests import CreateNetwork, RemoveNetwork
+from pyswarm.model.requests import AssignSubnets, CreateNetwork, RemoveNetwork, SubnetsReleased
 from pyswarm.model.validate import validate_name
 from pyswarm.node.context import Context
 from pyswarm.node.lookup import free_id
-from pyswarm.orchestrator.address_usage import contains
+from pyswarm.node.plugins import IPAM
+from pyswarm.orchestrator.address_usage import (
+    DEFAULT_IPAM,
+    awaits_subnets,
+    contains,
+    has_custom_ipam,
+    is_managed,
+)
+from pyswarm.orchestrator.reasons import because
 from pyswarm.store import Reader, Transaction
 
 PREDEFINED = ("bridge", "host")
 INGRESS = "ingress"
-
-IPAM_DRIVERS = ("default",)
-"""The IPAM drivers that a network may name. A network that names none gets the first."""
 
 
 def create_network(tx: Transaction, request: CreateNetwork, context: Context) -> Network:
     """Create a network with its subnet. Raises an error if no address pool has room for it."""
     spec = request.spec
     validate_name("network", spec.name)
-    _check_ipam(spec)
+    _check_driver(tx, spec)
+    _check_subnets(spec.ipam.configs)
     if PREDEFINED_LABEL in spec.labels:
         raise PermissionDenied(
             f"label {PREDEFINED_LABEL} is for internally created predefined networks "
@@ -62,14 +71,50 @@ def _created(tx: Transaction, spec: NetworkSpec, context: Context) -> Network:
     return written
 
 
-def _check_ipam(spec: NetworkSpec) -> None:
-    """Check that the driver exists, and that subnets, ranges and addresses fit together."""
-    if spec.ipam.driver and spec.ipam.driver not in IPAM_DRIVERS:
+def assign_subnets(tx: Transaction, request: AssignSubnets, context: Context) -> Network:
+    """Give a network the subnets that its IPAM driver has leased, or record the driver's error."""
+    network: Network = tx.need("network", request.network_id)
+    if not awaits_subnets(network):
+        return network
+    if request.error:
+        failed = replace(network, ipam_error=request.error)
+        return tx.update(failed, because("subnets-refused", request.error))
+    check_spec(replace(network.spec, ipam=IPAMOptions(configs=request.configs)))
+    _check_subnets(request.configs)
+    served = context.leases.allocate(tx, replace(network, ipam_error=""), request.configs)
+    return tx.update(served, because("network-allocated"))
+
+
+def subnets_released(tx: Transaction, request: SubnetsReleased, context: Context) -> None:
+    """Forget a removed network whose IPAM driver has released its subnets."""
+    left = tuple([one for one in tx.swarm.subnet_releases if one[0] != request.network_id])
+    tx.update(replace(tx.swarm, subnet_releases=left), because("subnets-released"))
+
+
+def _ipam_drivers(view: Reader) -> list[str]:
+    """Return the names of the IPAM drivers that a network may use."""
+    custom = [name.removeprefix(IPAM) for name in view.swarm.plugins if name.startswith(IPAM)]
+    return [DEFAULT_IPAM, *custom]
+
+
+def _check_driver(view: Reader, spec: NetworkSpec) -> None:
+    if not has_custom_ipam(spec):
+        return
+    if spec.ipam.driver not in _ipam_drivers(view):
         raise InvalidArgument(
             f"error during lookup of plugin {spec.ipam.driver}: there is no such IPAM driver",
-            hint=f"leave the driver out, or use one of: {', '.join(IPAM_DRIVERS)}",
+            hint=f"leave the driver out, or use one of: {', '.join(_ipam_drivers(view))}",
         )
-    for config in spec.ipam.configs:
+    if not is_managed(Network("", spec)):
+        raise InvalidArgument(
+            f"network {spec.name} gets its addresses from each node, not from an IPAM driver",
+            hint="leave the IPAM driver out, or use an overlay network",
+        )
+
+
+def _check_subnets(configs: Iterable[IPAMConfig]) -> None:
+    """Check that subnets, ranges and addresses fit together."""
+    for config in configs:
         if config.subnet:
             check_ipam_config(config.subnet, config.gateway or None, config.range or None)
             subnet = Subnet(config.subnet)
@@ -106,6 +151,10 @@ def remove_network(tx: Transaction, request: RemoveNetwork, context: Context) ->
         _check_ingress_unused(tx)
     _check_unused(tx, network)
     tx.delete("network", network.id, Reason("remove-network", (network.spec.name,)))
+    driver = network.spec.ipam.driver
+    if has_custom_ipam(network.spec) and driver in _ipam_drivers(tx):
+        due = (*tx.swarm.subnet_releases, (network.id, driver))
+        tx.update(replace(tx.swarm, subnet_releases=due), because("subnets-due", driver))
 
 
 def _check_ingress_unused(reader: Reader) -> None:

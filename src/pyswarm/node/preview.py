@@ -10,10 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 
+import attrs
+
 from pyswarm.env import Rng
 from pyswarm.errors import Internal
 from pyswarm.model import NodeState, Replicated, Role, Service, Task, TaskState, TaskStatus, replace
 from pyswarm.model.objects import KINDS, Node
+from pyswarm.node.admission import Admission
 from pyswarm.node.context import Context
 from pyswarm.node.nodes import record_status
 from pyswarm.node.reconcilers import Reconcilers
@@ -43,7 +46,14 @@ Action = Callable[[Transaction, Context], object]
 class Preview:
     """A swarm without agents or a log. It starts as a copy of ``store``, which it never changes."""
 
-    def __init__(self, store: Store, now: float, rng: Rng, make_scheduler: MakeScheduler) -> None:
+    def __init__(
+        self,
+        store: Store,
+        now: float,
+        rng: Rng,
+        make_scheduler: MakeScheduler,
+        admission: Admission = Admission(),
+    ) -> None:
         self.store: Store = Store(history_changes_max=1)
         for kind in KINDS:
             self.store.add_restored(kind, store.all(kind) if kind != "request" else ())
@@ -56,7 +66,8 @@ class Preview:
                 view = reconcilers.view_for(cls, self.store, self._now)
                 made = rebuild(cls, view, self._now, make_scheduler)
                 reconcilers.add(made, rng.child(cls.__name__))
-        self._context = Context.beside(reconcilers, rng)
+        admission = attrs.evolve(admission, is_dry_run=True)
+        self._context = attrs.evolve(Context.beside(reconcilers, rng), admission=admission)
         self._delaying = [one for one in reconcilers if isinstance(one, Updates | Restarts)]
         placer = next(one for one in reconcilers if isinstance(one, Placer))
         self.scheduler: Scheduler = placer.scheduler

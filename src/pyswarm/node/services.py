@@ -30,13 +30,16 @@ from pyswarm.model import (
     UpdateStatus,
     replace,
 )
+from pyswarm.model.formats import check_within
 from pyswarm.model.label_settings import pause_after, schedule_of
 from pyswarm.model.labels import NAMESPACE
+from pyswarm.model.limits import check_spec
 from pyswarm.model.references import names_in, with_names
 from pyswarm.model.requests import CreateService, RemoveService, RemoveTask, UpdateService
 from pyswarm.model.specs import NetworkAttachmentConfig, TaskSpec
 from pyswarm.model.states import EndpointMode, PublishMode
 from pyswarm.model.validate import validate_service_spec
+from pyswarm.node.batch import with_ids
 from pyswarm.node.context import Context
 from pyswarm.node.lookup import free_id
 from pyswarm.node.stack_record import forget_without_services
@@ -52,7 +55,7 @@ from pyswarm.templating import check_container
 
 def create_service(tx: Transaction, request: CreateService, context: Context) -> Service:
     """Create a service; the reconcilers create its tasks in the same turn."""
-    spec = _checked(tx, request.spec, context)
+    spec = _admitted(tx, _checked(tx, request.spec, context), None, context)
     context.check_ports(tx, spec, "")
     if tx.by_name("service", spec.name) is not None:
         raise AlreadyExists(
@@ -92,14 +95,24 @@ def update_service(tx: Transaction, request: UpdateService, context: Context) ->
     if request.rollback or request.spec is None:
         return _rolled_back(tx, service, request.version, context)
     if request.reason:
-        return _rescaled(tx, service, request.spec, request)
+        return _rescaled(tx, service, request.spec, request, context)
     earlier = (service.spec, service.previous_spec)
-    spec = _checked(tx, _with_present_names(tx, request.spec, *earlier), context)
+    wanted = _checked(tx, _with_present_names(tx, request.spec, *earlier), context)
+    spec = _admitted(tx, wanted, service.spec, context)
+    if spec != wanted and spec == service.spec:
+        # `apply` and stacks cannot tell that admission will restore the stored spec. Writing it
+        # again would run a job again, and lose the previous spec.
+        return tx.update(service, Reason(""), expect=_expected(service, request.version))
+    return _updated(tx, service, spec, request, context)
+
+
+def _updated(
+    tx: Transaction, service: Service, spec: ServiceSpec, request: UpdateService, context: Context
+) -> Service:
+    """Write a spec that was checked and admitted."""
+    _check_same_mode(spec, service.spec)
     if spec.endpoint != service.spec.endpoint:
         context.check_ports(tx, spec, service.id)
-    if type(spec.mode) is not type(service.spec.mode):
-        hint = "remove the service first, or give the one with the new mode another name"
-        raise Unimplemented("service mode change is not allowed", hint=hint)
     if spec.name != service.spec.name:
         raise Unimplemented("renaming services is not supported")
     check_update_order(tx, service, spec)
@@ -112,6 +125,12 @@ def update_service(tx: Transaction, request: UpdateService, context: Context) ->
         status = UpdateStatus(UpdateState.UPDATING, "update in progress", tx.now)
     last = _last_approved(service)
     return _with_spec(tx, last, spec, tx.version, status, because, request.version, context)
+
+
+def _check_same_mode(spec: ServiceSpec, present: ServiceSpec) -> None:
+    if type(spec.mode) is not type(present.mode):
+        hint = "remove the service first, or give the one with the new mode another name"
+        raise Unimplemented("service mode change is not allowed", hint=hint)
 
 
 def _last_approved(service: Service) -> Service:
@@ -143,7 +162,7 @@ def _beside_update(
 
 
 def _rescaled(
-    tx: Transaction, service: Service, spec: ServiceSpec, request: UpdateService
+    tx: Transaction, service: Service, spec: ServiceSpec, request: UpdateService, context: Context
 ) -> Service:
     """Write another number of replicas, with the reason given by the program that chose it."""
     before, after = service.spec.mode, spec.mode
@@ -155,7 +174,10 @@ def _rescaled(
         raise InvalidArgument("a reason can only be given for a change of the number of replicas")
     if len(request.reason) > REASON_MAX:
         raise InvalidArgument(f"a reason has at most {REASON_MAX} characters")
-    because = scaled(before.replicas, after.replicas, request.reason)
+    spec = _admitted(tx, spec, service.spec, context)
+    if not isinstance(spec.mode, Replicated) or attrs.evolve(spec, mode=before) != service.spec:
+        return _updated(tx, service, spec, request, context)
+    because = scaled(before.replicas, spec.mode.replicas, request.reason)
     return _beside_update(tx, service, spec, because, request.version)
 
 
@@ -242,6 +264,8 @@ def _rolled_back(tx: Transaction, service: Service, version: int, context: Conte
         raise FailedPrecondition(f"service {service.id} does not have a previous spec")
     previous = _with_present_names(tx, previous, previous)
     check_references(previous.task, tx.get)  # secrets and configs may have been removed
+    wanted, previous = previous, _admitted(tx, previous, service.spec, context, is_rollback=True)
+    _check_same_mode(previous, service.spec)
     if previous.endpoint != service.spec.endpoint:
         context.check_ports(tx, previous, service.id)  # another service may use the ports now
     check_rollback_order(tx, service, previous)
@@ -249,7 +273,7 @@ def _rolled_back(tx: Transaction, service: Service, version: int, context: Conte
     if service.job_status is None:  # a job has no rolling update
         status = UpdateStatus(UpdateState.ROLLBACK_STARTED, "manually requested rollback", tx.now)
     because = Reason("roll-back-service", (service.spec.name,))
-    before = service.previous_spec_version
+    before = service.previous_spec_version if previous == wanted else tx.version
     return _with_spec(tx, service, previous, before, status, because, version, context)
 
 
@@ -295,6 +319,24 @@ def _checked(tx: Transaction, spec: ServiceSpec, context: Context) -> ServiceSpe
     _check_ingress(tx, spec, context)
     check_references(spec.task, tx.get)
     return spec
+
+
+def _admitted(
+    tx: Transaction,
+    spec: ServiceSpec,
+    old: ServiceSpec | None,
+    context: Context,
+    *,
+    is_rollback: bool = False,
+) -> ServiceSpec:
+    """Return what the admission functions make of a valid spec, which is then checked again."""
+    admitted = context.admission.admit(tx, spec, old, is_rollback=is_rollback)
+    if admitted is spec:
+        return spec
+    check_spec(admitted, old)
+    check_within(admitted, tx.swarm.format)
+    step: Any = with_ids(tx, CreateService(admitted))
+    return _checked(tx, step.spec, context)
 
 
 def _with_network_ids(reader: Reader, spec: ServiceSpec) -> ServiceSpec:

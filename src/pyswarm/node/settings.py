@@ -8,6 +8,7 @@ from pyswarm.model import Swarm, replace
 from pyswarm.model.requests import UpdateSwarm
 from pyswarm.model.validate import validate_swarm_spec
 from pyswarm.node.context import Context
+from pyswarm.node.plugins import without_plugin
 from pyswarm.store import Transaction
 
 
@@ -41,6 +42,8 @@ def update_swarm(tx: Transaction, request: UpdateSwarm, context: Context) -> Swa
     if spec.ca.node_cert_expiry < swarm.spec.ca.node_cert_expiry:
         until = max(until, tx.now + swarm.spec.ca.node_cert_expiry)
     swarm = replace(swarm, reschedules=swarm.reschedules + request.reschedule)
+    if request.remove_plugin:
+        swarm = replace(swarm, plugins=without_plugin(tx, request.remove_plugin))
     written: Swarm = tx.update(
         replace(swarm, spec=spec, root_ca=root, unlock_key=unlock_key, certificates_until=until),
         Reason("update-swarm"),

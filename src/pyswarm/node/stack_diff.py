@@ -29,6 +29,7 @@ from pyswarm.model.requests import (
 )
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.strings import printable_lines
+from pyswarm.node.admission import Admission
 from pyswarm.node.batch import about
 from pyswarm.node.whatif import WhatIf, what_if
 from pyswarm.orchestrator.task import Outdated, is_wanted
@@ -107,14 +108,34 @@ def changes_of(
     make_scheduler: MakeScheduler,
     *,
     is_own: bool = True,
+    admission: Admission = Admission(),
 ) -> tuple[StackChange, ...]:
     """Return what ``steps`` would do to ``store``. Raises the errors that the request would raise.
     ``is_own`` is explained in :func:`~pyswarm.node.whatif.what_if`."""
     if not steps:
         return ()
-    found = what_if(store, Together(steps), now, rng, make_scheduler, is_own=is_own)
+    found = what_if(
+        store, Together(steps), now, rng, make_scheduler, is_own=is_own, admission=admission
+    )
     services = {one.new.id: one.new for one in found.changes if one.kind == "service" and one.new}
+    if admission.functions:
+        steps = tuple(_as_admitted(store, steps, found, services))
     return tuple([_change(store, step, found, services) for step in steps])
+
+
+def _as_admitted(
+    store: Reader, steps: Iterable[Step], found: WhatIf, services: dict[str, Service]
+) -> Iterator[Step]:
+    """Yield the steps with the specs that admission made of them, unless nothing would change."""
+    networks = {one.id: one.new for one in found.changes if one.kind == "network" and one.new}
+    for step in steps:
+        if not isinstance(step, UpdateService):
+            yield step
+        elif (new := services.get(step.service_id)) and new.spec_written > store.version:
+            spec = with_networks(
+                new.spec, lambda id: networks[id].spec.name if id in networks else id
+            )
+            yield attrs.evolve(step, spec=spec)
 
 
 def _change(store: Reader, step: Step, found: WhatIf, services: dict[str, Service]) -> StackChange:

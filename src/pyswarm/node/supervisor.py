@@ -82,7 +82,7 @@ class Supervisor:
 
     def start(self, now: float) -> None:
         """Begin to build the reconcilers; call :meth:`build_next` until none is ``unbuilt``."""
-        self.unbuilt.extend(self._rngs)
+        self.unbuilt = deque(self._rngs)
         self.set_aside = {one.id: one.set_aside for one in self._store.services() if one.set_aside}
         self.reconcilers = Reconcilers(set_aside=self.set_aside)
         self._schedule_retry(now)

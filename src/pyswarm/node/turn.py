@@ -18,7 +18,7 @@ from typing import Any
 import attrs
 
 from pyswarm.errors import Internal, SwarmError, from_wire
-from pyswarm.machine import Reason, frozen
+from pyswarm.machine import Caller, Reason, frozen
 from pyswarm.model import RequestRecord
 from pyswarm.model.limits import REQUEST_BYTES, invalid_string, truncated
 from pyswarm.store import Transaction
@@ -46,6 +46,7 @@ class Work:
     """If set, a retry with the same id gets the recorded outcome instead of a second run."""
     size: int = 0
     """Payload bytes that it adds to the entry."""
+    caller: Caller | None = None
 
 
 @frozen
@@ -92,6 +93,7 @@ def _run(tx: Transaction, work: Work) -> Generator[None, None, Answer]:
         return _recorded(tx, work, record)
     savepoint, size = tx.savepoint(), tx.size
     value, error = None, None
+    tx.caller = work.caller
     try:
         made = work.run(tx)
         value = (yield from made) if made.__class__ is GeneratorType else made
@@ -106,6 +108,8 @@ def _run(tx: Transaction, work: Work) -> Generator[None, None, Answer]:
         # A bug in one request: nothing of it is written, not even its record; the others continue.
         tx.rollback(savepoint)
         return Answer(work, None, internal(bug))
+    finally:
+        tx.caller = None
     if work.request_id:
         _record(tx, work.request_id, value, error)
     return Answer(work, value, error)

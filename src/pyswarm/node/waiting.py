@@ -14,6 +14,7 @@ import attrs
 
 from pyswarm.model import NodeState, Service, Task, TaskOrigin, TaskState
 from pyswarm.node.explain import explain_task, unattached_network
+from pyswarm.orchestrator.address_usage import awaits_subnets
 from pyswarm.orchestrator.allocate import Allocator
 from pyswarm.orchestrator.task import Outdated, has_stopped, is_unplaced
 from pyswarm.scheduler.explain import Explanation
@@ -127,5 +128,7 @@ def _may_get_node(
 
 def _may_get_address(view: Reader, task: Task, leaving: _Leaving) -> bool:
     """Return whether the task gets its addresses once the tasks that are leaving are gone."""
+    if any(awaits_subnets(one) and not one.ipam_error for one in view.networks()):
+        return True  # an IPAM driver is about to answer
     gone = [other for other in view.tasks() if other.networks and leaving(other)]
     return bool(gone) and Allocator.rebuild(view, 0.0).obstacle(view, task, gone) is None

@@ -40,6 +40,7 @@ from pyswarm.model.serializable import Json, Serializable, to_json
 from pyswarm.model.strings import printable_lines
 from pyswarm.model.value import since
 from pyswarm.node import control
+from pyswarm.node.admission import Admission
 from pyswarm.node.context import Context
 from pyswarm.node.explain import service_note
 from pyswarm.node.lookup import find
@@ -244,10 +245,11 @@ class Prediction:
         make_scheduler: MakeScheduler = Scheduler,
         *,
         is_own: bool = True,
+        admission: Admission = Admission(),
     ) -> None:
         is_one = isinstance(changes, str) or not isinstance(changes, Sequence)
         listed: Any = [changes] if is_one else changes
-        self._preview = preview = Preview(store, now, rng, make_scheduler)
+        self._preview = preview = Preview(store, now, rng, make_scheduler, admission)
         if not is_own:
             preview.turn(lambda tx, context: None)
             preview.decisions.clear()
@@ -290,9 +292,12 @@ def what_if(
     make_scheduler: MakeScheduler = Scheduler,
     *,
     is_own: bool = True,
+    admission: Admission = Admission(),
 ) -> WhatIf:
     """Return only the immediate effects of a :class:`Prediction`: those of its first turn."""
-    return Prediction(store, changes, now, rng, make_scheduler, is_own=is_own).result()
+    return Prediction(
+        store, changes, now, rng, make_scheduler, is_own=is_own, admission=admission
+    ).result()
 
 
 def _leaving(preview: Preview) -> Iterator[Task]:

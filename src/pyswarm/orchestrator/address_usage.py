@@ -14,16 +14,29 @@ from contextlib import suppress
 from pyswarm.errors import InvalidArgument
 from pyswarm.ipam import AddressesExhausted, AddressInUse, Subnet
 from pyswarm.model.objects import VXLAN_OPTION as VXLAN_OPTION, Network
-from pyswarm.model.specs import NetworkAttachmentConfig
+from pyswarm.model.specs import NetworkAttachmentConfig, NetworkSpec
 from pyswarm.orchestrator.recent import Age, Recent
 
 LOCAL_DRIVERS = ("bridge", "host", "macvlan", "ipvlan", "null", "none")
 """Drivers of node-local networks: the managers allocate no addresses there."""
 
 
+DEFAULT_IPAM = "default"
+
+
 def is_managed(network: Network) -> bool:
     """Return whether the managers allocate this network's addresses."""
     return network.spec.driver not in LOCAL_DRIVERS and not network.spec.config_from
+
+
+def has_custom_ipam(spec: NetworkSpec) -> bool:
+    """Return whether a network's subnets come from a custom IPAM driver."""
+    return spec.ipam.driver not in ("", DEFAULT_IPAM)
+
+
+def awaits_subnets(network: Network) -> bool:
+    """Return whether a custom IPAM driver has yet to lease this network's subnets."""
+    return not network.ipam and has_custom_ipam(network.spec) and is_managed(network)
 
 
 class NetworkLeases:

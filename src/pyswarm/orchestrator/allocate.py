@@ -33,7 +33,7 @@ from pyswarm.model.replace import replace
 from pyswarm.model.session import OVERLAY_LABEL
 from pyswarm.model.specs import EndpointSpec, NetworkAttachmentConfig, TaskSpec
 from pyswarm.model.states import EndpointMode, TaskState
-from pyswarm.orchestrator.address_usage import NetworkLeases, is_managed
+from pyswarm.orchestrator.address_usage import NetworkLeases, awaits_subnets, is_managed
 from pyswarm.orchestrator.backlog import Backlog
 from pyswarm.orchestrator.leases import Leases
 from pyswarm.orchestrator.ports import IngressPorts, is_ingress
@@ -189,6 +189,9 @@ class Allocator:
         if network is None:
             hint = "update the service to use a network that exists"
             raise NotFound(f"network {network_id or 'ingress'} not found", hint=hint)
+        if awaits_subnets(network):
+            why = network.ipam_error or f"IPAM driver {network.spec.ipam.driver} has not answered"
+            raise NotFound(f"network {network.spec.name} has no subnet: {why}")
         if leases is None and is_managed(network):
             hint = "remove another network to free a subnet"
             raise NotFound(f"network {network.spec.name} has no subnet", hint=hint)
@@ -213,7 +216,7 @@ class Allocator:
                     self._dirty["node"].update(dict.fromkeys(self._users))
                     self._wake(_INGRESS)
                 self._wake(("network", new.id))
-            elif not new.ipam:
+            elif not new.ipam and not awaits_subnets(new):
                 self._dirty["network"][new.id] = None
         elif old is None:
             self._wake(("network", new.id))

@@ -22,7 +22,7 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.ipam import DEFAULT_POOLS, DEFAULT_SUBNET_SIZE, AddressPool, Journal, Subnet, VxlanIds
 from pyswarm.model.objects import Network, Swarm
 from pyswarm.model.specs import IPAMConfig, ServiceSpec
-from pyswarm.orchestrator.address_usage import VXLAN_OPTION, is_managed
+from pyswarm.orchestrator.address_usage import VXLAN_OPTION, awaits_subnets, is_managed
 from pyswarm.orchestrator.ports import PublishedPorts, check_ports, published_ports
 from pyswarm.orchestrator.recent import Recent
 from pyswarm.store import Change, Reader, Transaction
@@ -73,23 +73,26 @@ class Leases:
 
     # -- queries
 
-    def allocate(self, tx: Transaction, network: Network) -> Network:
+    def allocate(
+        self, tx: Transaction, network: Network, granted: tuple[IPAMConfig, ...] = ()
+    ) -> Network:
         """Return ``network`` with subnets, gateways and VXLAN ids that are free in ``tx``.
 
         The request that creates the network calls this, so that it fails at once if there are none.
         Subnets in the spec are taken as given. Otherwise the network gets the lowest free subnet of
-        the swarm's pools, and ``ingress`` the highest.
+        the swarm's pools, and ``ingress`` the highest. A network with a custom IPAM driver stays as
+        it is until the driver has ``granted`` its subnets.
 
         Raises:
             PoolExhausted: the pools have no free subnet.
             PoolOverlap: a subnet of the spec overlaps another network's.
             InvalidArgument: a subnet, gateway, range or VXLAN id of the spec is invalid.
         """
-        if not is_managed(network) or network.ipam:
+        if not is_managed(network) or network.ipam or (awaits_subnets(network) and not granted):
             return network
         self.follow(tx)
         assert self._pool is not None, "no swarm object yet"
-        wanted = network.spec.ipam.configs or (IPAMConfig(),)
+        wanted = granted or network.spec.ipam.configs or (IPAMConfig(),)
         state = dict(network.driver_state)
         mark = self._journal.checkpoint()
         try:

@@ -56,6 +56,9 @@ CODES: dict[str, str] = {
     "owner-removed": "the object that owned it ({0}) was removed",
     # allocation
     "network-allocated": "the network has its subnet",
+    "subnets-refused": "the network has no subnet: {0}",
+    "subnets-due": "the IPAM driver {0} must release the subnets of a removed network",
+    "subnets-released": "the IPAM driver has released the subnets of a removed network",
     "endpoint-allocated": "the service has its addresses and ports",
     "addressed": "the task has its addresses",
     "secret-due": "the nodes of encrypted networks get another secret every 12 hours",
@@ -80,6 +83,8 @@ CODES: dict[str, str] = {
     "lock-abandoned": "the caller stopped waiting for the lock",
     "lock-expired": "the lease was not renewed for {0} s",
     "singleton-failed": "the singleton's function raised {0}",
+    # plug-ins
+    "plugins": "the managers' plug-ins are now [{0}]",
     # swarms of Docker engines
     "seen": "reported by the engine",
     # certificates

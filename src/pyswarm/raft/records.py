@@ -387,6 +387,11 @@ def encode_hard_state(state: HardState) -> tuple[int, bytes]:
     return RecordType.HARD_STATE, msgpack.packb(_form_of(state))
 
 
+def decode_hard_state(body: bytes) -> HardState:
+    """Decode the body of a HARD_STATE record."""
+    return _hard_state(*msgpack.unpackb(body, use_list=False))
+
+
 def _form_of(state: HardState) -> tuple[Any, ...]:
     """Return the values to encode. Without counted starts, the form is that of versions that do not
     count them."""

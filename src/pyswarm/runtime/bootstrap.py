@@ -29,6 +29,7 @@ from pyswarm.ids import new_id
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.observe import Observer
 from pyswarm.ioutil.paths import checked_path
+from pyswarm.ipam import IpamDriver
 from pyswarm.ipam.pool import check_pools
 from pyswarm.model import Availability, Identity, NodeDescription, Role, Swarm, SwarmSpec
 from pyswarm.model.defaults import DATA_PATH_PORT
@@ -36,10 +37,13 @@ from pyswarm.model.formats import FORMAT, introduced
 from pyswarm.model.session import NO_OVERLAY_LABEL, OVERLAY_LABEL, TUNNEL_LABEL, ManagerAddress
 from pyswarm.model.strings import trimmed
 from pyswarm.node import NodeConfig, NodeMachine, RecoveredLog
+from pyswarm.node.admission import AdmissionFunction
 from pyswarm.node.machine import NEVER_FOUNDED
 from pyswarm.node.messages import JoinReply, JoinRequest
+from pyswarm.node.plugins import PLUGINS_LABEL
 from pyswarm.node.record import RECORD, NodeRecord
 from pyswarm.raft import RaftConfig
+from pyswarm.runtime.custom_parts import check_has_state, check_storage, with_checked_plugins
 from pyswarm.runtime.fips import check_fips, founded_by
 from pyswarm.runtime.location import (
     Location,
@@ -58,9 +62,9 @@ from pyswarm.runtime.node_options import JoinOptions, StateDir as StateDir
 from pyswarm.runtime.recovery import Resuming, check_not_backup, make_new_cluster
 from pyswarm.runtime.tls import TlsNetwork
 from pyswarm.scheduler import Scheduler
-from pyswarm.scheduler.policy import MakeScheduler, scheduler_maker
+from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.secretstore import UnlockKey, new_sealing_key
-from pyswarm.storage import FileDirectory, MemoryDirectory
+from pyswarm.storage import FileDirectory, MemoryDirectory, Storage
 
 SEED_BYTES = 16
 
@@ -107,8 +111,19 @@ class Settings:
     observer: Observer | None = None
     raft: RaftConfig | None = None
     make_scheduler: MakeScheduler = Scheduler
+    admission: tuple[AdmissionFunction, ...] = ()
+    ipam: Mapping[str, IpamDriver] = attrs.field(factory=dict)
+    plugins: tuple[str, ...] = ()
+    storage: Storage | None = None
+
+    @property
+    def state(self) -> StateDir | Storage | None:
+        """Where the node's state is kept."""
+        return self.state_dir if self.storage is None else self.storage
 
     def __attrs_post_init__(self) -> None:
+        if self.storage is not None:
+            check_storage(self.storage, self.state_dir)
         if self.name is not None and not self.name:
             raise InvalidArgument("a node's name must not be empty")
         if self.advertise_addr is not None and not self.advertise_addr:
@@ -138,9 +153,7 @@ def settings(options: Mapping[str, Any]) -> Settings:
     }
     if "listen_addr" in given:
         given.setdefault("network", TlsNetwork())
-    placing = {key: given.pop(key) for key in ("strategy", "filters") if key in given}
-    if placing:
-        given["make_scheduler"] = scheduler_maker(**placing)
+    given = with_checked_plugins(given)
     word = given.get("availability")
     if isinstance(word, str):
         if word not in map(str, Availability):
@@ -188,6 +201,8 @@ def described(settings: Settings, executor: Executor) -> NodeDescription:
             own[OVERLAY_LABEL] = "kernel"
             if not lacks_wireguard():
                 _, own[TUNNEL_LABEL] = key_pair(executor)
+    if settings.plugins:
+        own[PLUGINS_LABEL] = ",".join(settings.plugins)
     return attrs.evolve(
         found,
         hostname=settings.name or found.hostname,
@@ -212,7 +227,7 @@ def init_swarm(settings: Settings, swarm: Swarm) -> Prepare:
     """Create a new swarm with this node as its first manager."""
 
     async def prepare() -> Prepared:
-        disk, remembered = open_disk(settings.state_dir, unlock_key=_first_key(settings, swarm))
+        disk, remembered = open_disk(settings.state, unlock_key=_first_key(settings, swarm))
         async with _closing(disk) as closing:
             if remembered.is_unfounded:
                 await disk.forget()
@@ -296,6 +311,8 @@ async def _prepared(
         seed=_seed(),
         raft=settings.raft,
         make_scheduler=settings.make_scheduler,
+        admission=settings.admission,
+        plugins=settings.plugins,
         **more,
     )
     make_machine = partial(NodeMachine, config, SystemClock().monotonic())
@@ -352,7 +369,7 @@ def join(settings: Settings, remotes: Sequence[str], token: str) -> Prepare:
     """Join the swarm at one of ``remotes``; the token decides the role."""
 
     async def prepare() -> Prepared:
-        disk, remembered = open_disk(settings.state_dir)
+        disk, remembered = open_disk(settings.state)
         async with _closing(disk) as closing:
             _check_new(remembered)
             executor = settings.executor or default_executor(settings)
@@ -414,19 +431,20 @@ async def ask_to_join(
     endpoint = network.attach(addr, lambda: None, receive)
     last: SwarmError = Unavailable(f"no manager answers at {', '.join(remotes)}")
     try:
-        with trio.move_on_after(JOIN_TIMEOUT_S):
-            while True:
-                for remote in remotes:
-                    if not endpoint.send(remote, request):
-                        continue
-                    with trio.move_on_after(JOIN_ANSWER_S):
-                        reply = await answers.receive()
-                        if reply.error is None:
-                            return reply
-                        if not isinstance(reply.error, Unavailable):
-                            raise reply.error
-                        last = reply.error
-                await trio.sleep(JOIN_PAUSE_S)
+        async with endpoint.serving(lambda _: None):
+            with trio.move_on_after(JOIN_TIMEOUT_S):
+                while isinstance(last, Unavailable):
+                    for remote in remotes:
+                        if not endpoint.send(remote, request):
+                            continue
+                        with trio.move_on_after(JOIN_ANSWER_S):
+                            reply = await answers.receive()
+                            if reply.error is None:
+                                return reply
+                            if not isinstance(last := reply.error, Unavailable):
+                                break
+                    else:
+                        await trio.sleep(JOIN_PAUSE_S)
     finally:
         endpoint.close()
     raise last
@@ -437,15 +455,15 @@ async def ask_to_join(
 
 def reopen(settings: Settings, how: Resuming) -> Prepare:
     """Restart the node of the state directory."""
+    check_has_state(settings.state)
 
     async def prepare() -> Prepared:
-        assert settings.state_dir is not None
         check_not_backup(settings.state_dir)
         if isinstance(settings.state_dir, (str, os.PathLike)):  # open_disk would create it
             check_node(settings.state_dir, not FileDirectory.is_blank(settings.state_dir))
-        disk, remembered = await reopen_disk(settings.state_dir, how)
+        disk, remembered = await reopen_disk(settings.state, how)
         async with _closing(disk) as closing:
-            check_node(settings.state_dir, remembered.record is not None)
+            check_node(settings.state_dir or "the storage", remembered.record is not None)
             assert remembered.record is not None
             if remembered.is_unfounded:
                 raise NoNodeHere(NEVER_FOUNDED, hint="create the swarm again with Cluster.init")
@@ -459,7 +477,9 @@ def reopen(settings: Settings, how: Resuming) -> Prepare:
     return prepare
 
 
-async def reopen_disk(state_dir: StateDir | None, how: Resuming) -> tuple[Disk, RecoveredState]:
+async def reopen_disk(
+    state_dir: StateDir | Storage | None, how: Resuming
+) -> tuple[Disk, RecoveredState]:
     """Open the disk. A directory is read in a thread, because a large one takes seconds."""
     read = partial(open_disk, state_dir, unlock_key=how.unlock_key)
     if isinstance(state_dir, MemoryDirectory | None):
@@ -478,10 +498,11 @@ def check_node(state_dir: StateDir, is_there: bool) -> None:
 
 def reopen_or_found(settings: Settings, swarm: Swarm, how: Resuming) -> Prepare:
     """Restart the node of the state directory, or create a new swarm if it holds none."""
+    check_has_state(settings.state)
 
     async def prepare() -> Prepared:
         check_not_backup(settings.state_dir)
-        disk, remembered = await reopen_disk(settings.state_dir, how)
+        disk, remembered = await reopen_disk(settings.state, how)
         if remembered.record is None or remembered.is_unfounded:
             await disk.aclose()
             return await init_swarm(settings, swarm)()

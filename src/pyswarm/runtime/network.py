@@ -3,7 +3,7 @@
 A network delivers messages and authenticates their sender. Messages are immutable values, which may
 be lost, delayed or duplicated, but never changed. :class:`MemoryNetwork` connects the nodes of one
 process, also across the trio loops of different threads. Tests of failures can partition and heal
-it.
+it. A transport that leaves the process converts messages with :mod:`.codec`.
 """
 
 from __future__ import annotations

@@ -75,6 +75,7 @@ from pyswarm.node.inputs import gathered
 from pyswarm.node.manager import MANAGERS
 from pyswarm.node.messages import RaftPacket
 from pyswarm.raft import RaftConfig, Snapshot
+from pyswarm.runtime.callers import current_caller
 from pyswarm.runtime.disk_lock import KeyWrapper
 from pyswarm.runtime.driver import INBOX_MAX, Driver
 from pyswarm.runtime.network import Endpoint, MemoryNetwork, Network
@@ -230,7 +231,8 @@ class RunningNode:
             self._next_request += 1
             request_id = f"{self._request_ids}.{self._next_request}"
         began = self.clock.monotonic()
-        answer = await self._insist(Request(request_id, body, scope=scope), timeout_s)
+        request = Request(request_id, body, scope=scope, caller=current_caller(self.machine))
+        answer = await self._insist(request, timeout_s)
         if (manager := self.machine.manager) is not None:
             manager.times.writes.add(self.clock.monotonic() - began)
         return answer

@@ -33,6 +33,7 @@ from pyswarm.storage import (
     MissingFile,
     StateDirectory,
 )
+from pyswarm.storage.keyvalue import KeyValueDirectory, Storage
 from pyswarm.storage.protocol import SyncTimes
 
 TASK_PREFIX = "task/"  # names of the agent's records
@@ -82,7 +83,7 @@ class Disk:
     @property
     def is_lasting(self) -> bool:
         """Whether the node can restart from here."""
-        return isinstance(self.directory, FileDirectory)
+        return not isinstance(self.directory, MemoryDirectory)
 
     def load(self) -> RecoveredState:
         """Return what is stored here. Blocking; call it once, before anything is written. Raises
@@ -240,7 +241,7 @@ class Disk:
 
 
 def open_disk(
-    state_dir: str | os.PathLike[str] | MemoryDirectory | None,
+    state_dir: str | os.PathLike[str] | MemoryDirectory | Storage | None,
     *,
     unlock_key: UnlockKey | None = None,
     entropy: Entropy = system_entropy,
@@ -256,8 +257,10 @@ def open_disk(
         directory = MemoryDirectory().open()
     elif isinstance(state_dir, MemoryDirectory):
         directory = state_dir.open()
-    else:
+    elif isinstance(state_dir, str | os.PathLike):
         directory = FileDirectory.open(state_dir, unlock_key=unlock_key, entropy=entropy)
+    else:
+        directory = KeyValueDirectory(state_dir, unlock_key)
     disk = Disk(directory)
     try:
         return disk, disk.load()

@@ -9,11 +9,13 @@ from typing import TypeAlias, TypedDict
 from pyswarm.agent import Executor
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.observe import Observer
+from pyswarm.ipam import IpamDriver
 from pyswarm.model import Availability
+from pyswarm.node.admission import AdmissionFunction
 from pyswarm.raft import RaftConfig
 from pyswarm.runtime.network import Transport
 from pyswarm.scheduler import Filter, FilterFunction, Strategy
-from pyswarm.storage import MemoryDirectory
+from pyswarm.storage import MemoryDirectory, Storage
 
 StateDir: TypeAlias = str | os.PathLike[str] | MemoryDirectory
 """Where a node's state is kept: a directory, or one in memory that outlives the node."""
@@ -40,6 +42,10 @@ class SharedOptions(TypedDict, total=False):
     """Ranks nodes for a task while this node leads: ``"spread"``, ``"binpack"`` or an object."""
     filters: Sequence[Filter | FilterFunction] | None
     """Custom filters that exclude nodes for a task while this node leads."""
+    admission: Sequence[AdmissionFunction] | None
+    """Functions that validate or change each service spec, in order, while this node leads."""
+    ipam: Mapping[str, IpamDriver] | None
+    """Custom IPAM drivers, by the name that networks use for them."""
 
 
 @exported_by("pyswarm")
@@ -54,6 +60,8 @@ class NodeOptions(SharedOptions, total=False):
     hosts. The default is a ``TlsNetwork`` if there is a ``listen_addr``."""
     executor: Executor | None
     """Runs the node's tasks. The default runs processes on Linux, and functions elsewhere."""
+    storage: Storage | None
+    """A key-value store for the node's state, in place of a ``state_dir``."""
     advertise_addr: str | None
     """The address at which other nodes reach this one."""
     name: str | None

@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING
 from pyswarm.agent import Executor as Executor
 from pyswarm.ioutil.asyncio_host import run_in_asyncio as run_in_asyncio
 from pyswarm.ioutil.observe import Observer as Observer
+from pyswarm.ipam import IpamDriver as IpamDriver
+from pyswarm.node.admission import AdmissionFunction as AdmissionFunction
 from pyswarm.node.whatif import (
     AddService as AddService,
     ChangeService as ChangeService,
@@ -102,6 +104,7 @@ from pyswarm.sdk.swarm import (
     join_token as join_token,
     own_node as own_node,
     plan as plan,
+    remove_plugin as remove_plugin,
     reschedule as reschedule,
     rotate_join_token as rotate_join_token,
     swarm_object as swarm_object,
@@ -113,6 +116,7 @@ from pyswarm.sdk.transactions import (
     ClusterTransaction as ClusterTransaction,
     transaction as transaction,
 )
+from pyswarm.storage import Storage as Storage
 
 if TYPE_CHECKING:
     from pyswarm.invariants.state import Violation as Violation

@@ -16,7 +16,7 @@ import attrs
 
 from pyswarm.errors import Compacted, InvalidArgument
 from pyswarm.exports import exported_by
-from pyswarm.machine import Reason
+from pyswarm.machine import Caller, Reason
 from pyswarm.model import (
     Config,
     Extension,
@@ -141,6 +141,11 @@ class Event(Serializable):
         return sentence(self.because)
 
     @property
+    def caller(self) -> Caller | None:
+        """Who asked for the change; None if the swarm decided it."""
+        return self.because.caller
+
+    @property
     def changed(self) -> tuple[str, ...]:
         """The names of the changed fields; empty unless the object was updated."""
         if self.old is None or self.new is None:
@@ -159,6 +164,7 @@ class Event(Serializable):
         del data["because"]
         return data | {
             "reason": self.reason,
+            "caller": None if self.caller is None else attrs.asdict(self.caller),
             "position": str(self.position),
             "is_last": self.is_last,
             "old": to_json(self.old),

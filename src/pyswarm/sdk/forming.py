@@ -8,6 +8,7 @@ runs, the node's own endpoint answers them.
 from __future__ import annotations
 
 import math
+import os
 import secrets
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing, asynccontextmanager, closing
@@ -48,7 +49,7 @@ from pyswarm.runtime.tls.network import open_listener
 from pyswarm.sdk.admission import admit
 from pyswarm.sdk.member import Member
 from pyswarm.sdk.swarm import wait_ready
-from pyswarm.storage import FileDirectory, MemoryDirectory
+from pyswarm.storage import FileDirectory
 
 PAUSE_FIRST_S = 0.05
 PAUSE_MAX_S = 1.0  # between two surveys
@@ -129,9 +130,9 @@ class Replica:
 
     async def _try_prepare(self) -> Prepared | None:
         """Reopen, found or join. Return None if the managers that answered could not be joined."""
-        state_dir, how = self._settings.state_dir, self._how
+        state_dir, how = self._settings.state, self._how
         check_not_backup(state_dir)
-        if isinstance(state_dir, MemoryDirectory | None) or not FileDirectory.is_locked(state_dir):
+        if isinstance(state_dir, str | os.PathLike) and not FileDirectory.is_locked(state_dir):
             how = Resuming()  # the key would lock a new directory
         disk, remembered = await bootstrap.reopen_disk(state_dir, how)
         if remembered.record is not None and not remembered.is_unfounded:

@@ -24,9 +24,12 @@ from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Config, NetworkSpec, Node, Sealed, Secret, ServiceSpec
 from pyswarm.model.requests import RequestScope
 from pyswarm.model.strings import trimmed
+from pyswarm.node.admission import Admission
 from pyswarm.node.ignored import ignored_in_network, ignored_in_service, ignored_limits
 from pyswarm.node.lookup import find, list_objects
 from pyswarm.node.machine import NOT_A_MANAGER
+from pyswarm.node.plugins import scheduler_for
+from pyswarm.runtime.callers import current_caller
 from pyswarm.runtime.log_broker import LogBroker, LogSource
 from pyswarm.runtime.node import REQUEST_TIMEOUT_S, RunningNode
 from pyswarm.runtime.node_disk import Disk
@@ -100,7 +103,17 @@ class Member:
     @property
     def make_scheduler(self) -> MakeScheduler:
         """The factory of this node's scheduler."""
-        return self.node.machine.config.make_scheduler
+        config = self.node.machine.config
+        if not self.is_manager:
+            return config.make_scheduler
+        return scheduler_for(self.store, config.plugins, config.make_scheduler)
+
+    @property
+    def admission(self) -> Admission:
+        """This node's admission functions with the current caller, for a what-if."""
+        if not self.tells_all:
+            return Admission()
+        return Admission(self.node.machine.config.admission, current_caller(self.node.machine))
 
     @property
     def is_catching_up(self) -> bool:

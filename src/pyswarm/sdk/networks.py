@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import ClassVar, Unpack
 
 import attrs
 
-from pyswarm.errors import InvalidArgument
+from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.operations import reads, writes
 from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec
 from pyswarm.model.requests import CreateNetwork, RemoveNetwork
 from pyswarm.model.strings import trimmed
+from pyswarm.orchestrator.address_usage import awaits_subnets
+from pyswarm.runtime.node import REQUEST_TIMEOUT_S
 from pyswarm.sdk.handles import Collection, Handle
 from pyswarm.sdk.options import NetworkFilters, NetworkOptions
+from pyswarm.store import Store
 
 
 @exported_by("pyswarm")
@@ -34,6 +38,7 @@ class NetworkHandle(Handle[Network], target="network"):
     ipam: tuple[IPAMConfig, ...]
     driver_state: Mapping[str, str]
     pending_delete: bool
+    ipam_error: str
     is_encrypted: bool
     owner: str
 
@@ -75,12 +80,32 @@ class Networks(Collection[NetworkHandle], target="networks"):
 
         Without a ``subnet``, the network gets the next free one of the pools. Raises
         ``InvalidArgument`` (bad name or CIDR, subnet in use, unknown IPAM driver),
-        ``AlreadyExists``, ``PoolExhausted``.
+        ``AlreadyExists``, ``PoolExhausted``, and ``FailedPrecondition`` if an IPAM driver fails.
         """
         spec = network_spec(spec, subnet, gateway, ip_range, fields)
-        handle = self._wrap(await self._member.request(CreateNetwork(spec)))
+        network = await self._member.request(CreateNetwork(spec))
+        if self._member.tells_all and awaits_subnets(network):
+            network = await self._with_subnets(network.id, spec.name)
+        handle = self._wrap(network)
         handle.warnings = self._member.ignored_settings(spec)
         return handle
+
+    async def _with_subnets(self, network_id: str, name: str) -> Network:
+        """Wait for a custom IPAM driver, and remove the new network again if the driver fails."""
+
+        def answered(store: Store) -> Network | None:
+            network: Network = store.need("network", network_id)
+            if network.ipam_error:
+                raise FailedPrecondition(f"network {name} got no subnet: {network.ipam_error}")
+            return network if network.ipam else None
+
+        try:
+            await self._member.barrier()
+            return await self._member.wait_until(answered, timeout=REQUEST_TIMEOUT_S)
+        except (FailedPrecondition, DeadlineExceeded):
+            with suppress(SwarmError):
+                await self._member.request(RemoveNetwork(network_id))
+            raise
 
 
 def network_spec(
@@ -91,7 +116,7 @@ def network_spec(
         if subnet or gateway or ip_range:
             subnet, gateway, ip_range = trimmed((subnet, gateway, ip_range))
             config = IPAMConfig(subnet=subnet, gateway=gateway, range=ip_range)
-            fields["ipam"] = IPAMOptions(configs=(config,))
+            fields["ipam"] = attrs.evolve(fields.get("ipam", IPAMOptions()), configs=(config,))
         spec = NetworkSpec(spec, **fields)
     elif fields or subnet or gateway or ip_range:
         raise InvalidArgument("give a spec, or a name and fields, not both")

@@ -397,10 +397,12 @@ class Stacks(Collection[StackHandle], target="stacks"):
         draft = await self._drafted(stack, prune, resolve_image)
         rng = Rng(int.from_bytes(system_entropy(8), "big"))
         now, make = SystemClock().realtime(), self._member.make_scheduler
-        is_own = self._member.tells_all
+        is_own, admission = self._member.tells_all, self._member.admission
         try:
             changes = await self._member.read(
-                lambda store: changes_of(store, draft.steps, now, rng, make, is_own=is_own)
+                lambda store: changes_of(
+                    store, draft.steps, now, rng, make, is_own=is_own, admission=admission
+                )
             )
         except SwarmError as error:
             raise _placed(error, stack) from None

@@ -21,7 +21,9 @@ from pyswarm.ioutil.loops import trio_loop
 from pyswarm.ioutil.startable import Startable
 from pyswarm.model import NodeDescription, Role
 from pyswarm.node import FromExecutor
+from pyswarm.runtime import callers
 from pyswarm.runtime.bootstrap import JOIN_TIMEOUT_S, Prepare, Prepared, Settings, described
+from pyswarm.runtime.ipam_drivers import IpamDrivers
 from pyswarm.runtime.location import start_certificates
 from pyswarm.runtime.node import RunningNode, run_node
 from pyswarm.sdk.member import Member
@@ -72,6 +74,7 @@ async def running(settings: Settings, prepare: Prepare, wait: Wait) -> AsyncIter
 
 @asynccontextmanager
 async def _member(settings: Settings, prepare: Prepare) -> AsyncIterator[Member]:
+    callers.client.set(callers.THIS_PROGRAM)  # a daemon may start a node for one of its clients
     prepared: Prepared = await prepare()
     try:
         async with (
@@ -88,6 +91,8 @@ async def _member(settings: Settings, prepare: Prepare) -> AsyncIterator[Member]
             nursery.start_soon(
                 keep_described, node, partial(described, settings, prepared.executor)
             )
+            if settings.ipam:
+                nursery.start_soon(IpamDrivers(node, settings.ipam).run)
             if settings.tune_gc:
                 nursery.start_soon(keep_frozen, lambda: prepared.machine.is_leader)
             try:

@@ -17,13 +17,14 @@ from pyswarm.model import NodeState, Role, Service, Swarm, SwarmSpec, Task
 from pyswarm.model.requests import UpdateSwarm
 from pyswarm.node.explain import explain_service, explain_task
 from pyswarm.node.lookup import find
+from pyswarm.node.plugins import without_plugin
 from pyswarm.node.whatif import Hypothesis, Prediction, WhatIf
 from pyswarm.runtime.node import RunningNode
 from pyswarm.scheduler.explain import Explanation
 from pyswarm.sdk.authority import check_external, with_root
 from pyswarm.sdk.autolock import change_swarm, with_fresh_key, wrapped_here
 from pyswarm.sdk.events import blanked
-from pyswarm.sdk.handles import Handle
+from pyswarm.sdk.handles import Handle, retry_on_conflict
 from pyswarm.sdk.member import Member, with_timeout
 from pyswarm.sdk.nodes import NodeHandle
 from pyswarm.secretstore import UnlockKey
@@ -181,6 +182,17 @@ def _changed(spec: SwarmSpec, settings: Mapping[str, Any]) -> SwarmSpec:
     return attrs.evolve(spec, **fields)
 
 
+async def remove_plugin(member: Member, name: str) -> None:
+    """Remove a plug-in's name from the swarm."""
+
+    async def attempt() -> None:
+        swarm = await member.read(lambda store: store.swarm)
+        without_plugin(member.store, name)  # an empty name would mean "none" in the request
+        await member.request(UpdateSwarm(swarm.version, swarm.spec, remove_plugin=name))
+
+    await retry_on_conflict(attempt)
+
+
 # -- questions
 
 
@@ -190,7 +202,9 @@ async def plan(member: Member, changes: Hypothesis | Sequence[Hypothesis]) -> Wh
 
     def ask(store: Store) -> Prediction:
         now, make = SystemClock().realtime(), member.make_scheduler
-        return Prediction(store, changes, now, rng, make, is_own=member.tells_all)
+        return Prediction(
+            store, changes, now, rng, make, is_own=member.tells_all, admission=member.admission
+        )
 
     prediction = await member.read(ask)
     for (

@@ -2,7 +2,8 @@
 
 Read in this order: ``protocol`` (the interface), ``memory`` (its simplest implementation), then
 those on disk: ``files``, ``writer``, ``keys``, ``wal``, ``snapshots``, ``filestorage``,
-``statefile`` and ``directory``. The format of the files is in :mod:`pyswarm.raft.records`.
+``statefile`` and ``directory``. ``keyvalue`` keeps the state in an application's own store.
+The format of the files is in :mod:`pyswarm.raft.records`.
 """
 
 from pyswarm.exports import export_classes
@@ -23,6 +24,7 @@ from pyswarm.storage.errors import (
 from pyswarm.storage.files import Files
 from pyswarm.storage.filestorage import FileStorage
 from pyswarm.storage.keys import KeyRing
+from pyswarm.storage.keyvalue import Storage
 from pyswarm.storage.memory import MemoryDirectory, MemoryState, MemoryStorage
 from pyswarm.storage.protocol import (
     Batch,
@@ -41,7 +43,7 @@ __all__ = [
     "FileDirectory", "FileStorage", "Files", "Identity", "KeyRing", "LogStorage", "MemoryDirectory",
     "MemoryState", "MemoryStorage", "MissingFile", "NewerFormat", "OtherNode", "ReadFailed",
     "Recovered", "StateDirectory", "StateFile", "StorageLocked", "SyncTimes", "WriteFailed",
-    "WrongDataKey", "WrongUnlockKey",
+    "Storage", "WrongDataKey", "WrongUnlockKey",
 ]  # fmt: skip
 
 export_classes(globals())

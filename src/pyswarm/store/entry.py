@@ -8,6 +8,7 @@ task specs that no service has, and the changes by kind in the order of the tabl
 * for a changed object, its id and the fields that changed;
 * for a deleted object, its id.
 
+A reason is ``[code, *args]``. If a request caused it, ``code`` is ``[code, *caller]``.
 Versions and times are not encoded for each object: all get those of the entry.
 """
 
@@ -19,7 +20,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from pyswarm.errors import Internal, InvalidArgument, SwarmError
-from pyswarm.machine import Reason
+from pyswarm.machine import Caller, Reason
 from pyswarm.model.objects import KINDS
 from pyswarm.model.replace import stamped
 from pyswarm.model.wire import decoder_of, differ_of, encoder_of, patch
@@ -77,9 +78,12 @@ class _Reasons:
     def number(self, because: Reason) -> int:
         if because is self._last:
             return self._last_number
-        number = self._numbers.setdefault((because.code, because.args), len(self.listed))
+        code: object = because.code
+        if (by := because.caller) is not None:
+            code = (code, by.node_id, by.node_name, by.via, by.user, by.uid)
+        number = self._numbers.setdefault((code, because.args), len(self.listed))
         if number == len(self.listed):
-            self.listed.append([because.code, *because.args])
+            self.listed.append([code, *because.args])
         self._last, self._last_number = because, number
         return number
 
@@ -137,13 +141,19 @@ def check_header(data: bytes, magic: bytes, newest: int, what: str) -> None:
         )
 
 
+def _reason(code: Any, args: tuple[Any, ...]) -> Reason:
+    if code.__class__ is list:
+        return Reason(code[0], args, Caller(*code[1:]))
+    return Reason(code, args)
+
+
 class _EntryReader:
     def __init__(self, body: Any, version: int, get: Get) -> None:
         stamp, reasons, specs, self._groups = body
         self._stamp = stamp + 0.0
         self._version = version
         self._get = get
-        self._reasons = [Reason(code, tuple(args)) for code, *args in reasons]
+        self._reasons = [_reason(code, tuple(args)) for code, *args in reasons]
         self._overlays: dict[str, dict[str, Change]] = {}
         self._tasks = TaskReader(self._service)
         if specs:

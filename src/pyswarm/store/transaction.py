@@ -14,7 +14,7 @@ from itertools import filterfalse
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from pyswarm.errors import AlreadyExists, NotFound, OutOfSequence
-from pyswarm.machine import Reason
+from pyswarm.machine import Caller, Reason
 from pyswarm.model.fastcopy import copier_of
 from pyswarm.model.formats import FORMAT, within
 from pyswarm.model.objects import KINDS, RequestRecord, Task
@@ -31,6 +31,8 @@ TURN_CHANGES_MAX = 4096
 """The most writes in one turn. A full turn in which failed tasks are replaced takes 60 to 100 ms on
 the leader, which does nothing else meanwhile, and a third of a MiB of log. This is far below an
 election timeout."""
+
+CALLERS_FORMAT = 3  # the format that introduced callers in requests and in the log
 
 KIND_OF: dict[type, str] = {cls: kind for kind, cls in KINDS.items()}  # class → kind
 _named = frozenset(NAMED_KINDS)
@@ -112,6 +114,7 @@ class Transaction(Reader):
         "_tables",
         "based_on",
         "bytes_max",
+        "caller",
         "changes_max",
         "hides",
         "is_fork",
@@ -144,6 +147,8 @@ class Transaction(Reader):
         self.now: float = now
         self.is_fork: bool = is_fork
         self.changes_max: int = changes_max
+        self.caller: Caller | None = None
+        """The origin of the request that is running; it is recorded with each write."""
         self.bytes_max: int | None = None
         """The :attr:`size` at which the transaction has no :attr:`room` left; None: no limit."""
         self._sizes = [0]  # the size after each number of writes, as far as they were measured
@@ -245,6 +250,8 @@ class Transaction(Reader):
     def _write(
         self, kind: str, id: str, prior: Change | None, old: Any, new: Any, because: Reason
     ) -> None:
+        if self.caller is not None and self._format >= CALLERS_FORMAT:
+            because = Reason(because.code, because.args, self.caller)
         change: Change = _new_change(Change, (kind, old, new, because))
         self._log.append(change)
         self._priors.append(prior)
@@ -252,6 +259,8 @@ class Transaction(Reader):
             # The net change starts from the state before the turn, and keeps the reason of a
             # creation.
             why = prior[3] if prior[1] is None and new is not None and old is not None else because
+            if why.caller is None and prior[3].caller is not None:
+                why = Reason(why.code, why.args, prior[3].caller)
             change = Change(kind, prior[1], new, why)
         self._overlays[kind][id] = change
 

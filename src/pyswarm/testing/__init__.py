@@ -14,9 +14,18 @@ from pyswarm.exports import on_first_use
 if TYPE_CHECKING:
     from pyswarm.testing.behaviours import Behaviours
     from pyswarm.testing.local import LocalSwarm, LocalSwarmOptions, RestartOptions
+    from pyswarm.testing.parts import (
+        check_external_ca,
+        check_ipam_driver,
+        check_secret_driver,
+        check_storage,
+        check_transport,
+    )
 
 __all__ = [
     "Behaviours", "LocalSwarm", "LocalSwarmOptions", "RestartOptions",
+    "check_external_ca", "check_ipam_driver", "check_secret_driver", "check_storage",
+    "check_transport",
 ]  # fmt: skip
 
 if not TYPE_CHECKING:  # type checkers would accept every misspelt name
@@ -25,5 +34,9 @@ if not TYPE_CHECKING:  # type checkers would accept every misspelt name
         {
             "pyswarm.testing.behaviours": "Behaviours",
             "pyswarm.testing.local": "LocalSwarm LocalSwarmOptions RestartOptions",
+            "pyswarm.testing.parts": """
+                check_external_ca check_ipam_driver check_secret_driver check_storage
+                check_transport
+            """,
         },
     )

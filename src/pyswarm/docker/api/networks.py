@@ -264,6 +264,8 @@ def create(request: HttpRequest) -> Conversation:
     spec = network_spec_of(body)
     _check_create(request, body, spec)
     try:
+        if spec.ipam.driver not in IPAM_DRIVERS:
+            yield Read(lambda reader, _: _check_custom_ipam(reader, spec.ipam.driver))
         yield Read(lambda reader, _: _check_free(reader, spec.name))
         network: Network = yield Do(CreateNetwork(spec))
     except HostRefusal:
@@ -306,9 +308,13 @@ def _why_no_driver(spec: NetworkSpec) -> str:
         return "driver name: if driver is specified name is required"
     if spec.driver == "null":
         return "error during lookup of plugin null"
-    if spec.ipam.driver not in IPAM_DRIVERS:
-        return f"error during lookup of plugin {spec.ipam.driver}"
     return ""
+
+
+def _check_custom_ipam(reader: Reader, driver: str) -> None:
+    if f"ipam:{driver}" not in reader.swarm.plugins:
+        problem = f"error during lookup of plugin {driver}"
+        raise Refused(400, f"rpc error: code = InvalidArgument desc = {problem}")
 
 
 def _check_subnets(request: HttpRequest, spec: NetworkSpec, recorded: bool) -> None:

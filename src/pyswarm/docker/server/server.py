@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -17,7 +18,13 @@ import trio
 
 from pyswarm import sdk
 from pyswarm.agent import Executor
-from pyswarm.daemon.listener import accept_all, listening, names_loopback, parse_address
+from pyswarm.daemon.listener import (
+    SocketStream,
+    accept_all,
+    listening,
+    names_loopback,
+    parse_address,
+)
 from pyswarm.docker.api import operations
 from pyswarm.docker.api.errors import answer_to, failure
 from pyswarm.docker.api.host_info import Described
@@ -40,6 +47,7 @@ from pyswarm.model.references import with_container
 from pyswarm.node.manager import NO_LEADER
 from pyswarm.node.nodes import TOKEN_ERROR
 from pyswarm.orchestrator.task import Outdated
+from pyswarm.runtime import callers
 from pyswarm.sdk.autolock import unlock_key
 from pyswarm.sdk.logs import LogOptions, TaskLine, read_logs
 from pyswarm.sdk.pinning import pin_image
@@ -395,5 +403,10 @@ async def serve(
     async with listening(places) as sockets, trio.open_nursery() as nursery:
         for sock, place in zip(sockets, places, strict=True):
             server = local if place.path else remote
-            nursery.start_soon(accept_all, sock, server.serve, limit)
+            nursery.start_soon(accept_all, sock, partial(_serve_client, server), limit)
         task_status.started()
+
+
+async def _serve_client(server: HttpServer, stream: SocketStream) -> None:
+    callers.client.set(stream.caller("engine-api"))
+    await server.serve(stream)

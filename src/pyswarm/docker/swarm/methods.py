@@ -100,6 +100,11 @@ class DockerMethods:
         _refuse("leave()", "on the node itself: docker swarm leave")
 
     @writes
+    async def remove_plugin(self, name: str) -> None:
+        """Raise ``Unimplemented``."""
+        _refuse("remove a plug-in", "Docker's managers have no admission functions")
+
+    @writes
     async def reschedule(self) -> None:
         """Raise ``Unimplemented``."""
         _refuse("reschedule()", "Docker's scheduler has no plug-ins, and retries by itself")

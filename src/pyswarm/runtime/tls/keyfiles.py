@@ -35,7 +35,7 @@ from pyswarm.errors import Unauthenticated
 from pyswarm.raft.records import damaged
 from pyswarm.runtime.tls.credentials import BLOB, Credentials, ForeignCertificate, fit
 from pyswarm.secretstore import UnlockKey
-from pyswarm.storage import FileDirectory, MemoryDirectory, StateDirectory
+from pyswarm.storage import FileDirectory, StateDirectory
 from pyswarm.storage.errors import MissingFile, disk_errors, read_errors
 from pyswarm.storage.files import SystemFiles, remove_file, replace_file
 
@@ -84,12 +84,11 @@ def certificate_store(directory: StateDirectory) -> CertificateStore:
     """Return the certificate store of this directory."""
     if isinstance(directory, FileDirectory):
         return CertificateFiles(directory)
-    assert isinstance(directory, MemoryDirectory)
     return CertificateRecord(directory)
 
 
 class CertificateRecord:
-    """Stores credentials in the state of a directory in memory."""
+    """Stores credentials in the small state of a directory that has no files."""
 
     was_unencrypted = False
 
@@ -105,6 +104,7 @@ class CertificateRecord:
 
     async def save(self, credentials: Credentials) -> None:
         self.put(credentials)
+        await self._state.flush()
 
     async def follow(self, kek: UnlockKey | None, rewrap: Callable[[], Awaitable[bool]]) -> bool:
         return await rewrap()

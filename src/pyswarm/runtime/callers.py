@@ -1,0 +1,29 @@
+"""Determines the caller of a request.
+
+A server sets :data:`client` in the task that serves a connection. Every request made for that
+connection inherits it, however many layers lie in between.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from functools import lru_cache
+
+import attrs
+
+from pyswarm.machine import Caller
+from pyswarm.node import NodeMachine
+
+THIS_PROGRAM = Caller(via="python")
+
+client: ContextVar[Caller] = ContextVar("client", default=THIS_PROGRAM)
+
+
+def current_caller(machine: NodeMachine) -> Caller:
+    """Return the caller of a request that the current task makes on this node."""
+    return _on_node(client.get(), machine.node_id, machine.config.description.hostname)
+
+
+@lru_cache(maxsize=256)  # needed for every request
+def _on_node(caller: Caller, node_id: str, name: str) -> Caller:
+    return attrs.evolve(caller, node_id=node_id, node_name=name)
