@@ -71,7 +71,7 @@ def explain_service(
     explainer = Explainer(Placer.rebuild(view, now, make_scheduler).scheduler)
     known = view.tasks_of_service(service.id)
     failures = last_failures(known)
-    tasks = [task for task in known if is_wanted(task)]
+    tasks = [task for task in known if is_wanted(task) or _is_unfinished_job(task)]
     tasks.sort(key=lambda task: (task.state > TaskState.PENDING, task.slot, task.node_id))
     del tasks[EXPLAINED_MAX:]
     allocator = Allocator.rebuild(view, 0.0) if any(map(_is_new, tasks)) else None
@@ -81,6 +81,10 @@ def explain_service(
         else _noted(explainer, view, task, now, failures)
         for task in tasks
     )
+
+
+def _is_unfinished_job(task: Task) -> bool:
+    return task.desired_state is TaskState.COMPLETE and task.state <= TaskState.RUNNING
 
 
 def _lacks(view: Reader, task: Task) -> str:

@@ -43,6 +43,13 @@ def test_the_database_operator_backs_up_and_cleans_up() -> None:
     assert len((EXAMPLES / "database_operator.py").read_text().splitlines()) <= 60
 
 
+def test_the_gpu_queue_does_what_the_guide_shows() -> None:
+    code, output = _run("gpu_queue.py")
+    assert code == 0 and output.endswith("left: []\n")
+    assert f"```text\n{output}```" in (EXAMPLES.parent / "docs" / "orchestrators.md").read_text()
+    assert len((EXAMPLES / "gpu_queue.py").read_text().splitlines()) <= 100
+
+
 def test_a_farm_tells_each_job_with_its_log_and_exit_code() -> None:
     code, told = _run("job_farm.py", "echo hello", "sh -c 'echo oops; exit 3'")
     assert code == 1
