@@ -476,7 +476,8 @@ class Leadership:
         if self._turn is not None or self._membership is not None:
             return None
         first = self.dispatcher.wake_at() if self.dispatcher is not None else None
-        if (at := self._supervisor.wake_at()) is not None:
+        # No turn opens during a leadership transfer, so a reconciler's deadline would stay due.
+        if self._replica.transferee is None and (at := self._supervisor.wake_at()) is not None:
             first = earlier(first, self.clock.monotonic(max(at, self._quiet_until)))
         if self._schedules.are_used and (due := self._schedules.next()) is not None:
             first = earlier(first, self.clock.monotonic_at(due))

@@ -345,6 +345,15 @@ def test_a_leader_that_cannot_keep_time_hands_over() -> None:
     assert alone["m1"].leads, "there is nobody else"
 
 
+def test_a_leader_does_not_spin_while_a_transfer_holds_back_a_restart() -> None:
+    bench = Bench.formed(3)
+    manager = bench["m1"].node.manager
+    bench.call("m1", HandOver())
+    assert manager.replica.transferee is not None
+    manager.leadership._supervisor.wake_at = lambda: 0.0  # as if a restart delay had ended
+    assert manager.wake_at() > bench.now
+
+
 def test_a_seat_that_was_taken_back_before_the_log_came_is_given_up() -> None:
     """Promoted and demoted at once: the replica never hears of anyone, and must not stay."""
     bench = Bench.formed(2, 1)
