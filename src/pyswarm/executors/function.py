@@ -13,7 +13,8 @@ unhealthy (or an exit code); an exception is unhealthy, with the traceback in th
 In an asyncio application, async functions run in the application's own loop. Otherwise they are
 trio functions and share a second trio loop in a thread, so that one that blocks does not cost the
 node its heartbeats. Each plain function gets a thread, and learns from ``task.wait_stop`` that it
-should return. Under trio, ``own_thread=False`` calls both kinds in the node's loop.
+should return. Under trio, ``own_thread=False`` calls both kinds in the node's loop, as
+does a loop with a simulated clock, because another thread would run in real time.
 """
 
 from __future__ import annotations
@@ -23,7 +24,6 @@ import os
 import platform
 import socket
 import threading
-import time
 import traceback
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
@@ -46,10 +46,12 @@ from pyswarm.agent.executor import (
 )
 from pyswarm.agent.health import healthcheck_of
 from pyswarm.dataplane.host_ports import reached_at
+from pyswarm.errors import Unimplemented
 from pyswarm.executors.field_support import FUNCTIONS, Support, refuse
 from pyswarm.executors.images import find_image
 from pyswarm.executors.process.logwriter import split_line
 from pyswarm.exports import exported_by
+from pyswarm.ioutil.clock import SystemClock, simulated_clock, virtual_clock
 from pyswarm.ioutil.loops import (
     AsyncioLoop,
     Loop,
@@ -86,13 +88,14 @@ class TaskLog:
         self._lines: deque[LogLine] = deque()
         self._bytes = 0
         self._dropped = 0
+        self._clock = SystemClock()
         self._lock = threading.Lock()
         self.on_append: Callable[[], None] | None = None
         self.followers = 0
 
     def write(self, text: str, stream: Stream = "stdout") -> None:
         """Append ``text``, line by line."""
-        now = time.time()
+        now = self._clock.realtime()
         with self._lock:
             # Only a newline ends a line, as in the output of a process.
             for line in text.removesuffix("\n").split("\n"):
@@ -200,7 +203,8 @@ class CallableExecutor:
             refuse(task.container, FUNCTIONS)
             self._check(task)
             log, stopping = TaskLog(), threading.Event()
-            context = attrs.evolve(task.on_host(), log=log.write, wait_stop=stopping.wait)
+            wait_stop = stopping.wait if simulated_clock() is None else _refuse_to_block
+            context = attrs.evolve(task.on_host(), log=log.write, wait_stop=wait_stop)
             self._runs[task.id] = _Run(context, function, log, trio.Event(), trio.Event(), stopping)
 
     async def start(self, task_id: str, /) -> Started:
@@ -208,7 +212,7 @@ class CallableExecutor:
         if self._closed:
             raise TaskFailed("the executor was closed")
         if self._runner is None:
-            self._runner = _Runner(self._own_thread)
+            self._runner = _Runner(self._own_thread and simulated_clock() is None)
         if not run.started:
             if run.began.is_set():
                 raise TaskFailed("the task was stopped before it was started")
@@ -461,6 +465,18 @@ class _Runner:
                 self._thread.stop(wait=False)
             else:
                 await self._thread.aclose()
+
+
+def _refuse_to_block(timeout: float | None = None) -> bool:
+    """Replace ``task.wait_stop`` where time is simulated. In virtual time the error also ends the
+    test, since the task would otherwise only be restarted."""
+    error = Unimplemented(
+        "task.wait_stop blocks in real time, but this loop has a simulated clock",
+        hint="make the task an `async def` that awaits trio.sleep",
+    )
+    if (clock := virtual_clock()) is not None:
+        clock.fail(error)
+    raise error
 
 
 def finish(run: _Run, exited: Exited) -> None:

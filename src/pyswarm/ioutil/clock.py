@@ -1,21 +1,65 @@
-"""The operating system's clocks, which only the driver reads."""
+"""The clocks that drivers read, and a monitor for a loop that wakes late.
+
+A node sleeps by trio's clock, so it must also tell the time by it. In a test that clock may be
+trio's ``MockClock``, or the :class:`~.virtual_clock.VirtualClock` of a ``LocalSwarm``.
+"""
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, cast
+from weakref import WeakKeyDictionary
 
 import attrs
 
+from pyswarm.env import system_entropy
+
+if TYPE_CHECKING:
+    from pyswarm.ioutil.virtual_clock import VirtualClock
+
+_wall_offsets: WeakKeyDictionary[Any, float] = WeakKeyDictionary()
+"""For each ``MockClock``, the Unix time at which it showed 0."""
+
+
+def simulated_clock() -> Any:
+    """Return the clock of the current trio loop if that is not in real time, else None."""
+    trio = sys.modules.get("trio")  # commands that start no loop do not import it
+    if trio is None or not trio.lowlevel.in_trio_run():
+        return None
+    clock = trio.lowlevel.current_clock()
+    return clock if hasattr(clock, "jump") or hasattr(clock, "call_at") else None
+
+
+def virtual_clock() -> VirtualClock | None:
+    """Return the clock of the current trio loop if a ``LocalSwarm`` runs it in virtual time."""
+    clock = simulated_clock()
+    return cast("VirtualClock", clock) if hasattr(clock, "call_at") else None
+
+
+def loop_entropy(size: int) -> bytes:
+    """Return random bytes that repeat for a seed in virtual time. Never use them for keys."""
+    clock = virtual_clock()
+    return system_entropy(size) if clock is None else clock.rng.bytes(size)
+
 
 class SystemClock:
-    """The operating system's clocks."""
+    """The operating system's clocks, unless this is created in a loop with a simulated clock."""
+
+    _simulated: Any = None
+
+    def __init__(self) -> None:
+        clock = self._simulated = simulated_clock()
+        self._wall_offset: float = getattr(clock, "wall_offset", 0.0)
+        if clock is not None and not self._wall_offset:
+            self._wall_offset = _wall_offsets.setdefault(clock, time.time() - clock.current_time())
 
     def monotonic(self) -> float:
-        return time.monotonic()
+        return time.monotonic() if self._simulated is None else self._simulated.current_time()
 
     def realtime(self) -> float:
-        return time.time()
+        return time.time() if self._simulated is None else self._wall_offset + self.monotonic()
 
 
 LAG_QUIET_S = 10.0

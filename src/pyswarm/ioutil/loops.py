@@ -26,6 +26,7 @@ from typing import Any, TypeVar, cast
 import trio
 
 from pyswarm.errors import Cancelled, SwarmError, Unavailable
+from pyswarm.ioutil.clock import simulated_clock
 from pyswarm.ioutil.fork import check_not_forked
 
 T = TypeVar("T")
@@ -559,10 +560,11 @@ async def call_user(function: Callable[..., Any], *args: Any, may_block: bool = 
 
     It runs in the application's own loop. For blocking code, which has none, a coroutine runs in
     this loop and a plain function in a worker thread. With ``may_block``, a plain function always
-    runs in a worker thread, which is abandoned if the caller is cancelled.
+    runs in a worker thread, which is abandoned if the caller is cancelled. A loop with a simulated
+    clock uses no threads, since its time would pass meanwhile.
     """
     loop = user_loop()
-    if (may_block or loop is None) and not is_async(function):
+    if (may_block or loop is None) and not is_async(function) and simulated_clock() is None:
         return await call_in_thread(loop or trio_loop(), function, *args, abandon=True)
     return await (loop or trio_loop()).run(resolve, function, *args)
 

@@ -22,11 +22,11 @@ from pyswarm.ca.authority import first_state
 from pyswarm.dataplane.overlay import has_overlay_networking
 from pyswarm.dataplane.overlay.keys import key_pair, lacks_wireguard
 from pyswarm.dataplane.rootless import obstacle
-from pyswarm.env import Rng, system_entropy
+from pyswarm.env import Rng
 from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
 from pyswarm.executors.ownership import check_free
 from pyswarm.ids import new_id
-from pyswarm.ioutil.clock import SystemClock
+from pyswarm.ioutil.clock import SystemClock, loop_entropy
 from pyswarm.ioutil.observe import Observer
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.ipam import IpamDriver
@@ -217,7 +217,7 @@ def _place(settings: Settings, preferred: str | None = None) -> Location:
 
 
 def _seed() -> int:
-    return int.from_bytes(system_entropy(SEED_BYTES), "big")
+    return int.from_bytes(loop_entropy(SEED_BYTES), "big")
 
 
 # -- founding

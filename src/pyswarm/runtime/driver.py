@@ -21,6 +21,7 @@ from typing import Any
 import trio
 
 from pyswarm.env import Clock
+from pyswarm.ioutil.clock import simulated_clock, virtual_clock
 from pyswarm.ioutil.waiter import Wakeup
 from pyswarm.machine import Effect, Machine
 
@@ -28,6 +29,10 @@ INPUTS_PER_BREATH = 64  # inputs handled before other tasks of the loop get thei
 BREATH_S = 0.01
 """The time after which the driver yields to other tasks, even within a batch of inputs. While the
 machine works in slices, as on a snapshot, every input costs a slice."""
+
+STEP_S = 1e-4
+"""With a simulated clock, the least time until a machine is woken again. Real steps take time.
+Without this, a deadline that stays due after a step would stop the clock for ever."""
 
 INBOX_MAX = 65_536
 """With this many waiting inputs, peers' messages are dropped and calls refused: the loop is seconds
@@ -67,6 +72,7 @@ class Driver:
         self._thread: int | None = None
         self._token: trio.lowlevel.TrioToken | None = None
         self._stopped = False
+        self._is_simulated = simulated_clock() is not None
 
     @property
     def waiting(self) -> int:
@@ -150,6 +156,8 @@ class Driver:
             if not self._is_postponed:
                 self._step(self._wake())
                 self._at = self._machine.wake_at()
+                if self._is_simulated and self._at is not None:
+                    self._at = max(self._at, self._clock.monotonic() + STEP_S)
         self._wakeup.is_pending = bool(self._inbox)
 
     def _step(self, input: Any) -> None:
@@ -174,3 +182,74 @@ class Driver:
             late = self._clock.monotonic() - at
             if late > 0 and self._on_lag is not None:
                 self._on_lag(late)
+
+
+class VirtualDriver(Driver):
+    """Runs a machine in virtual time. Its steps are callbacks of the clock, not turns of a task,
+    so an idle swarm needs no pass of the loop. Its task only waits for the end."""
+
+    async def run(self) -> None:
+        clock = virtual_clock()
+        assert clock is not None
+        self._virtual = clock
+        self._thread = threading.get_ident()
+        self._inbox.appendleft(self._wake())
+        self._work()
+        try:
+            while not self._stopped:
+                await self._wakeup.wait()
+        finally:
+            self._stopped = True
+
+    def post(self, input: Any) -> None:
+        self._inbox.append(input)
+        if self._thread is not None and not self._is_acting:
+            self._set_timer(self._virtual.now)
+
+    def act(self, input: Any) -> None:
+        self._inbox.append(input)
+        if self._thread is not None and not self._is_acting:
+            self._work()
+
+    def _work(self) -> None:
+        """Handle all inputs and a deadline that is due, then set the timer for the next one."""
+        clock, inbox = self._virtual, self._inbox
+        self._is_acting = True
+        try:
+            while inbox and not self._stopped:
+                self._step(self._gather(inbox))
+            at = self._machine.wake_at()
+            if at is not None and at <= clock.now and not self._stopped:
+                self._step(self._wake())
+                at = self._machine.wake_at()
+        except Exception as error:
+            self.stop()
+            clock.fail(error)
+            return
+        finally:
+            self._is_acting = False
+        if inbox:
+            self._set_timer(clock.now)
+        elif at is not None:
+            self._set_timer(max(at, clock.now + STEP_S))
+
+    def _set_timer(self, at: float) -> None:
+        def ring() -> None:
+            if self._timer_at == at:
+                self._timer_at = inf
+                self._work()
+
+        if at < self._timer_at and not self._stopped:
+            self._timer_at = at
+            self._virtual.call_at(at, ring)
+
+    def _step(self, input: Any) -> None:
+        machine, clock = self._machine, self._virtual
+        for effect in machine.step(clock.now, input):
+            clock.watch(machine, effect)
+            self._perform(effect)
+
+
+def driver_class() -> type[Driver]:
+    """Return the driver for the current loop."""
+    return Driver if virtual_clock() is None else VirtualDriver

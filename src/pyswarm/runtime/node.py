@@ -77,7 +77,7 @@ from pyswarm.node.messages import RaftPacket
 from pyswarm.raft import RaftConfig, Snapshot
 from pyswarm.runtime.callers import current_caller
 from pyswarm.runtime.disk_lock import KeyWrapper
-from pyswarm.runtime.driver import INBOX_MAX, Driver
+from pyswarm.runtime.driver import INBOX_MAX, Driver, driver_class
 from pyswarm.runtime.network import Endpoint, MemoryNetwork, Network
 from pyswarm.runtime.node_disk import Disk
 from pyswarm.runtime.request_ids import repeatable_id
@@ -160,7 +160,7 @@ class RunningNode:
         self.completing: dict[type, Callable[[str, Any], None]] = {}
         """Functions that complete and send the machine's messages of a class."""
         self.drivers: Drivers = Drivers(lambda: self.machine.store, self._send_now)
-        self.driver: Driver = Driver(
+        self.driver: Driver = driver_class()(
             machine,
             clock,
             wake=self._wake,

@@ -6,6 +6,7 @@ periods, its disk is closed, its executor leaves nothing behind.
 
 from __future__ import annotations
 
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
@@ -14,7 +15,8 @@ import attrs
 import trio
 
 from pyswarm.agent import DescriptionChanged
-from pyswarm.errors import SwarmError
+from pyswarm.errors import InvalidArgument, SwarmError
+from pyswarm.ioutil.clock import loop_entropy, simulated_clock, virtual_clock
 from pyswarm.ioutil.collector import keep_frozen
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.loops import trio_loop
@@ -26,6 +28,7 @@ from pyswarm.runtime.bootstrap import JOIN_TIMEOUT_S, Prepare, Prepared, Setting
 from pyswarm.runtime.ipam_drivers import IpamDrivers
 from pyswarm.runtime.location import start_certificates
 from pyswarm.runtime.node import RunningNode, run_node
+from pyswarm.runtime.tls import TlsNetwork
 from pyswarm.sdk.member import Member
 from pyswarm.sdk.swarm import wait_joined, wait_ready
 
@@ -75,6 +78,7 @@ async def running(settings: Settings, prepare: Prepare, wait: Wait) -> AsyncIter
 @asynccontextmanager
 async def _member(settings: Settings, prepare: Prepare) -> AsyncIterator[Member]:
     callers.client.set(callers.THIS_PROGRAM)  # a daemon may start a node for one of its clients
+    _check_clock(settings)
     prepared: Prepared = await prepare()
     try:
         async with (
@@ -83,6 +87,7 @@ async def _member(settings: Settings, prepare: Prepare) -> AsyncIterator[Member]
                 disk=prepared.disk,
                 network=prepared.network,
                 executor=prepared.executor,
+                entropy=loop_entropy,
                 observer=settings.observer,
             ) as node,
             trio.open_nursery() as nursery,
@@ -101,6 +106,21 @@ async def _member(settings: Settings, prepare: Prepare) -> AsyncIterator[Member]
                 nursery.cancel_scope.cancel()
     finally:
         await prepared.disk.aclose()
+
+
+def _check_clock(settings: Settings) -> None:
+    """Refuse real I/O if the loop's clock jumps whenever all tasks wait, because timeouts would
+    then expire during that I/O."""
+    clock = simulated_clock()
+    if virtual_clock() is None and getattr(clock, "autojump_threshold", None) != 0:
+        return
+    uses_files = isinstance(settings.state_dir, (str, os.PathLike))
+    if uses_files or isinstance(settings.network, TlsNetwork):
+        raise InvalidArgument(
+            f"a node with {'a state directory' if uses_files else 'a TLS network'} needs real "
+            "time, but the clock of this trio loop jumps ahead whenever all tasks wait",
+            hint="keep the state and the network in memory, or use a real clock",
+        )
 
 
 DESCRIBE_EVERY_S = 20.0  # as in Swarm

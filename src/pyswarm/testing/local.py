@@ -5,33 +5,54 @@ other managers and then the workers, and is ready when all nodes are. Each node 
 its own identity, replica, executor and disk; only the network is in memory. A node can crash, as if
 its process and its tasks had been killed, and start again from its disk; the network can be
 partitioned and healed (``swarm.network``).
+
+With ``virtual_time=True`` the same nodes, and the test around them, run on a virtual clock with the
+simulator's network and disks (:mod:`pyswarm.testing.virtual`).
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
 from pathlib import Path
-from typing import Any, Literal, Unpack
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias, Unpack
 
+import attrs
 import trio
 
 from pyswarm.agent import Executor
 from pyswarm.cluster import Cluster
-from pyswarm.errors import DeadlineExceeded, InvalidArgument, NotStarted
+from pyswarm.errors import (
+    DeadlineExceeded,
+    FailedPrecondition,
+    InvalidArgument,
+    NotStarted,
+    SwarmError,
+    Unimplemented,
+)
 from pyswarm.executors import CallableExecutor
 from pyswarm.exports import exported_by
+from pyswarm.ioutil.clock import simulated_clock
 from pyswarm.ioutil.errorgroups import plain_errors
-from pyswarm.ioutil.loops import TrioLoop, trio_loop
+from pyswarm.ioutil.loops import LoopThread, TrioLoop, call_user, trio_loop
 from pyswarm.ioutil.operations import ApiObject, InProcess, local
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.ioutil.startable import Closeable, Startable
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.keywords import check_keywords, checks_keywords
+from pyswarm.model.parse import parse_duration
 from pyswarm.runtime import MemoryNetwork
 from pyswarm.runtime.network import Transport
 from pyswarm.runtime.node_options import SharedOptions
 from pyswarm.storage import MemoryDirectory
+
+if TYPE_CHECKING:
+    from pyswarm.testing.virtual.faults import FaultInjector
+    from pyswarm.testing.virtual.world import VirtualWorld
+
+Application: TypeAlias = Callable[
+    [Cluster], Awaitable[object] | AbstractAsyncContextManager[object]
+]
 
 MakeExecutor = Callable[[str], Executor]  # makes the executor of the node with this name
 
@@ -42,7 +63,30 @@ HEARTBEAT_S = 1.0
 """A node that is silent for three heartbeats is down (for six, after an election). Swarm's period
 is 5 s, too long for tests."""
 
+PROMOTION_POLL_S = 1.0  # how often a worker's applications check whether it has become a manager
+
 StateOf = Path | MemoryDirectory
+
+
+@attrs.define
+class SeededRun:
+    """One run of a test with the ``swarm_faults`` marker."""
+
+    seed: int
+    had_faults: bool = False
+
+
+_seeded_runs: list[SeededRun] = []  # not a context variable: plugins run tests in other contexts
+
+
+@contextmanager
+def seeded_run(seed: int) -> Iterator[SeededRun]:
+    """Make virtual time, ``seed`` and faults the defaults of swarms created in the block."""
+    _seeded_runs.append(SeededRun(seed))
+    try:
+        yield _seeded_runs[-1]
+    finally:
+        _seeded_runs.pop()
 
 
 @exported_by("pyswarm.testing")
@@ -77,6 +121,11 @@ class LocalSwarm(ApiObject, Closeable):
     ``heartbeat_period`` (seconds) decides how soon a lost node is noticed. Other options go to
     ``Cluster.init`` (``default_addr_pools``, ``subnet_size``) or to every node (``own_thread``,
     ``observer``, ``raft``).
+
+    With ``virtual_time``, the whole trio loop runs in virtual time inside the ``async with`` block,
+    and the same ``seed`` (0 by default) gives the same :attr:`history`. A broken invariant ends the
+    block with an ``AssertionError``. Virtual time needs trio and function tasks: it raises
+    ``Unimplemented`` under asyncio, in blocking code and from :meth:`start`.
     """
 
     @checks_keywords
@@ -92,20 +141,33 @@ class LocalSwarm(ApiObject, Closeable):
         default_addr_pools: tuple[str, ...] | None = None,
         subnet_size: int | None = None,
         heartbeat_period: float = HEARTBEAT_S,
+        virtual_time: bool | None = None,
+        seed: int | None = None,
         **options: Unpack[LocalSwarmOptions],
     ) -> None:
         if managers < 1 or workers < 0:
             raise InvalidArgument(
                 "a swarm needs at least one manager, and the number of workers must not be negative"
             )
-        self.network: MemoryNetwork = MemoryNetwork()
+        self._seeded = _seeded_runs[-1] if _seeded_runs and virtual_time is not False else None
+        self._world: VirtualWorld | None = None
+        if virtual_time or self._seeded is not None:
+            if seed is None:
+                seed = 0 if self._seeded is None else self._seeded.seed
+            self._world = _virtual_world(seed, executor, state_dir, options)
+        elif seed is not None:
+            raise InvalidArgument("a seed has no effect in real time", hint="add virtual_time=True")
+        self._faults: FaultInjector | None = None
+        self._uses_processes = executor == "process"
+        self._applications: list[Application] = []
+        self.network: MemoryNetwork = self._world.network if self._world else MemoryNetwork()
         self.names: tuple[str, ...] = tuple(
             f"node-{number}" for number in range(1, managers + workers + 1)
         )
         self._manager_count = managers
         self._make_executor = _maker(executor, images or {})
         self._state_dir = None if state_dir is None else checked_path(state_dir, "state_dir")
-        self._states: dict[str, StateOf] = {name: self._new_state(name) for name in self.names}
+        self._states: dict[str, StateOf] = {}
         self._labels = labels or {}
         given = {**options, "default_addr_pools": default_addr_pools, "subnet_size": subnet_size}
         shared = SharedOptions.__annotations__
@@ -163,6 +225,7 @@ class LocalSwarm(ApiObject, Closeable):
     async def crash(self, node: Cluster | str) -> str:
         """Crash a node as if its process had died; its tasks die with it. Return its name."""
         name = self.name_of(node)
+        self._note(f"crash {name}")
         await self._running.pop(name).crash()
         return name
 
@@ -170,6 +233,7 @@ class LocalSwarm(ApiObject, Closeable):
     async def stop(self, node: Cluster | str) -> str:
         """Stop a node cleanly; it stays a member. Return its name."""
         name = self.name_of(node)
+        self._note(f"stop {name}")
         await self._running.pop(name).stop()
         return name
 
@@ -183,6 +247,11 @@ class LocalSwarm(ApiObject, Closeable):
         check_keywords(self.restart, options)
         if name in self._running or name not in self._states:
             raise InvalidArgument(f"{name} is not a stopped node of this swarm")
+        self._note(f"restart {name}")
+        if self._world is not None:
+            _check_virtual(options)
+            if options.get("force_new_cluster"):
+                self._world.stop_checking()
         given: dict[str, Any] = {**self._of(name), **options}
         block = Cluster.open(self._states[name], **given)
         cluster = await self._start(name, block)
@@ -198,6 +267,73 @@ class LocalSwarm(ApiObject, Closeable):
         self.names = (*self.names, name)
         self._states[name] = self._new_state(name)
         return await self._join(name, role)
+
+    @local
+    async def run_on_managers(self, application: Application) -> None:
+        """Run ``application(cluster)`` on each manager, and again whenever a manager starts.
+
+        This stands for the program that embeds each node: it is cancelled when its node crashes or
+        stops. If it returns a context manager, such as ``cluster.controller(…)``, that is entered
+        for as long. An exception from it ends the swarm's block.
+        """
+        self._applications.append(application)
+        for node in self._running.values():
+            node.start_application(application)
+
+    # -- virtual time
+
+    @local
+    async def advance(self, duration: float | str, *, faults: bool | None = None) -> None:
+        """Let ``duration`` pass in virtual time: seconds, or a text such as ``"10m"``.
+
+        With ``faults``, which is the default under the ``swarm_faults`` marker, random crashes,
+        partitions, lost messages and full disks happen meanwhile. They are undone at the end, and
+        the call then waits for the nodes to be ready. A restarted node is a new ``Cluster``, so get
+        nodes and handles again afterwards. Raises ``FailedPrecondition`` in real time.
+        """
+        world = self._virtual("advance")
+        seconds = parse_duration(duration)
+        if seconds < 0:
+            raise InvalidArgument(f"a duration must not be negative: {duration!r}")
+        if faults or (faults is None and self._seeded is not None):
+            await self._inject_faults(world, seconds)
+        else:
+            await trio.sleep(seconds)
+        world.check_stores()
+        await trio.lowlevel.checkpoint_if_cancelled()
+
+    async def _inject_faults(self, world: VirtualWorld, seconds: float) -> None:
+        from pyswarm.testing.virtual.faults import FaultInjector
+
+        if self._seeded is not None:
+            self._seeded.had_faults = True
+        self._faults = self._faults or FaultInjector(world, self)
+        with plain_errors():
+            await self._faults.run(seconds)
+        with trio.move_on_after(READY_S):  # the test itself may have cut off a node for good
+            for node in self.nodes:
+                if not node._member.has_stopped:
+                    await node.wait_ready()
+
+    @property
+    def history(self) -> tuple[str, ...]:
+        """The commits, elections and faults so far, one line each with its time in seconds.
+
+        Raises ``FailedPrecondition`` in real time.
+        """
+        return tuple(self._virtual("history").history)
+
+    def _virtual(self, feature: str) -> VirtualWorld:
+        if self._world is None:
+            raise FailedPrecondition(
+                f"`{feature}` needs a swarm in virtual time",
+                hint="create it with LocalSwarm(virtual_time=True)",
+            )
+        return self._world
+
+    def _note(self, line: str) -> None:
+        if self._world is not None:
+            self._world.note(line)
 
     # -- life
 
@@ -220,15 +356,34 @@ class LocalSwarm(ApiObject, Closeable):
 
     @asynccontextmanager
     async def _live(self) -> AsyncIterator[LocalSwarm]:
+        self._check_loop()
         with plain_errors():
-            async with trio.open_nursery() as nursery:
+            async with (
+                self._world.running() if self._world else nullcontext(),
+                trio.open_nursery() as nursery,
+            ):
                 self._nursery, self._loop = nursery, trio_loop()
+                for name in self.names:
+                    self._states.setdefault(name, self._new_state(name))
                 try:
                     await self._found()
                     yield self
                 finally:
                     with trio.CancelScope(shield=True):
                         await self._stop_all()
+
+    def _check_loop(self) -> None:
+        if self._world is not None and isinstance(trio_loop(), LoopThread):
+            raise Unimplemented(
+                "virtual time needs `async with LocalSwarm(…)` under trio: asyncio, blocking code "
+                "and start() run the swarm in another thread, whose timing cannot be repeated",
+                hint="run the test with trio.run, or mark it with pytest.mark.swarm_faults",
+            )
+        if self._uses_processes and simulated_clock() is not None:
+            raise InvalidArgument(
+                "processes run in real time, but this trio loop has a simulated clock",
+                hint='use executor="callable", or a real clock',
+            )
 
     async def _found(self) -> None:
         first, *others = self.names
@@ -262,12 +417,16 @@ class LocalSwarm(ApiObject, Closeable):
         }
 
     def _new_state(self, name: str) -> StateOf:
+        if self._world is not None:
+            return self._world.new_directory(name)
         return MemoryDirectory() if self._state_dir is None else self._state_dir / name
 
     async def _start(self, name: str, block: Any) -> Cluster:
         assert self._nursery is not None, "the swarm is not running"
         node: _Node = await self._nursery.start(_Node.run, block)
         self._running[name] = node
+        for application in self._applications:
+            node.start_application(application)
         return node.cluster
 
     async def _stop_all(self) -> None:
@@ -290,8 +449,9 @@ class LocalSwarm(ApiObject, Closeable):
 class _Node:
     """One node that runs in the swarm's nursery."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, applications: trio.Nursery) -> None:
         self.cluster = cluster
+        self._applications = applications
         self._leave = trio.Event()
         self._left = trio.Event()
 
@@ -300,23 +460,72 @@ class _Node:
         """Run the node until :meth:`stop` is called."""
         node: _Node | None = None
         try:
-            async with block as cluster:
-                node = cls(cluster)
+            async with block as cluster, trio.open_nursery() as applications:
+                node = cls(cluster, applications)
                 task_status.started(node)
                 await node._leave.wait()
         finally:
             if node is not None:
                 node._left.set()
 
+    def start_application(self, application: Application) -> None:
+        """Run ``application`` from when this node is a manager until it stops."""
+        self._applications.start_soon(self._run_application, application)
+
+    async def _run_application(self, application: Application) -> None:
+        while not self.cluster.is_manager:  # noqa: ASYNC110 (a worker has no store to watch)
+            await trio.sleep(PROMOTION_POLL_S)
+
+        async def run() -> None:
+            started = application(self.cluster)
+            if not isinstance(started, AbstractAsyncContextManager):
+                await started
+                return
+            async with started:
+                await self.cluster.wait_stopped()
+
+        try:
+            await call_user(run)
+        except SwarmError:
+            if not self.cluster._member.has_stopped:  # else the program would have died with it
+                raise
+
     async def stop(self) -> None:
-        """Stop the node cleanly."""
+        """Stop the node cleanly, after its applications."""
+        self._applications.cancel_scope.cancel()
         self._leave.set()
         await self._left.wait()
 
     async def crash(self) -> None:
-        """Crash the node."""
-        await self.cluster.crash()
+        """Crash the node. Its applications are cancelled at the same moment, and cannot clean up
+        through it."""
+        self._applications.cancel_scope.cancel()
+        with trio.CancelScope(shield=True):
+            await self.cluster.crash()
         await self.stop()
+
+
+def _virtual_world(
+    seed: int, executor: object, state_dir: object, options: Mapping[str, object]
+) -> VirtualWorld:
+    from pyswarm.testing.virtual.world import VirtualWorld
+
+    if type(seed) is not int:
+        raise InvalidArgument(f"a seed must be an integer, not {seed!r}")
+    processes = {'executor="process"': executor == "process"}
+    _check_virtual({**options, "state_dir": state_dir, **processes})
+    return VirtualWorld(seed)
+
+
+def _check_virtual(options: Mapping[str, object]) -> None:
+    """Refuse the options that need real time."""
+    for name in ("state_dir", "own_thread", "listen_addr", 'executor="process"'):
+        if options.get(name):
+            raise InvalidArgument(
+                f"{name} cannot be combined with virtual time, because files, threads, sockets and "
+                "processes work in real time",
+                hint="remove one of the two",
+            )
 
 
 def _maker(executor: Any, images: Mapping[str, Callable[..., Any]]) -> MakeExecutor:

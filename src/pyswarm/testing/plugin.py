@@ -17,6 +17,15 @@ from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 
+from pyswarm.testing.seeds import (
+    pytest_addoption as pytest_addoption,
+    pytest_configure as pytest_configure,
+    pytest_generate_tests as pytest_generate_tests,
+    pytest_pyfunc_call as pytest_pyfunc_call,
+    pytest_runtest_call as pytest_runtest_call,
+    pytest_runtest_makereport as pytest_runtest_makereport,
+)
+
 if TYPE_CHECKING:
     from pyswarm.blocking import Block
     from pyswarm.testing.local import LocalSwarm

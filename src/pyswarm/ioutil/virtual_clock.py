@@ -1,0 +1,245 @@
+"""Runs the current trio loop in virtual time, in an order that a seed determines.
+
+While :func:`open_virtual_clock` is entered, time stands still as long as any task can run. Once all
+tasks wait, the clock goes to the next event: a trio deadline, or a callback of
+:meth:`VirtualClock.call_at`. Callbacks run one after another without a pass of the loop, which
+would cost more than most of them do. Simulated messages, disk writes and Raft ticks are callbacks.
+
+trio offers no public way to replace the clock of a running loop or to fix its order of tasks. This
+is the only module that uses trio's internals, and it refuses a version that lacks them.
+"""
+
+from __future__ import annotations
+
+import heapq
+import importlib
+import random
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from itertools import count
+from math import inf
+from operator import attrgetter
+from typing import Any
+
+import trio
+import trio.testing
+
+from pyswarm.env import Rng
+from pyswarm.errors import FailedPrecondition, Unimplemented
+from pyswarm.ioutil.errorgroups import plain_errors
+from pyswarm.ioutil.waiter import Wakeup
+from pyswarm.machine import Effect
+
+START_S = 1024.0
+"""The first value of ``trio.current_time()``. It is fixed, because rounding depends on it."""
+
+POLL_S = 0.01
+"""How long the loop sleeps in real time when virtual time cannot pass."""
+
+CALLBACKS_PER_PASS = 1000
+"""After this many callbacks in a row, the timeouts from outside the block are checked."""
+
+_trio: Any = importlib.import_module("trio._core._run")
+_RUNNER_FIELDS = attrgetter(
+    "clock",
+    "clock_autojump_threshold",
+    "deadlines._heap",
+    "deadlines.next_deadline",
+    "entry_queue.size",
+    "runq",
+    "waiting_for_idle",
+)
+
+
+class VirtualClock(trio.abc.Clock):
+    """The clock of a loop in virtual time, with the randomness of everything that runs in it."""
+
+    def __init__(self, seed: int, epoch: float, runner: Any) -> None:
+        self.now: float = START_S
+        self.wall_offset: float = epoch - START_S
+        """Unix time is ``now`` plus this."""
+        self.rng: Rng = Rng(seed)
+        self.watch: Callable[[Any, Effect], None] = lambda machine, effect: None
+        """Called with each effect of each node, before the effect is performed."""
+        self._runner = runner
+        self._outer: trio.abc.Clock = runner.clock
+        self._outer_deadlines: dict[trio.CancelScope, float] = {}
+        self._threads = trio.to_thread.current_default_thread_limiter()
+        self._queue: list[tuple[float, int, Callable[[], object]]] = []
+        self._tie = count()
+        self._idle = Wakeup()
+        self._body = trio.CancelScope()
+        self._failure: Exception | None = None
+
+    def call_at(self, when: float, callback: Callable[[], object]) -> None:
+        """Call ``callback`` at the time ``when``. Callbacks for one time keep their order."""
+        heapq.heappush(self._queue, (when, next(self._tie), callback))
+
+    def fail(self, error: Exception) -> None:
+        """Cancel the block, which then raises ``error``. The first error counts."""
+        if self._failure is None:
+            self._failure = error
+            self._body.cancel()
+
+    # -- trio.abc.Clock
+
+    def start_clock(self) -> None:
+        """Do nothing, because the loop runs already."""
+
+    def current_time(self) -> float:
+        return self.now
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        """Let time pass. trio calls this when no task can run, just before it would sleep."""
+        runner = self._runner
+        if deadline <= self.now or runner.entry_queue.size():
+            return 0.0
+        if runner.waiting_for_idle:  # tasks in wait_all_tasks_blocked come first
+            return inf
+        self._expire_outer_deadlines()
+        if self._threads.borrowed_tokens or (deadline == inf and not self._queue):
+            return 0.0 if runner.runq else POLL_S  # the work of a thread takes no virtual time
+        self._idle.wake()
+        return 0.0
+
+    async def _run(self, scope: trio.CancelScope) -> None:
+        with scope:
+            while True:
+                await self._idle.wait()
+                try:
+                    self._advance()
+                except Exception as error:  # time must go on, so that the nodes can stop
+                    self.fail(error)
+
+    def _advance(self) -> None:
+        """Run callbacks until a task can run, or go to trio's next deadline if that is earlier."""
+        queue, runner = self._queue, self._runner
+        runnable, has_entries = runner.runq, runner.entry_queue.size
+        next_deadline = runner.deadlines.next_deadline
+        for _ in range(CALLBACKS_PER_PASS):
+            if runnable or has_entries():
+                return
+            deadline = next_deadline()
+            if not queue or deadline < queue[0][0]:
+                if self.now < deadline < inf:
+                    self.now = deadline
+                return
+            when, _, callback = heapq.heappop(queue)
+            if when > self.now:
+                self.now = when
+            callback()
+
+    # -- replacing the loop's clock
+
+    @contextmanager
+    def _installed(self) -> Iterator[None]:
+        """Be the loop's clock. Timeouts that began earlier stay on the earlier clock, so that a
+        test's guard against hanging does not expire in virtual time."""
+        runner, outer = self._runner, self._outer
+        self._outer_deadlines = {scope: scope.deadline for scope in self._timed_scopes()}
+        for scope in self._outer_deadlines:
+            scope.deadline = inf
+        threshold = runner.clock_autojump_threshold
+        runner.clock, runner.clock_autojump_threshold = self, inf
+        try:
+            yield
+        finally:
+            if isinstance(outer, trio.testing.MockClock):
+                outer.jump(self.now - START_S)
+            remaining = {scope: scope.deadline - self.now for scope in self._timed_scopes()}
+            runner.clock, runner.clock_autojump_threshold = outer, threshold
+            for scope, deadline in self._outer_deadlines.items():
+                scope.deadline = deadline
+            for scope, seconds in remaining.items():
+                scope.deadline = outer.current_time() + seconds
+
+    def _timed_scopes(self) -> list[trio.CancelScope]:
+        heap = self._runner.deadlines._heap
+        return [scope for deadline, _, scope in heap if scope._registered_deadline == deadline]
+
+    def _expire_outer_deadlines(self) -> None:
+        if not self._outer_deadlines:
+            return
+        now = self._outer.current_time()
+        if isinstance(self._outer, trio.testing.MockClock):
+            now += self.now - START_S
+        for scope in [scope for scope, at in self._outer_deadlines.items() if at <= now]:
+            del self._outer_deadlines[scope]
+            scope.cancel()
+
+
+class _TaskOrder(threading.local):
+    """Replaces the generator with which trio shuffles the tasks of a pass, for all threads.
+
+    In virtual time, the order depends only on the seed and the time. A stream of random numbers
+    would be shifted by unrelated tasks, such as the finalizer of an async generator.
+    """
+
+    clock: VirtualClock | None = None
+    salt = 0
+
+    def random(self) -> float:
+        return random.random()
+
+    def shuffle(self, tasks: list[Any]) -> None:
+        """Reorder ``tasks``, which trio has sorted by age."""
+        if len(tasks) > 1:
+            number = self.random() if self.clock is None else self.clock.now
+            if hash((self.salt, number)) & 1024:
+                tasks.reverse()
+
+
+_order = _TaskOrder()
+_replaced: list[tuple[bool, object]] = []  # trio's own settings, once for each virtual loop
+_replacing = threading.Lock()
+
+
+@contextmanager
+def _seeded_order(clock: VirtualClock) -> Iterator[None]:
+    """Seed the order of tasks through the hook that trio has for Hypothesis and pytest-trio."""
+    _order.clock, _order.salt = clock, clock.rng.child("order").getrandbits(60)
+    with _replacing:
+        _replaced.append((_trio._ALLOW_DETERMINISTIC_SCHEDULING, _trio._r))
+        _trio._r, _trio._ALLOW_DETERMINISTIC_SCHEDULING = _order, True
+    try:
+        yield
+    finally:
+        _order.clock = None
+        with _replacing:
+            _trio._ALLOW_DETERMINISTIC_SCHEDULING, _trio._r = _replaced.pop()
+
+
+def _current_runner() -> Any:
+    try:
+        runner = _trio.GLOBAL_RUN_CONTEXT.runner
+        _RUNNER_FIELDS(runner)
+        attrgetter("_r", "_ALLOW_DETERMINISTIC_SCHEDULING")(_trio)
+    except AttributeError as error:
+        raise Unimplemented(
+            f"virtual time does not work with trio {trio.__version__}: {error}",
+            hint="upgrade pyswarm, or install an earlier version of trio",
+        ) from None
+    if isinstance(runner.clock, VirtualClock):
+        raise FailedPrecondition(
+            "this trio loop already runs a swarm in virtual time",
+            hint="leave the block of that swarm before you start another",
+        )
+    return runner
+
+
+@asynccontextmanager
+async def open_virtual_clock(seed: int, epoch: float) -> AsyncIterator[VirtualClock]:
+    """Run the whole loop in virtual time during the block, beginning at the Unix time ``epoch``."""
+    clock = VirtualClock(seed, epoch, _current_runner())
+    running = trio.CancelScope(shield=True)
+    with plain_errors(), clock._installed(), _seeded_order(clock):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(clock._run, running)
+            try:
+                with clock._body:
+                    yield clock
+            finally:
+                running.cancel()
+                if clock._failure is not None:
+                    raise clock._failure

@@ -1,0 +1,92 @@
+"""A state directory whose log is on the simulator's disk: writes take time, the disk can be full,
+and a crash loses some of the writes that were not confirmed."""
+
+from __future__ import annotations
+
+from itertools import count
+
+import attrs
+
+from pyswarm.ioutil.virtual_clock import VirtualClock
+from pyswarm.raft import Ready, Snapshot
+from pyswarm.sim.logdisk import LogDisk, Outcome
+from pyswarm.sim.world import SNAPSHOT_SAVE_S
+from pyswarm.storage import Batch, DiskFull, Identity, MemoryDirectory, MemoryStorage
+from pyswarm.storage.protocol import Done, Recovered
+
+
+class VirtualStorage(MemoryStorage):
+    """The log of one run of a node."""
+
+    def __init__(self, disk: LogDisk, clock: VirtualClock) -> None:
+        super().__init__()
+        self._disk = disk
+        self._clock = clock
+        self._numbers = count()
+        self._refused: tuple[Batch, Ready] | None = None
+        self._is_closed = False
+
+    def load(self) -> Recovered:
+        log = self._disk.stored
+        return Recovered(log.hard_state, log.snapshot, tuple(log.entries))
+
+    def start_empty(self) -> None:
+        self._disk.drop_log()
+
+    def submit(self, batch: Batch, done: Done, *, prompt: bool = False) -> None:
+        if self._refused is not None and self._refused[0] == batch:
+            ready = self._refused[1]  # the disk recognizes a repeated write by its number
+        else:
+            ready = Ready(
+                next(self._numbers), batch.hard_state, tuple(batch.entries), batch.snapshot
+            )
+
+        def written() -> None:
+            outcome = Outcome.DROPPED if self._is_closed else self._disk.done(ready)
+            if outcome is Outcome.SAFE:
+                self._refused = None
+                done(None)
+            elif outcome is Outcome.FULL:
+                self._refused = self._refused or (batch, ready)
+                done(DiskFull(outcome.value))
+
+        self._clock.call_at(self._disk.write(self._clock.now, ready), written)
+
+    def save_snapshot(self, snapshot: Snapshot, done: Done, *, keep_old: int = 0) -> None:
+        def saved() -> None:
+            if not self._is_closed:
+                done(DiskFull(Outcome.FULL.value) if self._disk.is_full else None)
+
+        self._clock.call_at(self._clock.now + SNAPSHOT_SAVE_S, saved)
+
+    def close(self) -> None:
+        """Answer no more writes."""
+        self._is_closed = True
+
+
+@attrs.define(kw_only=True, eq=False)
+class VirtualDirectory(MemoryDirectory):
+    """A node's directory. Its small records are in plain memory."""
+
+    disk: LogDisk
+    clock: VirtualClock
+
+    def log(self, identity: Identity) -> MemoryStorage:
+        storage = self._logs[identity] = VirtualStorage(self.disk, self.clock)
+        return storage
+
+    def drop_log(self, done: Done | None = None) -> None:
+        self._close_logs()
+        self.disk.drop_log()
+        super().drop_log(done)
+
+    async def aclose(self) -> None:
+        """Lose power. After a clean stop that is harmless, as no lost write was confirmed."""
+        self._close_logs()
+        self.disk.crash()
+        await super().aclose()
+
+    def _close_logs(self) -> None:
+        for storage in self._logs.values():
+            assert isinstance(storage, VirtualStorage)
+            storage.close()

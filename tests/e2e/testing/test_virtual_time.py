@@ -1,0 +1,282 @@
+"""Whole swarms in virtual time, and under trio's MockClock."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import sys
+import time
+from collections import Counter
+from functools import partial
+
+import pytest
+import trio
+import trio.testing
+
+from pyswarm import CallableExecutor, Cluster
+from pyswarm.errors import FailedPrecondition, InvalidArgument, Unimplemented
+from pyswarm.sim.logdisk import LogDisk
+from pyswarm.testing import LocalSwarm
+
+
+async def sleeper(task):
+    await trio.sleep_forever()
+
+
+def virtual(managers=1, workers=0, **options):
+    return LocalSwarm(
+        managers, workers, **{"images": {"sleeper": sleeper}, "virtual_time": True, **options}
+    )
+
+
+async def story(seed, seconds=30):
+    """Return the history of a swarm under faults, and what its tasks saw."""
+    seen = []
+
+    async def work(task):
+        for _ in range(3):
+            await trio.sleep(2)  # the replicas wake at the same time
+            seen.append((task.id, trio.current_time()))
+
+    async with virtual(3, 2, images={"work": work}, seed=seed) as swarm:
+        await swarm.managers[0].services.create("work", image="work", replicas=6, restart_delay=1)
+        await swarm.advance(seconds, faults=True)
+    return swarm.history, seen
+
+
+def test_a_seed_repeats_its_history_and_another_seed_does_not():
+    history, seen = trio.run(story, 2)
+    assert any(" crash " in line for line in history) and seen
+    assert trio.run(story, 2, clock=trio.testing.MockClock(autojump_threshold=0)) == (history, seen)
+    assert trio.run(story, 3, 1)[0][:20] != history[:20]
+
+
+@pytest.mark.long
+def test_a_seed_repeats_its_history_in_other_processes():
+    program = f"import runpy, trio; print(trio.run(runpy.run_path({__file__!r})['story'], 5, 90))"
+    outputs = {
+        subprocess.check_output(
+            [sys.executable, "-c", program], env={**os.environ, "PYTHONHASHSEED": salt}
+        )
+        for salt in "12"
+    }
+    assert len(outputs) == 1
+
+
+async def count_starts(**options):
+    """Run a task that lasts 4 s and restarts after 1 s, for 48 s."""
+    starts = []
+
+    async def short(task):
+        starts.append(trio.current_time())
+        task.log("started")
+        await trio.sleep(4)
+
+    async with LocalSwarm(1, 0, images={"short": short}, **options) as swarm:
+        service = await swarm.managers[0].services.create("s", image="short", restart_delay=1)
+        await trio.sleep(48)
+        times = sorted([line.time async for line in service.logs()])
+    assert times[-1] - times[-2] == pytest.approx(5, abs=0.1)
+    return len(starts)
+
+
+async def test_tasks_and_restart_delays_follow_virtual_time():
+    assert await count_starts(virtual_time=True) == 10
+
+
+def test_tasks_and_restart_delays_follow_a_mock_clock():
+    assert trio.run(count_starts, clock=trio.testing.MockClock(autojump_threshold=0)) == 10
+
+
+async def test_the_swarm_heals_after_a_crash_and_a_partition():
+    async with virtual(3, 1) as swarm:
+        first = await swarm.leader()
+        await first.services.create("web", image="sleeper", replicas=4)
+        await swarm.advance(2)
+        name = await swarm.crash(first)
+        await swarm.advance("15s")
+        web = await (await swarm.leader()).services.get("web")
+        running = await web.running()
+        assert len(running) == 4 and first.node_id not in {task.node_id for task in running}
+
+        await swarm.restart(name)
+        second = await swarm.leader()
+        swarm.network.isolate(second.addr)
+        await swarm.advance(5)
+        assert await swarm.leader() is not second
+
+
+async def test_an_application_runs_once_in_each_life_of_a_manager():
+    starts, running = Counter(), set()
+
+    async def application(cluster):
+        starts[cluster.addr] += 1
+        running.add(cluster.addr)
+        try:
+            await trio.sleep_forever()
+        finally:
+            running.remove(cluster.addr)
+
+    async with virtual(1, 1) as swarm:
+        await swarm.run_on_managers(application)
+        await swarm.advance(1)
+        await swarm.crash("node-1")
+        assert not running
+        await swarm.restart("node-1")
+        assert starts == {"node-1": 2}
+        await (await swarm["node-1"].nodes.get("node-2")).promote()
+        await swarm.advance(5)
+        assert running == {"node-1", "node-2"}
+    assert not running
+
+
+async def test_the_error_of_an_application_ends_the_block():
+    async def application(cluster):
+        raise KeyError("mistake")
+
+    with pytest.raises(KeyError, match="mistake"):
+        async with virtual() as swarm:
+            await swarm.run_on_managers(application)
+            await swarm.advance(1)
+
+
+async def test_a_broken_invariant_ends_the_block(monkeypatch):
+    with pytest.raises(AssertionError, match=r"seed 4 broke an invariant: promises are on disk"):
+        async with virtual(3, seed=4) as swarm:
+            monkeypatch.setattr(LogDisk, "_store", lambda *_: None)
+            await swarm.managers[0].configs.create("lost", b"x")
+            await swarm.advance(1)
+
+
+async def test_timeouts_inside_the_block_are_virtual_and_those_outside_real():
+    clock = trio.lowlevel.current_clock()
+    with trio.fail_after(50) as guard:
+        deadline = guard.deadline
+        async with virtual() as swarm:
+            with trio.move_on_after(55) as inner:
+                await swarm.advance("1h")
+            await trio.testing.wait_all_tasks_blocked()
+    assert inner.cancelled_caught and guard.deadline == deadline
+    assert trio.lowlevel.current_clock() is clock
+
+    with pytest.raises(trio.TooSlowError), trio.fail_after(0.1):
+        async with virtual():
+            await trio.sleep_forever()
+
+
+async def test_the_work_of_a_thread_takes_no_virtual_time():
+    async with virtual():
+        began = trio.current_time()
+        await trio.to_thread.run_sync(time.sleep, 0.05)
+        assert trio.current_time() == began
+
+
+async def test_a_task_that_blocks_is_refused():
+    with pytest.raises(Unimplemented, match="wait_stop blocks in real time"):
+        async with virtual(images={"plain": lambda task: task.wait_stop(5)}) as swarm:
+            await swarm.managers[0].services.create("plain", image="plain")
+            await swarm.advance(1)
+
+
+def test_callers_outside_trio_are_refused(blocking_swarm):
+    async def enter():
+        async with virtual():
+            pass
+
+    for attempt in (
+        lambda: asyncio.run(enter()),
+        partial(trio.run, virtual().start),
+        partial(blocking_swarm, virtual_time=True),
+    ):
+        with pytest.raises(Unimplemented, match="under trio"):
+            attempt()
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"state_dir": "state"}, "state_dir cannot"),
+        ({"own_thread": True}, "own_thread cannot"),
+        ({"executor": "process"}, 'process" cannot'),
+        ({"seed": "7"}, "must be an integer"),
+        ({"seed": 7, "virtual_time": False}, "no effect in real time"),
+    ],
+)
+def test_options_that_contradict_each_other_are_refused(options, message):
+    with pytest.raises(InvalidArgument, match=message):
+        virtual(**options)
+
+
+async def test_misuse_is_refused():
+    with pytest.raises(FailedPrecondition, match="virtual time"):
+        _ = LocalSwarm().history
+    async with virtual() as swarm:
+        for duration in (-1, "soon", float("nan")):
+            with pytest.raises(InvalidArgument):
+                await swarm.advance(duration)
+        with pytest.raises(FailedPrecondition, match="already runs a swarm"):
+            await virtual().__aenter__()
+
+
+def test_real_io_is_refused_under_a_jumping_mock_clock(tmp_path):
+    async def enter(block):
+        async with block:
+            pass
+
+    for block in (
+        Cluster.init(state_dir=tmp_path / "state", executor=CallableExecutor()),
+        LocalSwarm(1, 0, executor="process"),
+    ):
+        with pytest.raises(InvalidArgument, match="real time"):
+            trio.run(enter, block, clock=trio.testing.MockClock(autojump_threshold=0))
+    assert not (tmp_path / "state").exists()
+
+
+@pytest.mark.long
+@pytest.mark.swarm_faults(seeds=6)
+async def test_a_service_survives_random_faults():
+    async with LocalSwarm(images={"sleeper": sleeper}) as swarm:
+        await swarm.managers[0].services.create("web", image="sleeper", replicas=5)
+        await swarm.advance("2m")
+        assert len(swarm.nodes) == 5
+        web = await (await swarm.leader()).services.get("web")
+        assert len((await web.wait_converged(timeout=60)).tasks) == 5
+
+
+MARKED = """
+import pytest
+from pyswarm.testing import LocalSwarm
+
+@pytest.mark.swarm_faults(seeds=3)
+async def test_seeds(swarm_seed):
+    async with LocalSwarm(1, 0) as swarm:
+        await swarm.advance(1)
+        assert swarm_seed != 1, swarm.managers[0].node_id
+
+@pytest.mark.swarm_faults(seeds=1)
+async def test_calm(local_swarm):
+    async with local_swarm(1, 0):
+        pass
+"""
+
+
+def test_the_marker_runs_each_seed_and_prints_a_command_that_replays_a_failure(tmp_path):
+    def run(command):
+        env = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+        command = f"{sys.executable} -m {command} -p pyswarm.testing.plugin --strict-markers"
+        done = subprocess.run(
+            command, shell=True, cwd=tmp_path, env=env, capture_output=True, text=True
+        )
+        return done.stdout.splitlines()
+
+    (tmp_path / "test_marked.py").write_text(MARKED)
+    lines = run("pytest")
+    assert "2 failed, 2 passed" in lines[-1]
+    assert any("had no faults" in line for line in lines)
+    command = "pytest 'test_marked.py::test_seeds[seed1]' --swarm-seed=1"
+    assert command in lines
+
+    replayed = run(command)
+    assert " 1 failed in " in replayed[-1]
+    assert next(line for line in replayed if "AssertionError: " in line) in lines
