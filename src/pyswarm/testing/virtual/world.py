@@ -10,7 +10,7 @@ import attrs
 
 from pyswarm.env import Rng
 from pyswarm.invariants.state import Violation, check_view
-from pyswarm.invariants.watch import watching
+from pyswarm.invariants.watch import checkers_by_effect
 from pyswarm.ioutil.virtual_clock import START_S, VirtualClock, open_virtual_clock
 from pyswarm.machine import Effect
 from pyswarm.model.formats import FORMAT
@@ -48,7 +48,7 @@ class VirtualWorld:
         )
         self.hosts: dict[str, Host] = {}
         self.history: list[str] = []
-        self._checkers = watching(self.hosts.get)
+        self._checkers = checkers_by_effect(self.hosts.get)
         self._version = 0
 
     @asynccontextmanager
