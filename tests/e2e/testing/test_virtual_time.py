@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import os
+import runpy
 import subprocess
 import sys
 import time
 from collections import Counter
 from functools import partial
+from pathlib import Path
 
 import pytest
 import trio
@@ -18,6 +20,8 @@ from pyswarm import CallableExecutor, Cluster
 from pyswarm.errors import FailedPrecondition, InvalidArgument, Unimplemented
 from pyswarm.sim.logdisk import LogDisk
 from pyswarm.testing import LocalSwarm
+
+EXAMPLES = Path(__file__).parents[3] / "examples"
 
 
 async def sleeper(task):
@@ -242,6 +246,41 @@ async def test_a_service_survives_random_faults():
         assert len(swarm.nodes) == 5
         web = await (await swarm.leader()).services.get("web")
         assert len((await web.wait_converged(timeout=60)).tasks) == 5
+
+
+@pytest.mark.long
+def test_the_example_tests_the_database_operator_in_twenty_lines():
+    example = EXAMPLES / "test_database_operator.py"
+    assert len(example.read_text().splitlines()) <= 20
+    options = ["-n0", "-o", f"pythonpath={EXAMPLES}", "--swarm-seed=0"]
+    subprocess.run([sys.executable, "-m", "pytest", *options, example], check=True)
+
+
+def test_controllers_locks_and_filters_repeat_for_a_seed():
+    operator = runpy.run_path(str(EXAMPLES / "database_operator.py"))
+
+    async def run():
+        calls = []
+
+        def anywhere(task, node):
+            calls.append((task.id, node.id, trio.current_time()))
+            return True
+
+        async def reconcile(db, cluster):
+            calls.append((db.name, cluster.addr, trio.current_time()))
+            return await operator["reconcile"](db, cluster)
+
+        database = operator["Database"]
+        async with virtual(3, images={"postgres": sleeper}, filters=[anywhere], seed=1) as swarm:
+            await swarm.run_on_managers(lambda cluster: cluster.controller(database, reconcile))
+            for name in "abc":
+                await swarm.managers[0].objects(database).create(name, database("16"))
+            await swarm.advance(30, faults=True)
+        return calls, swarm.history
+
+    calls, history = trio.run(run)
+    assert {"a", "b", "c"} < {call[0] for call in calls}
+    assert trio.run(run) == (calls, history)
 
 
 MARKED = """
