@@ -256,14 +256,14 @@ def test_the_example_tests_the_database_operator_in_twenty_lines():
     subprocess.run([sys.executable, "-m", "pytest", *options, example], check=True)
 
 
-def test_controllers_locks_and_filters_repeat_for_a_seed():
+def test_controllers_and_filters_repeat_for_a_seed():
     operator = runpy.run_path(str(EXAMPLES / "database_operator.py"))
 
     async def run():
         calls = []
 
-        def anywhere(task, node):
-            calls.append((task.id, node.id, trio.current_time()))
+        def anywhere(node, group):
+            calls.append((node.id, group.slot, trio.current_time()))
             return True
 
         async def reconcile(db, cluster):
