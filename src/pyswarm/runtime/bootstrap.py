@@ -1,7 +1,7 @@
 """Prepares a node: for a new swarm, to join one, or to restart from its directory.
 
 Everything that must not be reproducible (keys, tokens, the node's random seed) comes from the
-system's entropy here; the machine gets it as values.
+system's entropy here; the machine gets it as values. In virtual time, seeds repeat but keys do not.
 """
 
 from __future__ import annotations

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import attrs
 
-from pyswarm.env import system_entropy
 from pyswarm.errors import FailedPrecondition, InvalidArgument
+from pyswarm.ioutil.clock import loop_entropy
 from pyswarm.ioutil.waiter import Waiter
 from pyswarm.node import RecoveredLog
 from pyswarm.node.machine import NOT_A_MANAGER
@@ -74,7 +74,7 @@ async def make_new_cluster(disk: Disk, remembered: RecoveredState, addr: str) ->
         log.hard_state,
         log.snapshot,
         log.entries,
-        epoch=new_epoch(log.hard_state.epoch, system_entropy),
+        epoch=new_epoch(log.hard_state.epoch, loop_entropy),
         context=context(record.identity.node_id, addr),
     )
     written = Waiter()

@@ -11,7 +11,7 @@ import attrs
 
 from pyswarm import compose
 from pyswarm.compose import Dialect, ExportedStack, Stack
-from pyswarm.env import Rng, system_entropy
+from pyswarm.env import Rng
 from pyswarm.errors import (
     AlreadyExists,
     DeadlineExceeded,
@@ -22,7 +22,7 @@ from pyswarm.errors import (
     SwarmError,
 )
 from pyswarm.exports import exported_by
-from pyswarm.ioutil.clock import SystemClock
+from pyswarm.ioutil.clock import SystemClock, loop_entropy
 from pyswarm.ioutil.operations import reads, writes
 from pyswarm.model import Config, Network, Secret, Service
 from pyswarm.model.requests import (
@@ -395,7 +395,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
         if with_registry_auth:
             stack = await with_credentials(stack)
         draft = await self._drafted(stack, prune, resolve_image)
-        rng = Rng(int.from_bytes(system_entropy(8), "big"))
+        rng = Rng(int.from_bytes(loop_entropy(8), "big"))
         now, make = SystemClock().realtime(), self._member.make_scheduler
         is_own, admission = self._member.tells_all, self._member.admission
         try:

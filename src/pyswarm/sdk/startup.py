@@ -6,7 +6,6 @@ periods, its disk is closed, its executor leaves nothing behind.
 
 from __future__ import annotations
 
-import os
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
@@ -31,6 +30,7 @@ from pyswarm.runtime.node import RunningNode, run_node
 from pyswarm.runtime.tls import TlsNetwork
 from pyswarm.sdk.member import Member
 from pyswarm.sdk.swarm import wait_joined, wait_ready
+from pyswarm.storage import MemoryDirectory
 
 Wait = Callable[[Member], Awaitable[None]]  # waits for what the block needs before it begins
 
@@ -114,10 +114,10 @@ def _check_clock(settings: Settings) -> None:
     clock = simulated_clock()
     if virtual_clock() is None and getattr(clock, "autojump_threshold", None) != 0:
         return
-    uses_files = isinstance(settings.state_dir, (str, os.PathLike))
+    uses_files = not isinstance(settings.state, MemoryDirectory | None)
     if uses_files or isinstance(settings.network, TlsNetwork):
         raise InvalidArgument(
-            f"a node with {'a state directory' if uses_files else 'a TLS network'} needs real "
+            f"a node with {'persistent state' if uses_files else 'a TLS network'} needs real "
             "time, but the clock of this trio loop jumps ahead whenever all tasks wait",
             hint="keep the state and the network in memory, or use a real clock",
         )

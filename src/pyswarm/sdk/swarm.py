@@ -10,9 +10,9 @@ import attrs
 import trio
 
 from pyswarm.ca import JoinToken
-from pyswarm.env import Rng, system_entropy
+from pyswarm.env import Rng
 from pyswarm.errors import DeadlineExceeded, InvalidArgument, OutOfSequence, SwarmError, Unavailable
-from pyswarm.ioutil.clock import SystemClock
+from pyswarm.ioutil.clock import SystemClock, loop_entropy
 from pyswarm.model import NodeState, Role, Service, Swarm, SwarmSpec, Task
 from pyswarm.model.requests import UpdateSwarm
 from pyswarm.node.explain import explain_service, explain_task
@@ -198,7 +198,7 @@ async def remove_plugin(member: Member, name: str) -> None:
 
 async def plan(member: Member, changes: Hypothesis | Sequence[Hypothesis]) -> WhatIf:
     """Return what ``changes`` would do. The decisions are made on a copy of the state."""
-    rng = Rng(int.from_bytes(system_entropy(8), "big"))
+    rng = Rng(int.from_bytes(loop_entropy(8), "big"))
 
     def ask(store: Store) -> Prediction:
         now, make = SystemClock().realtime(), member.make_scheduler

@@ -12,7 +12,6 @@ import trio
 import trio.testing
 
 from pyswarm import CallableExecutor, Cluster, InvalidArgument, LeaseLost, LocalSwarm, Requeue
-from pyswarm.ioutil.clock import SystemClock
 
 
 @attrs.frozen
@@ -35,14 +34,13 @@ async def idle(task) -> None:
 def with_cluster(test):
     """Run a test on one node, in virtual time."""
 
-    def run(monkeypatch) -> None:
+    def run() -> None:
         async def main() -> None:
             with trio.fail_after(600):
                 async with Cluster.init(executor=CallableExecutor({"idle": idle})) as cluster:
                     await test(cluster, cluster.objects(Database))
 
         clock = trio.testing.MockClock(autojump_threshold=0)
-        monkeypatch.setattr(SystemClock, "monotonic", lambda _: clock.current_time())
         trio.run(main, clock=clock)
 
     functools.update_wrapper(run, test)
