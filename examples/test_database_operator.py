@@ -7,7 +7,8 @@ from pyswarm.testing import LocalSwarm
 
 @pytest.mark.swarm_faults(seeds=3)
 async def test_the_operator_follows_changes_under_faults() -> None:
-    async with LocalSwarm(images={"postgres": lambda task: trio.sleep_forever()}) as swarm:
+    images = {"postgres": lambda task: trio.sleep_forever()}  # noqa: ASYNC105
+    async with LocalSwarm(images=images) as swarm:
         await swarm.run_on_managers(lambda cluster: cluster.controller(Database, reconcile))
         for spec in Database("16", replicas=2), Database("17", replicas=3):
             await (await swarm.leader()).objects(Database).apply("orders", spec)
