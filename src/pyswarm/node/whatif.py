@@ -8,6 +8,7 @@ step where it is stuck. Nothing is proposed, so any manager can answer alone.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Any
 
 import attrs
@@ -294,10 +295,21 @@ def what_if(
     is_own: bool = True,
     admission: Admission = Admission(),
 ) -> WhatIf:
-    """Return only the immediate effects of a :class:`Prediction`: those of its first turn."""
-    return Prediction(
+    """Return only the immediate effects of a :class:`Prediction`: those of its first turn. A task
+    that waits only until others have stopped counts as placed."""
+    prediction = Prediction(
         store, changes, now, rng, make_scheduler, is_own=is_own, admission=admission
-    ).result()
+    )
+    first = prediction.result()
+    if not first.unmet:
+        return first
+    ids = {one.task.id: None for one in first.placement.assignments}
+    ids |= {one.task.id: None for one in first.unmet}
+    list(islice(prediction.settling(), 2))  # one turn, as it pauses before each
+    plan = prediction.result().placement
+    tasks = [one.task for one in plan.assignments] + [one.task for one in plan.pending]
+    planned = [task for task in tasks if task.id in ids]
+    return attrs.evolve(first, placement=Plan(plan.scheduler, planned, plan.service_names))
 
 
 def _leaving(preview: Preview) -> Iterator[Task]:

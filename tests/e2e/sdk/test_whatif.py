@@ -10,12 +10,13 @@ from pyswarm import AddService, CallableExecutor, ChangeService, Cluster, Remove
 from pyswarm.testing.placement import assert_placed
 
 
+async def idle(task):
+    await trio.sleep_forever()
+
+
 async def test_stopped_tasks_free_their_room_and_updates_are_followed():
     def spec(name, cpu, **more):
         return service_spec(name, image="idle", replicas=4, reserve_cpu=cpu, **more)
-
-    async def idle(task):
-        await trio.sleep_forever()
 
     executor = CallableExecutor({"idle": idle}, cpus=4)
     async with Cluster.init(executor=executor) as cluster:
@@ -32,6 +33,18 @@ async def test_stopped_tasks_free_their_room_and_updates_are_followed():
         assert "low: the update is stuck after 1 of 4 tasks" in str(stuck)
         with pytest.raises(AssertionError, match="stuck"):
             assert_placed(stuck, "low", 4)
+
+
+async def test_a_stack_update_may_use_the_room_of_the_task_that_it_stops(tmp_path):
+    file = tmp_path / "stack.yml"
+    text = "services: {web: {image: idle, deploy: {resources: {reservations: {cpus: '%d'}}}}}"
+    async with Cluster.init(executor=CallableExecutor({"idle": idle}, cpus=4)) as cluster:
+        file.write_text(text % 3)
+        await cluster.stacks.deploy("shop", file)
+        for cpus, starts in ((4, 1), (5, 0)):
+            file.write_text(text % cpus)
+            (change,) = (await cluster.stacks.diff("shop", file)).changes
+            assert (len(change.starts), len(change.waits)) == (starts, 1 - starts)
 
 
 def test_the_production_example_passes():
