@@ -70,6 +70,18 @@ def test_priorities_and_addresses_count():
     p.assert_pending(zones(p.service("web", replicas=260, ports=[80])), "web", because="address")
 
 
+def test_admission_functions_change_and_refuse_specs():
+    def policy(spec, request):
+        if spec.mode.replicas > 4:
+            raise InvalidArgument("the quota is 4 replicas")
+        return web(spec.mode.replicas, cpu=4)
+
+    fleet = zones(web(4), admission=[policy])
+    assert fleet.missing == {"web": 1} and fleet.capacity("web") == 3
+    with pytest.raises(InvalidArgument, match="quota"):
+        fleet.scale("web", 5).settled()
+
+
 def test_names_that_match_nothing_are_errors_with_the_nearest_name():
     fleet = zones(web())
     for nearest, call in (

@@ -31,6 +31,7 @@ from pyswarm.model import (
     replace,
 )
 from pyswarm.model.policies import GANG
+from pyswarm.node.admission import Admission, AdmissionFunction, admission_functions
 from pyswarm.node.context import Context
 from pyswarm.node.preview import Preview, is_placed, missing_tasks, unfinished_updates
 from pyswarm.scheduler import STRATEGIES, Filter, FilterFunction, Plan, Strategy
@@ -49,6 +50,7 @@ class FleetOptions(TypedDict, total=False):
 
     strategy: Strategy | str
     filters: Sequence[Filter | FilterFunction]
+    admission: Sequence[AdmissionFunction]
 
 
 class Fleet:
@@ -67,6 +69,7 @@ class Fleet:
         networks: Iterable[Network] = (),
         strategy: Strategy | str = STRATEGIES["spread"],
         filters: Sequence[Filter | FilterFunction] = (),
+        admission: Sequence[AdmissionFunction] = (),
     ) -> None:
         self.nodes: tuple[Node, ...] = tuple(nodes)
         self.services: tuple[ServiceSpec, ...] = tuple(map(_spec_of, services))
@@ -74,6 +77,7 @@ class Fleet:
         self.networks: tuple[Network, ...] = tuple(networks)
         self.strategy: Strategy = strategy_of(strategy)
         self.filters: tuple[Filter | FilterFunction, ...] = tuple(filters)
+        self.admission: tuple[AdmissionFunction, ...] = admission_functions(admission)
         self._base = requests.initial_store(self.nodes, self.existing, self.networks)
         running = {task.service_name for task in self._base.tasks()}
         # The specs that the tasks of the base were created from.
@@ -113,7 +117,8 @@ class Fleet:
 
     def _new_preview(self) -> Preview:
         make_scheduler = scheduler_maker(self.strategy, self.filters)
-        return Preview(self._base, 0.0, Rng(self._base.version), make_scheduler)
+        rng = Rng(self._base.version)
+        return Preview(self._base, 0.0, rng, make_scheduler, Admission(self.admission))
 
     def _apply(self, preview: Preview) -> Preview:
         requests.check_unique("node", (node.id for node in self.nodes))
@@ -246,8 +251,10 @@ class Fleet:
     # -- questions
 
     def capacity(self, name: str, *, limit: int = 10_000) -> int:
-        """Return how many replicas a service could have beside all others, at most ``limit``."""
-        spec, fleet = self._service(name), self.settled()
+        """Return how many replicas a service could have beside all others, at most ``limit``. This
+        measures room, so an admission function's quota does not apply."""
+        fleet = self.settled()._with(admission=())
+        spec = fleet._base.need("service", self._service(name).name).spec  # as it was admitted
         if not isinstance(spec.mode, Replicated):
             fleet = fleet.remove(name).settled()
         labels = {key: value for key, value in spec.labels.items() if key != GANG}
