@@ -45,7 +45,7 @@ COUNTERPARTS = {
     ("contextlib", "AbstractAsyncContextManager"): "Startable",
 }
 CLOSEABLE = ("pyswarm.ioutil.startable", "Closeable")
-DUNDERS = {"__aiter__": "__iter__", "__getitem__": "__getitem__"}
+DUNDERS = {"__aiter__": "__iter__", "__getitem__": "__getitem__", "__call__": "__call__"}
 DECORATORS = {
     "classmethod": "classmethod",
     "property": "property",
@@ -125,7 +125,12 @@ def symbol_of(module: str, node: ast.expr) -> Symbol | None:
 
 def api_classes() -> dict[Symbol, ast.ClassDef]:
     """Return the API classes, with base classes before their subclasses."""
-    modules = ["pyswarm.cluster", "pyswarm.daemon_client", "pyswarm.daemon.rpc_methods"]
+    modules = [
+        "pyswarm.cluster",
+        "pyswarm.cluster_work",
+        "pyswarm.daemon_client",
+        "pyswarm.daemon.rpc_methods",
+    ]
     modules += [f"pyswarm.sdk.{file.stem}" for file in sorted(SOURCE.glob("sdk/[a-z]*.py"))]
     found = [
         (len(cls.__mro__), (module, name), node)

@@ -44,8 +44,10 @@ if TYPE_CHECKING:
         OutOfSequence as OutOfSequence,
         PeerUnreachable as PeerUnreachable,
         PermissionDenied as PermissionDenied,
+        RemoteError as RemoteError,
         ResourceExhausted as ResourceExhausted,
         SwarmError as SwarmError,
+        TaskLost as TaskLost,
         Unauthenticated as Unauthenticated,
         Unavailable as Unavailable,
         UndecodableObject as UndecodableObject,
@@ -172,6 +174,7 @@ if TYPE_CHECKING:
     from pyswarm.sdk.dashboard import Page as Page
     from pyswarm.sdk.events import Event as Event, Position as Position
     from pyswarm.sdk.handles import Collection as Collection, Handle as Handle
+    from pyswarm.sdk.jobs import CompletedRun as CompletedRun, FunctionCaller as FunctionCaller
     from pyswarm.sdk.locks import Lease as Lease, Locks as Locks
     from pyswarm.sdk.logs import LogOptions as LogOptions, TaskLine as TaskLine
     from pyswarm.sdk.networks import NetworkHandle as NetworkHandle, Networks as Networks
@@ -234,7 +237,7 @@ _NAMES_BY_MODULE = {
         AlreadyExists Cancelled Compacted DeadlineExceeded DuplicateIdentity FailedPrecondition
         ForeignPeer Internal InvalidArgument LeaseLost Locked NotFound NotStarted OutOfSequence
         PeerUnreachable PermissionDenied ResourceExhausted SwarmError Unauthenticated Unavailable
-        UndecodableObject Unimplemented UnknownKeyword WrongSecret
+        UndecodableObject Unimplemented UnknownKeyword WrongSecret RemoteError TaskLost
     """,
     "pyswarm.executors": "CallableExecutor Executor ProcessExecutor TaskContext",
     "pyswarm.executors.container": "ContainerExecutor",
@@ -276,6 +279,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.sdk.dashboard": "Page",
     "pyswarm.sdk.events": "Event Position",
     "pyswarm.sdk.handles": "Collection Handle",
+    "pyswarm.sdk.jobs": "CompletedRun FunctionCaller",
     "pyswarm.sdk.locks": "Lease Locks",
     "pyswarm.sdk.logs": "LogOptions TaskLine",
     "pyswarm.sdk.networks": "NetworkHandle Networks",

@@ -16,8 +16,9 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, overload
 
 from pyswarm.cluster_blocks import connect, serve_dashboard, start_node
+from pyswarm.cluster_work import ClusterWork
 from pyswarm.exports import LazyModule, exported_by
-from pyswarm.ioutil.operations import ApiObject, reads, streams, writes
+from pyswarm.ioutil.operations import reads, streams, writes
 from pyswarm.ioutil.paths import absolute_path, absolute_url
 from pyswarm.ioutil.startable import Closeable, Startable
 from pyswarm.keywords import checks_keywords
@@ -45,7 +46,7 @@ async def _absolute_path(_: Cluster, arguments: dict[str, Any]) -> None:
 
 
 @exported_by("pyswarm")
-class Cluster(ApiObject, Closeable, target="cluster"):
+class Cluster(ClusterWork, Closeable, target="cluster"):
     """One node of a swarm, and through it the swarm. The class methods create it."""
 
     _member: sdk.Member
@@ -593,8 +594,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 async def run_in_asyncio(main: Callable[[*Ts], Awaitable[T]], *args: *Ts) -> T:
     """Run ``await main(*args)``, a trio function, inside a running asyncio program.
 
-    ``Cluster`` works under asyncio without this; it is for code that is written for trio.
-    trio runs as a guest of asyncio's loop, in the same thread. Cancelling the asyncio task cancels
-    ``main``, and waits for it.
+    ``Cluster`` does not need this; it is for code that is written for trio. trio runs as a guest of
+    asyncio's loop, in its thread. Cancelling the asyncio task cancels ``main`` and waits for it.
     """
     return await sdk.run_in_asyncio(main, *args)

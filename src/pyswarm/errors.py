@@ -122,6 +122,39 @@ class Unavailable(SwarmError):
         self.outcome: Outcome = self.details.setdefault("outcome", outcome)
 
 
+class TaskLost(Unavailable):
+    """The node of a ``run`` or ``call`` died, restarted or was drained before it sent a result."""
+
+
+class RemoteError(SwarmError):
+    """The function of a ``cluster.call`` raised an exception, or ended without a result."""
+
+    @classmethod
+    def of(
+        cls, summary: str, kind: str = "", message: str = "", traceback: str = ""
+    ) -> RemoteError:
+        """Return an error that shows the remote traceback below its own."""
+        error = cls(summary, details={"type": kind, "message": message, "traceback": traceback})
+        if traceback:
+            error.add_note(traceback.rstrip())
+        return error
+
+    @property
+    def remote_type(self) -> str:
+        """The exception's class, such as ``KeyError`` or ``myapp.Refused``; "" if there is none."""
+        return str(self.details.get("type", ""))
+
+    @property
+    def remote_message(self) -> str:
+        """The exception's message."""
+        return str(self.details.get("message", ""))
+
+    @property
+    def remote_traceback(self) -> str:
+        """The formatted traceback, or the last output of a process that died."""
+        return str(self.details.get("traceback", ""))
+
+
 class Unauthenticated(SwarmError):
     """The caller did not prove its identity (a wrong join token, no certificate)."""
 

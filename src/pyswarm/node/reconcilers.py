@@ -17,7 +17,7 @@ from pyswarm.errors import Internal
 from pyswarm.model.objects import KINDS
 from pyswarm.store import Change, Changes, Reader, Store, Transaction
 
-UNWATCHED = frozenset({"request", "secret", "config", "lock"})
+UNWATCHED = frozenset({"request", "secret", "config"})
 """Kinds that only requests write: no reconciler reads them, and no node needs to know of them."""
 
 WATCHED = frozenset(KINDS) - UNWATCHED

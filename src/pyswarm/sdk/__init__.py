@@ -48,6 +48,7 @@ from pyswarm.runtime.tls import TlsNetwork as TlsNetwork
 from pyswarm.sdk import (
     authority as authority,
     controllers as controllers,
+    jobs as jobs,
     locks as locks,
     resolution as resolution,
     scaling as scaling,
@@ -71,6 +72,7 @@ from pyswarm.sdk.events import (
     events as events,
 )
 from pyswarm.sdk.forming import Replica as Replica
+from pyswarm.sdk.jobs import CompletedRun as CompletedRun, FunctionCaller as FunctionCaller
 from pyswarm.sdk.locks import Lease as Lease, Locks as Locks
 from pyswarm.sdk.logs import TaskLine as TaskLine
 from pyswarm.sdk.member import Member as Member

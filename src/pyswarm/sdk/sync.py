@@ -260,7 +260,7 @@ def blocking_class(cls: type) -> type[SyncProxy]:
     for name, member in vars(cls).items():
         if name == "__aiter__":
             content["__iter__"] = _method(name, member)
-        elif name == "__getitem__":
+        elif name in ("__getitem__", "__call__"):
             content[name] = _method(name, member)
         elif name.startswith("_") or name in ("start", "aclose"):
             continue

@@ -53,8 +53,7 @@ def test_the_gpu_queue_does_what_the_guide_shows() -> None:
 def test_a_farm_tells_each_job_with_its_log_and_exit_code() -> None:
     code, told = _run("job_farm.py", "echo hello", "sh -c 'echo oops; exit 3'")
     assert code == 1
-    assert "job-1 | hello\n" in told and "job-2 | oops\n" in told
-    assert "passed (0): echo hello\n" in told and "failed (3): sh -c" in told
+    assert told == "passed (0): echo hello\nhello\nfailed (3): sh -c 'echo oops; exit 3'\noops\n"
 
 
 def test_a_web_application_survives_its_broken_workers() -> None:

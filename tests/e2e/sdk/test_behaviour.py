@@ -32,7 +32,7 @@ def greeter(task) -> None:
 
 
 def executor() -> CallableExecutor:
-    return CallableExecutor({"greeter": greeter})
+    return CallableExecutor({"echo": lambda task: task.log(task.command[0]), "greeter": greeter})
 
 
 @asynccontextmanager
@@ -128,6 +128,17 @@ def test_a_service_from_creation_to_removal(caller: Caller) -> None:
         assert await first(lines) is None
         await done(web.remove())
         assert await done(cluster.services.list()) == []
+
+    caller.run(behaviour)
+
+
+def test_a_job_returns_its_output(caller: Caller) -> None:
+    async def behaviour(cluster) -> None:
+        result = await done(cluster.run(["hello"], image="echo", timeout=WAIT_S))
+        assert (result.exit_code, result.stdout, result.node_id) == (0, "hello\n", cluster.node_id)
+        with pytest.raises(pyswarm.RemoteError, match="ended without a result"):
+            await done(cluster.call.options(image="echo")("math:sqrt", 4))
+        assert await done(cluster.services.list()) == await done(cluster.secrets.list()) == []
 
     caller.run(behaviour)
 

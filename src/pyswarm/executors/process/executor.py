@@ -49,6 +49,7 @@ from pyswarm.executors.field_support import (
 from pyswarm.executors.images import HOST_IMAGES, command_line, find_image
 from pyswarm.executors.process.cgroups import Cgroups
 from pyswarm.executors.process.execution import CommandFailed, CommandSpec, Execution, command_error
+from pyswarm.executors.process.import_path import with_import_path
 from pyswarm.executors.process.isolation import (
     Method,
     find_method,
@@ -69,6 +70,7 @@ from pyswarm.ioutil.paths import absolute_path, checked_path
 from pyswarm.ioutil.process_table import below, usage_below
 from pyswarm.ioutil.thread import OwnThread
 from pyswarm.model.engine import Command, Image, Volume
+from pyswarm.model.functions import RUNNER
 from pyswarm.model.objects import NodeDescription, Plugin
 from pyswarm.model.resources import GenericResource, Platform
 from pyswarm.model.specs import Healthcheck, VolumeOptions
@@ -146,6 +148,7 @@ class ProcessExecutor:
         if python and os.sep in os.fspath(python):  # a bare name is looked up in PATH
             python = str(absolute_path(python, "python"))
         self._python = python or sys.executable or shutil.which("python3") or "python3"
+        self._is_own_python = not python
         self._isolate = isolate
         self._launcher = Launcher(self._python)
         self._files = OwnThread("pyswarm files")
@@ -185,6 +188,9 @@ class ProcessExecutor:
             task = task.on_host() if task.attach is None else in_namespace(task)
             image = find_image(self._images, task.container.image)
             argv = command_line(image, task)
+            if argv[: len(RUNNER)] == RUNNER:
+                argv = (self._python, *argv[1:])
+                task = with_import_path(task) if self._is_own_python else task
             refuse(task.container, FIELD_SUPPORT, confined=self._confined)
             check_directory(task.container.dir)
             try:

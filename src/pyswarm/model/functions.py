@@ -1,0 +1,43 @@
+"""How a spec names a Python function: as a command that starts :mod:`pyswarm.runner`.
+
+Stored specs contain this command, so it must keep its meaning in every later release.
+"""
+
+from __future__ import annotations
+
+from pyswarm.errors import InvalidArgument, shown
+
+RUNNER = ("python3", "-m", "pyswarm.runner")
+"""A process executor replaces ``python3`` with the node's own interpreter."""
+
+CALL = "call"
+"""The runner calls the function once, with stored arguments, and reports its result."""
+
+ARGUMENTS_FILE = ".pyswarm-arguments"
+"""The name of the secret file that holds the arguments of a call."""
+
+
+def function_name(function: object) -> str:
+    """Return ``module:name`` for a function or such a string. Raises ``InvalidArgument``."""
+    if isinstance(function, str):
+        name = function.strip()
+    elif callable(function) and hasattr(function, "__qualname__"):
+        name = f"{function.__module__}:{function.__qualname__}"
+    else:
+        raise InvalidArgument(f'expected a function or "module:name", not {shown(function)}')
+    module, _, path = name.partition(":")
+    reason = ""
+    if "<lambda>" in path:
+        reason = "it is a lambda"
+    elif "<locals>" in path:
+        reason = "it is defined inside another function"
+    elif module == "__main__":
+        reason = "it is defined in __main__, which is a different program there"
+    if reason:
+        raise InvalidArgument(
+            f"a node cannot import {name}, because {reason}",
+            hint="define the function at the top level of a module that the nodes can import",
+        )
+    if not all(part.isidentifier() for part in (*module.split("."), *path.split("."))):
+        raise InvalidArgument(f'invalid function {shown(name)}: expected "module:name"')
+    return name

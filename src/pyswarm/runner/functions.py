@@ -1,0 +1,49 @@
+"""Imports a function by name, and chooses the event loop for an async one."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Callable, Coroutine
+from functools import reduce
+from importlib import import_module
+from typing import Any
+
+
+def load(name: str) -> Callable[..., Any]:
+    """Import ``module:name``."""
+    module, _, path = name.partition(":")
+    start: Any = import_module(module)
+    function: Callable[..., Any] = reduce(getattr, path.split("."), start)
+    return function
+
+
+def uses_trio(function: Callable[..., Any]) -> bool:
+    """Return whether an async function is written for trio rather than asyncio.
+
+    A coroutine does not say which loop it needs. The names in the function's body decide, and if it
+    names neither library, the imports of its module.
+    """
+    function = inspect.unwrap(function)
+    names = set(getattr(getattr(function, "__code__", None), "co_names", ()))
+    if not names & {"trio", "asyncio"} and "trio" in sys.modules:
+        names = set(map(_package_of, getattr(function, "__globals__", {}).values()))
+    return "trio" in names and "asyncio" not in names
+
+
+def _package_of(value: object) -> str:
+    module = value.__name__ if inspect.ismodule(value) else getattr(value, "__module__", "")
+    return str(module).partition(".")[0]
+
+
+def finish(function: Callable[..., Any], result: object) -> object:
+    """Return what ``function`` returned. If that is a coroutine, run it first."""
+    if not isinstance(result, Coroutine):
+        return result
+    if uses_trio(function):
+        import trio
+
+        return trio.run(lambda: result)
+    import asyncio
+
+    return asyncio.run(result)

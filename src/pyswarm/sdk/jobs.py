@@ -1,0 +1,332 @@
+"""``cluster.run`` and ``cluster.call``: one job, whose caller waits for the result.
+
+Each attempt holds a lock of its own, and that lock owns the job. So the swarm removes the job when
+the caller releases the lock, and also when the caller dies and its lease expires.
+"""
+
+from __future__ import annotations
+
+import inspect
+import os
+import sys
+from collections import deque
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
+
+import attrs
+
+from pyswarm.env import system_entropy
+from pyswarm.errors import (
+    DeadlineExceeded,
+    FailedPrecondition,
+    InvalidArgument,
+    RemoteError,
+    TaskLost,
+    Unavailable,
+    Unimplemented,
+    shown,
+)
+from pyswarm.exports import exported_by
+from pyswarm.ioutil.operations import ApiObject, local
+from pyswarm.keywords import checks_keywords
+from pyswarm.model import Task, TaskState
+from pyswarm.model.backoff import NODE_RESTARTED
+from pyswarm.model.build import ServiceOptions
+from pyswarm.model.functions import ARGUMENTS_FILE, CALL, RUNNER, function_name
+from pyswarm.model.limits import KIB, MIB, Limit
+from pyswarm.model.serializable import Serializable
+from pyswarm.runner import calls, values
+from pyswarm.sdk.locks import held
+from pyswarm.sdk.member import Member, with_timeout
+from pyswarm.sdk.tasks import TaskHandle
+from pyswarm.store import Store
+
+if TYPE_CHECKING:
+    from pyswarm import Cluster
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+LEASE_S = 30.0
+"""How long a job outlives a caller that has died. It is long enough for several elections."""
+
+ARGUMENT_BYTES = Limit(
+    "bytes in the arguments of a call", 128 * KIB, "store the data elsewhere and pass its location"
+)
+"""Arguments pass through the Raft log, as a secret."""
+
+OUTPUT_BYTES_MAX = 16 * MIB
+"""The caller keeps this much of the end of each stream."""
+
+ERROR_CHARACTERS = 2000  # of the end of stderr, in the error for a process that sent no reply
+
+_FIXED = (
+    *("mode", "replicas", "max_concurrent", "schedule", "timezone", "overlap", "pause_after"),
+    *("command", "function", "restart", "update", "rollback", "log_driver"),
+)
+"""Keywords, and prefixes of keywords, that a single job sets itself or has no use for."""
+
+
+@exported_by("pyswarm")
+@attrs.frozen
+class CompletedRun(Serializable):
+    """The result of :meth:`Cluster.run`.
+
+    The output is decoded as UTF-8, and every line ends with a newline, including the last.
+    """
+
+    exit_code: int
+    """As in a shell: 128 + n after signal n, and 127 if the program does not exist."""
+    stdout: str
+    stderr: str
+    node: str
+    """The host name of the node that ran the job."""
+    node_id: str
+    error: str = ""
+    """The swarm's description of a failure, such as why the program could not start."""
+
+
+@attrs.frozen
+class Job:
+    """What to run, and how often to try."""
+
+    command: Sequence[str | os.PathLike[str]]
+    options: Mapping[str, Any]
+    timeout: float | None = None
+    retries: int = 0
+    arguments: bytes = attrs.field(default=b"", repr=False)
+
+    def __attrs_post_init__(self) -> None:
+        if type(self.retries) is not int or self.retries < 0:
+            raise InvalidArgument(f"retries must be 0 or more, not {shown(self.retries)}")
+        for keyword in self.options:
+            if keyword.startswith(_FIXED):
+                raise InvalidArgument(
+                    f"{keyword} cannot be used with run() or call(), which run one task once",
+                    hint="use services.create for other kinds of jobs",
+                )
+
+
+async def run_job(cluster: Cluster, job: Job) -> CompletedRun:
+    """Run a job to its end; see :meth:`Cluster.run`."""
+    member = cluster._member
+    if member.remote is None and not member.tells_all:
+        raise Unimplemented(
+            "a Docker swarm cannot remove a job whose caller has died, so it has no run or call",
+            hint='use services.create(mode="replicated-job")',
+        )
+    if not job.command or isinstance(job.command, str):
+        raise InvalidArgument(
+            f"expected a list of a program and its arguments, not {shown(job.command)}",
+            hint='to use a shell, pass ["sh", "-c", text]',
+        )
+    attempt = _Attempt(cluster, job)
+
+    async def insist() -> CompletedRun:
+        for _ in range(job.retries):
+            try:
+                return await attempt.run()
+            except TaskLost:
+                continue
+        return await attempt.run()
+
+    def late() -> DeadlineExceeded:
+        why = f": {attempt.obstacle}" if attempt.obstacle else ""
+        return DeadlineExceeded(f"the job did not finish within {job.timeout:g} s{why}")
+
+    return await with_timeout(insist, job.timeout, late)
+
+
+@attrs.define
+class _Attempt:
+    """Runs a job once. ``obstacle`` is why its task has not started, if it has not."""
+
+    cluster: Cluster
+    job: Job
+    obstacle: str = ""
+
+    async def run(self) -> CompletedRun:
+        member, job = self.cluster._member, self.job
+        entropy = member.node.entropy if member.remote is None else system_entropy
+        name = f"run-{entropy(8).hex()}"
+        options = {**job.options, "command": job.command, "log_driver": "json-file"}
+        options |= {"mode": "replicated-job", "restart_condition": "none"}
+        async with held(self.cluster, name, LEASE_S, None) as lease:
+            owned = lease._cluster_for(lease._id)
+            if job.arguments:
+                secret = await owned.secrets.create(name, job.arguments)
+                file = {"id": secret.id, "source": name, "target": ARGUMENTS_FILE}
+                options["secrets"] = [*options.get("secrets", ()), file]
+            service = await owned.services.create(name, **options)
+            while True:
+                task, node = await owned._wait_for_job(service.id, service.version, self.obstacle)
+                if _is_over(task):
+                    self.obstacle = ""
+                    return await _result(TaskHandle(member, task), node)
+                self.obstacle = task.err
+
+
+async def wait_for_task(
+    member: Member, service_id: str, version: int, error: str
+) -> tuple[Task, str]:
+    """Wait until the task of the job that ``version`` created is over, or has an error other than
+    ``error``. Return the task and the name of its node."""
+
+    def look(store: Store) -> tuple[Task, str] | None:
+        if store.version < version:
+            return None
+        if store.service(service_id) is None:
+            raise FailedPrecondition("the job's service was removed before it had finished")
+        task = min(store.tasks_of_service(service_id), key=attrgetter("created_at"), default=None)
+        if task is None or (not _is_over(task) and task.err == error):
+            return None
+        node = store.node(task.node_id)
+        return task, (node.hostname if node else "") or task.node_id
+
+    return await member.wait_until(look)
+
+
+def _is_over(task: Task) -> bool:
+    return task.state > TaskState.RUNNING or task.desired_state >= TaskState.SHUTDOWN
+
+
+def _lost(node: str, reason: str) -> TaskLost:
+    return TaskLost(
+        f"the job was lost on node {node}: {reason}",
+        hint="it may have run in part or in full; pass retries= if it is safe to run it again",
+        outcome="unknown",
+    )
+
+
+async def _result(task: TaskHandle, node: str) -> CompletedRun:
+    if task.err == NODE_RESTARTED:
+        raise _lost(node, "the node restarted")
+    if task.state not in (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED):
+        raise _lost(node, "the node is down, or the swarm stopped the task")
+    if task.state is not TaskState.COMPLETE and not task.exit_code:
+        raise FailedPrecondition(f"node {node} could not run the job: {task.err}")
+    streams = {"stdout": _Tail(), "stderr": _Tail()}
+    try:
+        async with task.logs() as lines:
+            async for line in lines:
+                streams[line.stream].add(line.data)
+    except Unavailable as error:
+        raise _lost(node, "its output could not be read") from error
+    stdout, stderr = (one.text() for one in streams.values())
+    return CompletedRun(task.exit_code, stdout, stderr, node, task.node_id, task.err)
+
+
+class _Tail:
+    """The last lines of a stream."""
+
+    def __init__(self) -> None:
+        self._lines: deque[bytes] = deque()
+        self._size = 0
+
+    def add(self, line: bytes) -> None:
+        self._lines.append(line + b"\n")
+        self._size += len(line) + 1
+        while self._size > OUTPUT_BYTES_MAX:
+            self._size -= len(self._lines.popleft())
+
+    def text(self) -> str:
+        return b"".join(self._lines).decode(errors="replace")
+
+
+@exported_by("pyswarm")
+class FunctionCaller(ApiObject):
+    """``cluster.call``, which runs a Python function on some node and returns its result."""
+
+    _member: Member
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._member = cluster._member
+        self._cluster = cluster
+        self._job = Job((), {})
+
+    @checks_keywords
+    def options(
+        self, *, timeout: float | None = None, retries: int = 0, **options: Unpack[ServiceOptions]
+    ) -> FunctionCaller:
+        """Return a caller that uses these keywords of :meth:`Cluster.run`:
+        ``await cluster.call.options(reserve_memory="4g")(function, 2026)``."""
+        caller, before = FunctionCaller(self._cluster), self._job
+        timeout = before.timeout if timeout is None else timeout
+        caller._job = Job((), {**before.options, **options}, timeout, retries or before.retries)
+        return caller
+
+    @overload
+    async def __call__(
+        self, function: Callable[P, Coroutine[Any, Any, T]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T: ...
+    @overload
+    async def __call__(
+        self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T: ...
+    @overload
+    async def __call__(self, function: str, /, *args: object, **kwargs: object) -> object: ...
+    @local
+    async def __call__(self, function: object, /, *args: object, **kwargs: object) -> object:
+        """Call a plain, asyncio or trio function in a process of its own, and return its result.
+
+        The node imports the function, which may also be given as ``"module:name"``. Arguments and
+        results are converted by the function's type hints. Raises ``RemoteError`` if the function
+        raises or cannot be imported, and otherwise the errors of :meth:`Cluster.run`.
+        """
+        name = function_name(function)
+        known = _importable(function, name) if callable(function) else None
+        arguments = _packed_arguments(name, known, args, kwargs)
+        job = attrs.evolve(self._job, command=(*RUNNER, CALL, name), arguments=arguments)
+        return _returned(name, known, await run_job(self._cluster, job))
+
+    def __repr__(self) -> str:
+        return "<FunctionCaller>"
+
+
+def _importable(function: Callable[..., Any], name: str) -> Callable[..., Any]:
+    """Return ``function`` if its name leads to it, which that of a bound method does not."""
+    module, _, path = name.partition(":")
+    found: object = sys.modules.get(module)
+    for part in path.split("."):
+        found = getattr(found, part, None)
+    if found != function:
+        kind = "is bound to an object" if inspect.ismethod(function) else "has another name"
+        raise InvalidArgument(
+            f"a node cannot import this function as {name}, because it {kind}",
+            hint="pass a function that is defined at the top level of a module",
+        )
+    return function
+
+
+def _packed_arguments(
+    name: str, function: values.Function, args: Sequence[object], kwargs: Mapping[str, object]
+) -> bytes:
+    try:
+        packed = values.pack(values.convert_arguments(function, args, kwargs, values.to_data))
+        if len(packed) <= ARGUMENT_BYTES.maximum:  # fail here, rather than on the node
+            args, kwargs = values.unpack(packed)
+            values.convert_arguments(function, args, kwargs, values.from_data)
+    except (TypeError, ValueError) as error:
+        raise InvalidArgument(f"invalid arguments for {name}: {error}") from None
+    ARGUMENT_BYTES.check(len(packed))
+    return packed
+
+
+def _returned(name: str, function: values.Function, done: CompletedRun) -> object:
+    """Return the result in the reply of a call, or raise its exception."""
+    place = f"{name} on node {done.node}"
+    try:
+        packed = calls.reply_in(done.stdout)
+        if done.exit_code or not packed:
+            why, end = done.error or "exit code 0", done.stderr[-ERROR_CHARACTERS:]
+            raise RemoteError.of(f"{place} ended without a result: {why}", traceback=end)
+        reply = values.unpack(packed)
+        if "error" not in reply:
+            return values.from_data(reply["result"], values.result_hint(function))
+        kind, message, traceback = map(str, reply["error"])
+    except RemoteError:
+        raise
+    except Exception as error:  # also from the validators of the result's class
+        raise RemoteError.of(f"{place} sent an invalid result: {values.describe(error)}") from error
+    raise RemoteError.of(f"{place} raised {kind}: {message}", kind, message, traceback)

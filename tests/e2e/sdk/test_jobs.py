@@ -1,0 +1,198 @@
+"""``cluster.run`` and ``cluster.call``."""
+
+from __future__ import annotations
+
+import math
+import os
+from datetime import UTC, datetime
+from decimal import Decimal
+from functools import partial
+
+import pytest
+import trio
+import trio.testing
+
+import remote_functions as remote
+from pyswarm import (
+    CallableExecutor,
+    Cluster,
+    DeadlineExceeded,
+    FailedPrecondition,
+    InvalidArgument,
+    LocalSwarm,
+    RemoteError,
+    SwarmError,
+    TaskLost,
+    blocking,
+)
+from swarms import until
+
+
+@pytest.fixture
+def cluster():
+    with blocking.Cluster.init(name="here") as cluster:
+        yield cluster
+        assert cluster.services.list() == cluster.secrets.list() == cluster.locks.list() == []
+        assert cluster.check() == []
+
+
+def test_run_returns_the_exit_code_and_output(cluster) -> None:
+    done = cluster.run(["sh", "-c", "echo $WORD; echo oops >&2; exit 3"], env={"WORD": "grüß"})
+    assert (done.exit_code, done.stdout, done.stderr, done.node) == (3, "grüß\n", "oops\n", "here")
+    assert cluster.run(["true"]).exit_code == 0
+    missing = cluster.run(["no-such-program"])
+    assert missing.exit_code == 127 and "no-such-program" in missing.error
+    with pytest.raises(FailedPrecondition, match="No such image"):
+        cluster.run(["true"], image="unknown")
+
+
+@pytest.mark.parametrize(
+    ("command", "options"),
+    [([], {}), ("true", {}), (["true"], {"replicas": 2}), (["true"], {"retries": -1})],
+)
+def test_run_refuses_invalid_arguments(cluster, command, options) -> None:
+    with pytest.raises(InvalidArgument):
+        cluster.run(command, **options)
+
+
+def test_cancelling_a_run_ends_its_process() -> None:
+    async def main() -> None:
+        async with Cluster.init() as cluster:
+
+            async def runs() -> bool:
+                return any(task.pid for task in await cluster.tasks.list())
+
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(cluster.run, ["sleep", "1000"])
+                await until(runs)
+                (task,) = await cluster.tasks.list()
+                nursery.cancel_scope.cancel()
+            assert await cluster.services.list() == []
+            await until(lambda: not os.path.exists(f"/proc/{task.pid}"))
+
+    trio.run(main)
+
+
+def test_call_converts_values_by_their_hints(cluster) -> None:
+    placed = datetime(2026, 1, 2, tzinfo=UTC)
+    order = remote.Order({1: Decimal("0.10")}, placed, frozenset({"new"}))
+    doubled = remote.Order({1: Decimal("0.20")}, placed, frozenset({"new"}))
+    assert cluster.call(remote.double, order, note=b"\xff") == (doubled, b"\xff" * 100_000, 2**100)
+
+
+def test_call_runs_async_functions_in_their_own_loop(cluster) -> None:
+    assert cluster.call(remote.with_asyncio, {1: b"a"}) == {1: b"a"}
+    assert cluster.call.options(reserve_cpu=0.1)("remote_functions:with_trio", value=[1]) == [1]
+
+
+def test_call_reports_the_remote_exception(cluster) -> None:
+    with pytest.raises(RemoteError) as caught:
+        cluster.call(remote.fail, "key")
+    error = caught.value
+    assert (error.remote_type, error.remote_message) == ("KeyError", "'key'")
+    assert "raise KeyError(key)" in error.remote_traceback
+    with pytest.raises(RemoteError, match=r"on node here .* No module named 'absent'"):
+        cluster.call("absent.reports:total")
+
+
+@pytest.mark.long
+def test_call_reports_what_cannot_be_returned(cluster) -> None:
+    assert len(cluster.call(remote.zeros, 8_000_000)) == 8_000_000
+    with pytest.raises(RemoteError, match="above the limit"):
+        cluster.call(remote.zeros, 9_000_000)
+    with pytest.raises(RemoteError, match="a module is not plain data"):
+        cluster.call(remote.opaque)
+    with pytest.raises(RemoteError, match=r"without a result: .*\(7\)") as caught:
+        cluster.call(remote.crash)
+    assert "last words" in caught.value.remote_traceback
+
+
+@pytest.mark.parametrize(
+    ("function", "args", "reason"),
+    [
+        (lambda: 1, (), "lambda"),
+        ("__main__:work", (), "__main__"),
+        ("no name", (), "module:name"),
+        (partial(math.sqrt, 4), (), "expected a function"),
+        (remote.Order({}, datetime.min).__eq__, (1,), "cannot import"),
+        (remote.fail, (), "missing a required argument"),
+        (remote.fail, (1,), "expected str, not int"),
+        (remote.with_trio, (object(),), "not plain data"),
+        (remote.with_trio, (bytes(200_000),), "too many bytes"),
+    ],
+    ids=range(9),
+)
+def test_call_refuses_what_a_node_could_not_run(cluster, function, args, reason) -> None:
+    with pytest.raises(InvalidArgument, match=reason):
+        cluster.call(function, *args)
+
+
+def in_virtual_swarm(scenario, managers=1) -> None:
+    """Run ``scenario(swarm, starts)``. The image ``slow`` notes its node and takes 10 s."""
+    starts: list[str] = []
+
+    async def slow(task) -> None:
+        starts.append(task.hostname)
+        await trio.sleep(10)
+        task.log("done")
+
+    async def main() -> None:
+        executor = lambda name: CallableExecutor({"slow": slow}, own_thread=False)  # noqa: E731
+        async with LocalSwarm(managers, 2, executor=executor) as swarm:
+            await scenario(swarm, starts)
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+async def crash_when_started(swarm, starts, node=None) -> None:
+    await until(lambda: bool(starts))
+    await swarm.crash(node or starts[0])
+
+
+ON_WORKERS = {"image": "slow", "constraints": ["node.role==worker"]}
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+def test_a_job_is_repeated_on_another_node_only_if_asked(retries) -> None:
+    async def scenario(swarm, starts) -> None:
+        cluster = swarm["node-1"]
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(crash_when_started, swarm, starts)
+            if retries:
+                done = await cluster.run(["work"], retries=1, **ON_WORKERS)
+                assert (done.stdout, done.node) == ("done\n", starts[1])
+            else:
+                with pytest.raises(TaskLost, match="node is down"):
+                    await cluster.run(["work"], **ON_WORKERS)
+        assert len(starts) == len(set(starts)) == 1 + retries
+        assert await cluster.services.list() == []
+
+    in_virtual_swarm(scenario)
+
+
+def test_the_job_of_a_dead_caller_is_removed(monkeypatch) -> None:
+    monkeypatch.setattr("pyswarm.sdk.jobs.LEASE_S", 2.0)
+
+    async def scenario(swarm, starts) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(crash_when_started, swarm, starts, "node-2")
+            with pytest.raises(SwarmError):
+                await swarm["node-2"].run(["work"], **ON_WORKERS)
+        survivor = swarm["node-1"]
+
+        async def is_clean() -> bool:
+            return await survivor.services.list() == await survivor.tasks.list() == []
+
+        assert not await is_clean()
+        await until(is_clean)
+
+    in_virtual_swarm(scenario, managers=3)
+
+
+def test_a_timeout_says_what_the_job_waited_for() -> None:
+    async def scenario(swarm, starts) -> None:
+        with pytest.raises(DeadlineExceeded, match="insufficient resources"):
+            await swarm["node-1"].run(["work"], image="slow", reserve_cpu=64, timeout=5)
+        assert await swarm["node-1"].services.list() == []
+
+    in_virtual_swarm(scenario)

@@ -1,0 +1,52 @@
+"""Functions that tests run in processes of their own. The imports are few, for a quick start."""
+
+from __future__ import annotations
+
+import os
+import time
+from dataclasses import dataclass
+from datetime import datetime
+from decimal import Decimal
+
+
+@dataclass
+class Order:
+    prices: dict[int, Decimal]
+    placed: datetime
+    tags: frozenset[str] = frozenset()
+
+
+def double(order: Order, *, note: bytes) -> tuple[Order, bytes, int]:
+    print("output does not disturb the result", end="")
+    order.prices = {key: price * 2 for key, price in order.prices.items()}
+    return order, note * 100_000, 2**100
+
+
+async def with_asyncio(value):
+    import asyncio
+
+    return await asyncio.sleep(0, value)
+
+
+async def with_trio(value):
+    import trio
+
+    await trio.lowlevel.checkpoint()
+    return value
+
+
+def fail(key: str) -> None:
+    raise KeyError(key)
+
+
+def crash() -> None:
+    os.write(2, b"last words\n")
+    os._exit(7)
+
+
+def zeros(size: int) -> bytes:
+    return bytes(size)
+
+
+def opaque():
+    return time
