@@ -513,7 +513,7 @@ class ObjectWrites(SyncProxy, Generic[S]):
         """Remove an object."""
 
 class Cluster(ClusterWork, Block[Cluster]):
-    """One node of a swarm, and through it the swarm. The class methods create it."""
+    """A node of a swarm, and the API of that swarm. Create one with the class methods."""
     services: Services
     tasks: Tasks
     nodes: Nodes
@@ -550,15 +550,15 @@ class Cluster(ClusterWork, Block[Cluster]):
         root_cert: Pem | None = None,
         root_key: Pem | None = None,
     ) -> Self:
-        """Found a swarm; this node is its first manager, and leads when the block begins.
+        """Create a swarm with this node as its first manager and leader.
 
         ``state_dir`` is the directory for the node's state; by default it is kept in memory.
         Networks get subnets of ``subnet_size`` bits from ``default_addr_pools``. With ``autolock``,
-        the swarm's unlock key seals this node's disk from the start. ``root_cert`` and ``root_key``
-        (PEM) are used as the certificate authority instead of a new one; without the key, the
-        network's ``external_ca`` signs. :class:`NodeOptions` describes the other keywords.
+        the swarm's unlock key encrypts this node's state from the start. ``root_cert`` and
+        ``root_key`` (PEM) are used as the certificate authority instead of a new one; without the
+        key, the network's ``external_ca`` signs. :class:`NodeOptions` describes the other keywords.
 
-        Raises ``InvalidArgument`` at once, ``FailedPrecondition`` if the directory holds a node.
+        Raises ``InvalidArgument`` at once, and ``FailedPrecondition`` if the directory has a node.
         """
     @classmethod
     def join(
@@ -569,9 +569,10 @@ class Cluster(ClusterWork, Block[Cluster]):
     ) -> Self:
         """Join the swarm whose managers listen at ``remote_addrs``; the token decides the role.
 
-        Options as in :meth:`init`, without pools; ``network`` is needed. The block begins when the
-        node has a session with the leader and, as a manager, its vote. Raises ``InvalidArgument``
-        (a wrong token), ``Unavailable`` (no manager answers), ``FailedPrecondition``.
+        The options are those of :meth:`init`, except for the address pools, and ``network`` is
+        required. The block begins when the node has a session with the leader and, if it is a
+        manager, has become a Raft voter. Raises ``InvalidArgument`` (a wrong token),
+        ``Unavailable`` (no manager answers), ``FailedPrecondition``.
         """
     @classmethod
     def open(
@@ -585,13 +586,13 @@ class Cluster(ClusterWork, Block[Cluster]):
         """Restart the node whose state is in ``state_dir``; options as in :meth:`join`. Without
         ``listen_addr``, the node uses the addresses of its last run.
 
-        If the swarm's managers were locked when this node last ran, ``unlock_key`` is the key of
-        that time. ``force_new_cluster`` makes this manager the only one of the swarm, with all that
-        its disk holds, when most managers are lost for good: see docs/operations.md.
+        If the swarm's managers were locked when this node last ran, ``unlock_key`` must be the key
+        that was valid then. ``force_new_cluster`` recovers from the permanent loss of a quorum:
+        this node becomes the only manager, with the state on its disk; see docs/operations.md.
 
         The block begins as soon as the node runs: ``await cluster.wait_ready()`` waits until the
         swarm has a leader again. Raises ``Locked``, and ``FailedPrecondition`` if the directory has
-        no node or a state that must not be used (subclasses say why; nothing is changed then).
+        no node or an unusable state (a subclass gives the reason, and nothing is changed).
         """
     @classmethod
     def open_or_init(
@@ -605,7 +606,7 @@ class Cluster(ClusterWork, Block[Cluster]):
         shared: bool = False,
         **options: Unpack[NodeOptions],
     ) -> Self:
-        """Restart the node of the directory, or found a swarm if it holds none.
+        """Restart the node of the directory, or create a swarm if the directory holds none.
 
         With ``shared``, several processes may do this at once: one runs the node, the others
         connect to it, and one of them takes over when it exits (see docs/replicas.md).
@@ -648,12 +649,12 @@ class Cluster(ClusterWork, Block[Cluster]):
         ``url`` is ``unix:///path`` of a daemon's control socket (see docs/daemon.md) or of a Docker
         engine, ``tcp://`` (with ``certificates``, a directory with ``ca.pem``, ``cert.pem`` and
         ``key.pem``) or ``ssh://`` of an engine, a docker context's name, or ``"docker"`` for the
-        engine that the docker CLI would use (see docs/docker-swarm.md). ``write`` allows changes
-        to the swarm. None allows them for pyswarm's, not for Docker's.
+        engine that the docker CLI would use (see docs/docker-swarm.md). ``write`` allows changes to
+        the swarm. By default a connection to pyswarm is writable, and one to Docker is read-only.
 
         This process does not become a member. Leaving the block disconnects. Raises ``Unavailable``
-        if nothing answers, and ``FailedPrecondition`` or ``Locked`` if what answers is not a
-        running manager (:class:`Daemon` can make pyswarm's daemon one).
+        if nothing answers, and ``FailedPrecondition`` or ``Locked`` if the server is not a running
+        manager (:class:`Daemon` can make pyswarm's daemon one).
         """
     @property
     def node_id(self) -> str:
@@ -666,24 +667,24 @@ class Cluster(ClusterWork, Block[Cluster]):
         """Whether this node is a manager now."""
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads now."""
+        """Whether this node is the Raft leader."""
     @property
     def node(self) -> NodeHandle:
         """This node, as the swarm last described it."""
     def status(self) -> Status:
-        """Return this node's view of itself and the swarm, without waiting; on workers too."""
+        """Return this node's view of itself and the swarm, without waiting. Works on workers."""
     def wait_ready(self, *, timeout: float | None = None) -> None:
         """Wait until there is a leader and this node is ready. Raises ``DeadlineExceeded``."""
     def wait_stopped(self) -> str:
         """Wait until the node has stopped by itself (left, or removed); return the reason."""
     def leave(self, *, force: bool = False) -> None:
-        """Leave the swarm; the node stops and forgets it. A manager needs ``force``."""
+        """Leave the swarm; the node stops and deletes its state. A manager needs ``force``."""
     def crash(self) -> None:
         """Stop this node and its tasks at once, as if its process had died, to test failures. Its
         state directory can be opened again.
         """
     def swarm(self) -> Swarm:
-        """Return the swarm's own object: settings and pools, without keys and tokens."""
+        """Return the swarm object: its settings and pools, without keys and tokens."""
     def join_token(self, role: Role | str = 'worker') -> str:
         """Return the token that admits ``"worker"`` or ``"manager"`` nodes. It is a secret."""
     def rotate_join_token(self, role: Role | str = 'worker') -> str:
@@ -703,26 +704,26 @@ class Cluster(ClusterWork, Block[Cluster]):
         key: Pem | None = None,
         cross_signed: Pem | None = None,
     ) -> Rotation:
-        """Begin to replace the root of the swarm's certificates: by a new one, or by ``cert`` with
-        its ``key`` (PEM; without a key the network's ``external_ca`` must sign for it).
+        """Start rotating the swarm's root CA, to a generated certificate or to ``cert`` with its
+        ``key`` (PEM; without a key the network's ``external_ca`` must sign for it).
 
-        The swarm works on meanwhile; join tokens change at the end. ``await rotation.wait()``, or
-        ``async for progress in rotation``. Another call starts over; one with the present root's
-        ``cert`` cancels the rotation. ``cross_signed``, the new root's certificate signed by the
-        present one, is needed if the swarm lacks the present one's key. Raises ``InvalidArgument``.
+        The swarm keeps working, and the join tokens change when the rotation ends. Follow it with
+        ``await rotation.wait()``, or ``async for progress in rotation``. Another call starts over;
+        one with the current root's ``cert`` cancels it. ``cross_signed`` (the new root, signed by
+        the current one) is needed if the swarm lacks the current key. Raises ``InvalidArgument``.
         """
     def ca_rotation(self) -> RotationProgress:
         """Return the progress of the root's rotation; ``is_done`` is true if there is none."""
     def update(self, **settings: Unpack[SwarmSettings]) -> Swarm:
         """Change settings of the swarm (see :class:`SwarmSettings`), and return the new object."""
     def backup(self, path: str | PathLike[str], *, stale: bool = False) -> Backup:
-        """Write a backup of the swarm to the new directory ``path``, from this running manager: all
-        that was settled at the time of the call (with ``stale``, as far as this member knows, which
-        needs no leader). Commands continue meanwhile.
+        """Write a backup of the swarm to the new directory ``path``, from this running manager:
+        everything that was committed before the call (with ``stale``, as far as this member knows,
+        which needs no leader). Commands continue meanwhile.
 
-        The backup holds the swarm's secrets: sealed by the unlock key while autolock is on, else
-        readable for the files' owner. ``pyswarm restore`` makes a state directory of it. Raises
-        ``AlreadyExists``, ``ResourceExhausted`` (no room) and ``Unavailable``.
+        The backup holds the swarm's secrets: encrypted with the unlock key while autolock is on,
+        and otherwise readable by the files' owner. ``pyswarm restore`` makes a state directory of
+        it. Raises ``AlreadyExists``, ``ResourceExhausted`` (the disk is full) and ``Unavailable``.
         """
     def resolve(self, name: str) -> Resolved:
         """Return the addresses of a service, alias or task, as DNS gives them on its network.
@@ -738,10 +739,10 @@ class Cluster(ClusterWork, Block[Cluster]):
     ) -> Stream[Event]:
         """Return a stream of all changes after ``after`` (None: this call), tasks included.
 
-        To resume, pass the ``position`` of an event that ``is_last``, or its text. A plain version
-        also works, unless the swarm is restored from a backup meanwhile. Raises ``Compacted`` if
-        the history does not reach back so far, for a position from before a restore, and for a
-        reader that is too slow: then list the objects and watch again.
+        To resume, pass the ``position`` of an event that ``is_last``, or its string form. A plain
+        version also works, unless the swarm is restored from a backup meanwhile. Raises
+        ``Compacted`` if the history does not reach back so far, for a position from before a
+        restore, and for a reader that is too slow: then list the objects and watch again.
         """
     def objects(self, cls: type[T__], *, kind: str | None = None) -> Objects[T__]:
         """Return the collection of objects whose specs are instances of ``cls``, an attrs class or
@@ -760,12 +761,11 @@ class Cluster(ClusterWork, Block[Cluster]):
         token: str | None = None,
         certificate: tuple[str | PathLike[str], str | PathLike[str]] | None = None,
     ) -> Startable[Page]:
-        """Serve a page that shows the swarm in a browser, for the duration of the block:
-        ``async with cluster.web() as page: print(page.url)``. Needs the extra ``web``.
+        """Serve the web dashboard during the block, at its ``url``. Needs the extra ``web``.
 
-        The page is read-only. On a loopback address, programs of this host can read it. On others,
-        it is served over TLS with ``certificate`` (PEM files of certificate and key), and its
-        address contains a secret ``token``. See docs/web.md. Raises ``InvalidArgument``,
+        The dashboard is read-only. On a loopback address, programs of this host can read it. On
+        others, it is served over TLS with ``certificate`` (PEM files of certificate and key), and
+        its address contains a secret ``token``. See docs/web.md. Raises ``InvalidArgument``,
         ``AlreadyExists`` and ``Unavailable`` for the address.
         """
     def autoscale(
@@ -901,7 +901,7 @@ class Cluster(ClusterWork, Block[Cluster]):
     def remove_plugin(self, name: str) -> None:
         """Stop requiring a plug-in of ``Swarm.plugins``, which no manager may still have."""
     def check(self) -> builtins.list[Violation]:
-        """Return the invariants that the swarm's state breaks; each is a bug of pyswarm."""
+        """Return the invariants that the swarm's state violates; each is a bug in pyswarm."""
 
 class Daemon(HostVerbs, Block[Daemon]):
     """A daemon, in a swarm or not: ``async with Daemon.connect("unix:///…/control.sock")``.

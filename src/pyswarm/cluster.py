@@ -1,6 +1,6 @@
-"""The public classes: a swarm in your program.
+"""The entry point of the API: :class:`Cluster` runs a swarm node in your program.
 
-``async with Cluster.init() as cluster`` founds a swarm with this node as its first manager;
+``async with Cluster.init() as cluster`` creates a swarm with this node as its first manager;
 ``Cluster.join`` joins one, and ``Cluster.open`` restarts a node. The swarm's objects are attributes
 (``cluster.services``), and each method here is one call into :mod:`pyswarm.sdk`.
 
@@ -47,7 +47,7 @@ async def _absolute_path(_: Cluster, arguments: dict[str, Any]) -> None:
 
 @exported_by("pyswarm")
 class Cluster(ClusterWork, Closeable, target="cluster"):
-    """One node of a swarm, and through it the swarm. The class methods create it."""
+    """A node of a swarm, and the API of that swarm. Create one with the class methods."""
 
     _member: sdk.Member
 
@@ -93,15 +93,15 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
         root_cert: sdk.authority.Pem | None = None,
         root_key: sdk.authority.Pem | None = None,
     ) -> Startable[Cluster]:
-        """Found a swarm; this node is its first manager, and leads when the block begins.
+        """Create a swarm with this node as its first manager and leader.
 
         ``state_dir`` is the directory for the node's state; by default it is kept in memory.
         Networks get subnets of ``subnet_size`` bits from ``default_addr_pools``. With ``autolock``,
-        the swarm's unlock key seals this node's disk from the start. ``root_cert`` and ``root_key``
-        (PEM) are used as the certificate authority instead of a new one; without the key, the
-        network's ``external_ca`` signs. :class:`NodeOptions` describes the other keywords.
+        the swarm's unlock key encrypts this node's state from the start. ``root_cert`` and
+        ``root_key`` (PEM) are used as the certificate authority instead of a new one; without the
+        key, the network's ``external_ca`` signs. :class:`NodeOptions` describes the other keywords.
 
-        Raises ``InvalidArgument`` at once, ``FailedPrecondition`` if the directory holds a node.
+        Raises ``InvalidArgument`` at once, and ``FailedPrecondition`` if the directory has a node.
         """
         given = locals()
         settings = sdk.settings({key: given[key] for key in sdk.OPTIONS})
@@ -120,9 +120,10 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
     ) -> Startable[Cluster]:
         """Join the swarm whose managers listen at ``remote_addrs``; the token decides the role.
 
-        Options as in :meth:`init`, without pools; ``network`` is needed. The block begins when the
-        node has a session with the leader and, as a manager, its vote. Raises ``InvalidArgument``
-        (a wrong token), ``Unavailable`` (no manager answers), ``FailedPrecondition``.
+        The options are those of :meth:`init`, except for the address pools, and ``network`` is
+        required. The block begins when the node has a session with the leader and, if it is a
+        manager, has become a Raft voter. Raises ``InvalidArgument`` (a wrong token),
+        ``Unavailable`` (no manager answers), ``FailedPrecondition``.
         """
         settings = sdk.settings(options)
         prepare = sdk.join(settings, sdk.remotes(remote_addrs, options), sdk.checked_token(token))
@@ -141,13 +142,13 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
         """Restart the node whose state is in ``state_dir``; options as in :meth:`join`. Without
         ``listen_addr``, the node uses the addresses of its last run.
 
-        If the swarm's managers were locked when this node last ran, ``unlock_key`` is the key of
-        that time. ``force_new_cluster`` makes this manager the only one of the swarm, with all that
-        its disk holds, when most managers are lost for good: see docs/operations.md.
+        If the swarm's managers were locked when this node last ran, ``unlock_key`` must be the key
+        that was valid then. ``force_new_cluster`` recovers from the permanent loss of a quorum:
+        this node becomes the only manager, with the state on its disk; see docs/operations.md.
 
         The block begins as soon as the node runs: ``await cluster.wait_ready()`` waits until the
         swarm has a leader again. Raises ``Locked``, and ``FailedPrecondition`` if the directory has
-        no node or a state that must not be used (subclasses say why; nothing is changed then).
+        no node or an unusable state (a subclass gives the reason, and nothing is changed).
         """
         settings = sdk.settings({**options, "state_dir": state_dir})
         how = sdk.resuming(unlock_key, force_new_cluster)
@@ -166,7 +167,7 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
         shared: bool = False,
         **options: Unpack[sdk.NodeOptions],
     ) -> Startable[Cluster]:
-        """Restart the node of the directory, or found a swarm if it holds none.
+        """Restart the node of the directory, or create a swarm if the directory holds none.
 
         With ``shared``, several processes may do this at once: one runs the node, the others
         connect to it, and one of them takes over when it exits (see docs/replicas.md).
@@ -226,12 +227,12 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
         ``url`` is ``unix:///path`` of a daemon's control socket (see docs/daemon.md) or of a Docker
         engine, ``tcp://`` (with ``certificates``, a directory with ``ca.pem``, ``cert.pem`` and
         ``key.pem``) or ``ssh://`` of an engine, a docker context's name, or ``"docker"`` for the
-        engine that the docker CLI would use (see docs/docker-swarm.md). ``write`` allows changes
-        to the swarm. None allows them for pyswarm's, not for Docker's.
+        engine that the docker CLI would use (see docs/docker-swarm.md). ``write`` allows changes to
+        the swarm. By default a connection to pyswarm is writable, and one to Docker is read-only.
 
         This process does not become a member. Leaving the block disconnects. Raises ``Unavailable``
-        if nothing answers, and ``FailedPrecondition`` or ``Locked`` if what answers is not a
-        running manager (:class:`Daemon` can make pyswarm's daemon one).
+        if nothing answers, and ``FailedPrecondition`` or ``Locked`` if the server is not a running
+        manager (:class:`Daemon` can make pyswarm's daemon one).
         """
         if certificates is not None:
             certificates = absolute_path(certificates, "certificates")
@@ -256,7 +257,7 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node leads now."""
+        """Whether this node is the Raft leader."""
         return self._member.is_leader
 
     @property
@@ -266,7 +267,7 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
 
     @reads(on_workers=True)
     async def status(self) -> sdk.Status:
-        """Return this node's view of itself and the swarm, without waiting; on workers too."""
+        """Return this node's view of itself and the swarm, without waiting. Works on workers."""
         return await sdk.status(self._member)
 
     @reads(on_workers=True)
@@ -281,7 +282,7 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
 
     @writes
     async def leave(self, *, force: bool = False) -> None:
-        """Leave the swarm; the node stops and forgets it. A manager needs ``force``."""
+        """Leave the swarm; the node stops and deletes its state. A manager needs ``force``."""
         await sdk.leave(self._member, force=force)
 
     @writes
@@ -294,7 +295,7 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
 
     @reads
     async def swarm(self) -> model.Swarm:
-        """Return the swarm's own object: settings and pools, without keys and tokens."""
+        """Return the swarm object: its settings and pools, without keys and tokens."""
         return await sdk.swarm_object(self._member)
 
     @reads
@@ -327,13 +328,13 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
         key: sdk.authority.Pem | None = None,
         cross_signed: sdk.authority.Pem | None = None,
     ) -> sdk.authority.Rotation:
-        """Begin to replace the root of the swarm's certificates: by a new one, or by ``cert`` with
-        its ``key`` (PEM; without a key the network's ``external_ca`` must sign for it).
+        """Start rotating the swarm's root CA, to a generated certificate or to ``cert`` with its
+        ``key`` (PEM; without a key the network's ``external_ca`` must sign for it).
 
-        The swarm works on meanwhile; join tokens change at the end. ``await rotation.wait()``, or
-        ``async for progress in rotation``. Another call starts over; one with the present root's
-        ``cert`` cancels the rotation. ``cross_signed``, the new root's certificate signed by the
-        present one, is needed if the swarm lacks the present one's key. Raises ``InvalidArgument``.
+        The swarm keeps working, and the join tokens change when the rotation ends. Follow it with
+        ``await rotation.wait()``, or ``async for progress in rotation``. Another call starts over;
+        one with the current root's ``cert`` cancels it. ``cross_signed`` (the new root, signed by
+        the current one) is needed if the swarm lacks the current key. Raises ``InvalidArgument``.
         """
         return await sdk.authority.rotate_ca(self._member, cert, key, cross_signed)
 
@@ -349,13 +350,13 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
 
     @writes(prepare=_absolute_path)
     async def backup(self, path: str | os.PathLike[str], *, stale: bool = False) -> sdk.Backup:
-        """Write a backup of the swarm to the new directory ``path``, from this running manager: all
-        that was settled at the time of the call (with ``stale``, as far as this member knows, which
-        needs no leader). Commands continue meanwhile.
+        """Write a backup of the swarm to the new directory ``path``, from this running manager:
+        everything that was committed before the call (with ``stale``, as far as this member knows,
+        which needs no leader). Commands continue meanwhile.
 
-        The backup holds the swarm's secrets: sealed by the unlock key while autolock is on, else
-        readable for the files' owner. ``pyswarm restore`` makes a state directory of it. Raises
-        ``AlreadyExists``, ``ResourceExhausted`` (no room) and ``Unavailable``.
+        The backup holds the swarm's secrets: encrypted with the unlock key while autolock is on,
+        and otherwise readable by the files' owner. ``pyswarm restore`` makes a state directory of
+        it. Raises ``AlreadyExists``, ``ResourceExhausted`` (the disk is full) and ``Unavailable``.
         """
         return await sdk.backup(self._member, path, stale=stale)
 
@@ -374,10 +375,10 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
     ) -> sdk.Stream[sdk.Event]:
         """Return a stream of all changes after ``after`` (None: this call), tasks included.
 
-        To resume, pass the ``position`` of an event that ``is_last``, or its text. A plain version
-        also works, unless the swarm is restored from a backup meanwhile. Raises ``Compacted`` if
-        the history does not reach back so far, for a position from before a restore, and for a
-        reader that is too slow: then list the objects and watch again.
+        To resume, pass the ``position`` of an event that ``is_last``, or its string form. A plain
+        version also works, unless the swarm is restored from a backup meanwhile. Raises
+        ``Compacted`` if the history does not reach back so far, for a position from before a
+        restore, and for a reader that is too slow: then list the objects and watch again.
         """
         return sdk.events(self._member, after, kinds)
 
@@ -402,12 +403,11 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
         token: str | None = None,
         certificate: tuple[str | os.PathLike[str], str | os.PathLike[str]] | None = None,
     ) -> Startable[Page]:
-        """Serve a page that shows the swarm in a browser, for the duration of the block:
-        ``async with cluster.web() as page: print(page.url)``. Needs the extra ``web``.
+        """Serve the web dashboard during the block, at its ``url``. Needs the extra ``web``.
 
-        The page is read-only. On a loopback address, programs of this host can read it. On others,
-        it is served over TLS with ``certificate`` (PEM files of certificate and key), and its
-        address contains a secret ``token``. See docs/web.md. Raises ``InvalidArgument``,
+        The dashboard is read-only. On a loopback address, programs of this host can read it. On
+        others, it is served over TLS with ``certificate`` (PEM files of certificate and key), and
+        its address contains a secret ``token``. See docs/web.md. Raises ``InvalidArgument``,
         ``AlreadyExists`` and ``Unavailable`` for the address.
         """
         if certificate is not None:
@@ -584,7 +584,7 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
 
     @reads
     async def check(self) -> list[Violation]:
-        """Return the invariants that the swarm's state breaks; each is a bug of pyswarm."""
+        """Return the invariants that the swarm's state violates; each is a bug in pyswarm."""
         return await sdk.check(self._member)
 
     def __repr__(self) -> str:
