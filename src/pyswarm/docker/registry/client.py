@@ -2,7 +2,8 @@
 
 The client fetches the manifest, computes its digest and compares it with the registry's. A registry
 that requires authentication answers 401 and names a token server, or asks for a name and password
-itself; the credentials go only to these two. A login is an empty request with the credentials.
+itself; the credentials go only to these two. A host to which the registry redirects is asked
+anonymously. A login is an empty request with the credentials.
 
 Docker Hub counts each manifest that is fetched as a pull, of which it allows few an hour, but not a
 HEAD (docs.docker.com/docker-hub/usage/pulls). So a manifest that is cached is fetched again only if
@@ -86,6 +87,7 @@ class Credentials:
             return cls()
         try:
             data = json.loads(urlsafe_b64decode(header + "=" * (-len(header) % 4)))
+            data = {key.lower(): value for key, value in data.items()}  # Go ignores their case
             names = ("username", "password", "identitytoken", "registrytoken")
             return cls(*(str(data.get(name) or "") for name in names))
         except (ValueError, AttributeError):
@@ -265,12 +267,22 @@ class _Asking:
 
     async def ask(self, url: str, headers: dict[str, str], *, method: str = "GET") -> Answer:
         """Return the registry's final answer."""
+        answer = await self._ask_host(url, headers, method)
+        # An anonymous answer says nothing about the credentials of a login.
+        if answer.status != 401 or not answer.foreign_url or self._offline:
+            return answer
+        anonymous = _Asking(Credentials(), self._tls, self._plain, scope=self._scope)
+        public = {name: value for name, value in headers.items() if name != "Authorization"}
+        return await anonymous._ask_host(answer.foreign_url, public, method)
+
+    async def _ask_host(self, url: str, headers: dict[str, str], method: str) -> Answer:
+        """Fetch ``url``, and answer a challenge only if it comes from that URL's own host."""
         credentials = self._credentials
         if credentials.registry_token:
             headers["Authorization"] = f"Bearer {credentials.registry_token}"
         tls, plain = self._tls, self._plain
         answer = await fetch(url, method=method, headers=headers, tls=tls, may_be_plain=plain)
-        if answer.status != 401 or "Authorization" in headers:
+        if answer.status != 401 or answer.foreign_url or "Authorization" in headers:
             return answer
         scheme, _, rest = answer.headers.get("www-authenticate", "").partition(" ")
         if scheme.lower() == "basic":

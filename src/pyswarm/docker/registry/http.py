@@ -28,6 +28,8 @@ class Answer:
     headers: Mapping[str, str]
     """By lower-case name."""
     body: bytes = attrs.field(repr=False)
+    foreign_url: str = attrs.field(default="", repr=False)
+    """The URL that answered, if redirects led away from the host that was asked."""
 
 
 async def fetch(
@@ -44,19 +46,25 @@ async def fetch(
     Raises ``Unavailable`` without an answer in HTTP, ``ResourceExhausted`` for too large a body,
     and ``FailedPrecondition`` for plain HTTP where it is not allowed.
     """
-    sent = dict(headers or {})
+    sent, first = dict(headers or {}), url
     for _ in range(REDIRECTS_MAX):
         answer = await _once(url, method, sent, body, tls, may_be_plain)
         location = answer.headers.get("location")
         if answer.status not in (301, 302, 303, 307, 308) or not location:
-            return answer
+            return answer if _is_same_host(first, url) else attrs.evolve(answer, foreign_url=url)
         target = urljoin(url, location)
-        if urlsplit(target).netloc != urlsplit(url).netloc:
+        if not _is_same_host(url, target):
             if body:  # it may hold credentials
                 raise _unavailable(method, url, "it leads to another host")
             sent.pop("Authorization", None)
         url = target
     raise _unavailable(method, url, "too many redirects")
+
+
+def _is_same_host(url: str, target: str) -> bool:
+    """Return whether credentials for ``url`` may go to ``target``, which must not drop TLS."""
+    old, new = urlsplit(url), urlsplit(target)
+    return new.netloc.lower() == old.netloc.lower() and new.scheme in (old.scheme, "https")
 
 
 async def _once(

@@ -1,15 +1,19 @@
-"""Where a registry sends its client, what the client was given does not go."""
+"""Credentials go only to the host that they are for, whatever it redirects to."""
 
 from __future__ import annotations
 
+import json
+from base64 import urlsafe_b64encode
 from collections.abc import Mapping
 from typing import Any
 
 import pytest
 
 from pyswarm.docker.registry import http
+from pyswarm.docker.registry.client import Credentials, RegistryClient
 from pyswarm.docker.registry.http import Answer, fetch
-from pyswarm.errors import Unavailable
+from pyswarm.errors import Unauthenticated, Unavailable
+from pyswarm.model.images import ImageReference
 
 HERE = "https://here/token?account=me"
 
@@ -49,3 +53,62 @@ async def test_who_asked_is_not_told(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(Unavailable) as caught:
         await fetch(HERE)
     assert str(caught.value).startswith('Get "https://here/token": too many redirects')
+
+
+def auth(**fields: str) -> str:
+    return urlsafe_b64encode(json.dumps(fields).encode()).decode()
+
+
+@pytest.fixture
+def mirrored(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str | None, bytes]]:
+    """The requests to a mirror, to which the registry redirects, and to its token server."""
+    found: list[tuple[str, str | None, bytes]] = []
+
+    async def once(url: str, method: str, headers: Any, body: bytes, *_: Any) -> Answer:
+        host = url.split("/")[2]
+        if host == "registry.test":
+            return Answer(307, {"location": url.replace(host, "mirror.test")}, b"")
+        found.append((host, headers.get("Authorization"), body))
+        if host == "tokens.test":
+            return Answer(200, {}, b'{"token": "public"}')
+        if headers.get("Authorization") == "Bearer public":
+            return Answer(200, {}, b"{}")
+        return Answer(401, {"www-authenticate": 'Bearer realm="https://tokens.test/"'}, b"")
+
+    monkeypatch.setattr(http, "_once", once)
+    return found
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [{"username": "me", "password": "hunter2"}, {"identitytoken": "x"}, {"registrytoken": "x"}],
+)
+async def test_a_mirror_is_asked_anonymously(mirrored: list[Any], fields: dict[str, str]) -> None:
+    found = await RegistryClient().resolve(
+        ImageReference.parse("registry.test/app"), auth(**fields)
+    )
+    assert found.digest.startswith("sha256:")
+    assert {(header, body) for _, header, body in mirrored} == {(None, b""), ("Bearer public", b"")}
+
+
+async def test_a_mirror_cannot_confirm_a_login(mirrored: list[Any]) -> None:
+    with pytest.raises(Unauthenticated):
+        await RegistryClient().login("registry.test", auth(username="me", password="hunter2"))
+    assert mirrored == [("mirror.test", None, b"")]
+
+
+async def test_an_authorization_does_not_leave_tls(monkeypatch: pytest.MonkeyPatch) -> None:
+    sent = []
+
+    async def once(url: str, method: str, headers: Any, *_: Any) -> Answer:
+        sent.append(headers.get("Authorization"))
+        return Answer(307 if url == HERE else 200, {"location": "http://here/"}, b"")
+
+    monkeypatch.setattr(http, "_once", once)
+    await fetch(HERE, headers={"Authorization": "Basic eA=="}, may_be_plain=True)
+    assert sent == ["Basic eA==", None]
+
+
+def test_keys_of_credentials_in_any_case() -> None:
+    header = auth(Username="me", PASSWORD="Hunter2", IdentityToken="T")
+    assert Credentials.parse(header) == Credentials("me", "Hunter2", "T")
