@@ -16,9 +16,9 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import attrs
 import trio
@@ -49,15 +49,16 @@ from pyswarm.docker.api.host_operations import (
     SwarmLocked,
     WrongKey,
 )
-from pyswarm.errors import AlreadyExists, InvalidArgument, SwarmError, Unavailable
+from pyswarm.errors import AlreadyExists, InvalidArgument, OutOfSequence, SwarmError, Unavailable
 from pyswarm.ioutil import addresses
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.observe import Observer, log_event
 from pyswarm.ioutil.paths import checked_path, make_directory
-from pyswarm.model import NodeDescription
+from pyswarm.model import NodeDescription, SwarmSpec
 from pyswarm.model.defaults import DATA_PATH_PORT
 from pyswarm.model.strings import trimmed
+from pyswarm.model.validate import validate_swarm_spec
 from pyswarm.raft import RaftConfig
 from pyswarm.runtime.bootstrap import NoNodeHere, default_executor, described
 from pyswarm.runtime.location import CertificateExpired, check_addresses
@@ -66,6 +67,7 @@ from pyswarm.runtime.recovery import Resuming
 from pyswarm.runtime.tls import TlsNetwork
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
 from pyswarm.sdk.departure import LEAVING_STOPPED_MANAGER, ManagerLeaves
+from pyswarm.sdk.swarm import replace_settings
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import DirectoryInUse, FileDirectory, WrongUnlockKey
 from pyswarm.storage.directory import hold, release
@@ -366,6 +368,7 @@ class Host:
         """
         member = self._manager()
         found = self._checked(wish)
+        validate_swarm_spec(wish.spec)
         if wish.listen_addr == addresses.DEFAULT_LISTEN:  # none requested: keep the current ones
             found = attrs.evolve(found, listen=self._addresses.listen)
             found = attrs.evolve(found, advertise=found.advertise or self._addresses.advertise)
@@ -383,6 +386,7 @@ class Host:
                 await self._begin(again, sdk.reopen(again, as_before), before)
                 raise
         await sdk.until_ready(member)
+        await _apply_settings(member, wish.spec)
         return member.node_id
 
     def _ended(self, runner: NodeRunner, member: sdk.Member | None) -> None:
@@ -548,3 +552,28 @@ async def open_host(config: HostConfig) -> AsyncIterator[Host]:
                     await host.close_idle()
     finally:
         release(lock)
+
+
+async def _apply_settings(member: sdk.Member, given: SwarmSpec) -> None:
+    """Change the swarm's settings for which ``given`` has another value than the default."""
+    while True:
+        swarm = await member.read(lambda store: store.swarm)
+        spec = _merged(swarm.spec, given, SwarmSpec())
+        if spec == swarm.spec:
+            return
+        with suppress(OutOfSequence):  # a new leader writes to the swarm object too
+            await replace_settings(member, swarm.version, spec)
+            return
+
+
+def _merged(current: Any, given: Any, default: Any) -> Any:
+    """Return ``current`` with the fields, at any depth, in which ``given`` is not ``default``."""
+    if given == default:
+        return current
+    if not attrs.has(type(default)):
+        return given
+    changes = {
+        name: _merged(getattr(current, name), getattr(given, name), getattr(default, name))
+        for name in attrs.fields_dict(type(default))
+    }
+    return attrs.evolve(current, **changes)

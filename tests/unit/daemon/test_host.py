@@ -398,6 +398,27 @@ async def test_a_cluster_begun_anew_by_force(tmp_path: Path) -> None:
         assert one.state().state is HostState.LOCKED
 
 
+async def test_a_forced_cluster_takes_the_given_settings(tmp_path: Path) -> None:
+    network, default = MemoryNetwork(), SwarmSpec()
+    before = SwarmSpec(heartbeat_period=7, raft=attrs.evolve(default.raft, snapshot_interval=77))
+    given = SwarmSpec(autolock=True, raft=attrs.evolve(default.raft, keep_old_snapshots=3))
+    forced = attrs.evolve(INIT, force_new_cluster=True)
+    async with hosted(tmp_path / "a", network) as one:
+        await one.init(attrs.evolve(INIT, spec=before))
+        member = one.member()
+        bad = attrs.evolve(forced, spec=SwarmSpec(heartbeat_period=-1))
+        assert isinstance(await refused(one.init, bad), InvalidArgument)
+        assert one.member() is member
+        await one.init(attrs.evolve(forced, spec=given))
+        spec = await one.member().read(lambda store: store.swarm.spec)
+        assert (spec.heartbeat_period, spec.autolock) == (7, True)
+        assert (spec.raft.snapshot_interval, spec.raft.keep_old_snapshots) == (77, 3)
+        key = await sdk.unlock_key(one.member())
+    async with hosted(tmp_path / "a", network) as one:
+        assert one.state().state is HostState.LOCKED
+        await one.unlock(key)
+
+
 async def test_begun_anew_under_the_key_of_the_disk(tmp_path: Path) -> None:
     """A manager without a quorum knows an older state of the swarm than its disk follows."""
     network = MemoryNetwork()

@@ -160,8 +160,8 @@ class InitSwarm:
     default_addr_pools: tuple[str, ...] = ("10.0.0.0/8",)
     subnet_size: int = 24
     force_new_cluster: bool = False
-    """For a manager that lost its quorum: restart the swarm with this manager alone. Address pools,
-    data path port and spec stay as they are."""
+    """For a manager that lost its quorum: restart the swarm with this manager alone. Address pools
+    and data path port stay as they are, as do settings that ``spec`` leaves at their default."""
     availability: str = "active"
     spec: SwarmSpec = SwarmSpec()
     """With ``autolock``, the unlock key protects this host's data from the start."""
