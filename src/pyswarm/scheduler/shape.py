@@ -19,6 +19,7 @@ from pyswarm.model.resources import GenericResource, Platform
 from pyswarm.model.session import OVERLAY_LABEL, TUNNEL_LABEL
 from pyswarm.model.specs import Preference, TaskSpec
 from pyswarm.model.states import MountType
+from pyswarm.model.value import since
 from pyswarm.scheduler.constraint import NODE_KEYS, Constraint, fold, parse_all, parse_ip
 from pyswarm.scheduler.neighbours import Party
 from pyswarm.scheduler.node import NodeInfo, Port, host_ports
@@ -68,7 +69,7 @@ class Needs:
     ports: tuple[Port, ...] = ()
     party: Party | None = None
     """The service, if it has constraints on neighbours or is named in theirs."""
-    tolerations: tuple[str, ...] = ()
+    tolerations: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
 
 
 NO_NEEDS = Needs()
