@@ -319,3 +319,24 @@ def test_the_marker_runs_each_seed_and_prints_a_command_that_replays_a_failure(t
     replayed = run(command)
     assert " 1 failed in " in replayed[-1]
     assert next(line for line in replayed if "AssertionError: " in line) in lines
+
+
+def test_an_application_runs_in_the_asyncio_loop_of_a_swarm_in_real_time():
+    async def main():
+        events = asyncio.Queue()
+
+        async def application(cluster):
+            await cluster.wait_ready()
+            events.put_nowait("started")
+            try:
+                await asyncio.sleep(600)
+            finally:
+                events.put_nowait("cancelled")
+
+        async with LocalSwarm(1, 0) as swarm, asyncio.timeout(60):
+            await swarm.run_on_managers(application)
+            assert await events.get() == "started"
+            await swarm.crash("node-1")
+            assert await events.get() == "cancelled"
+
+    asyncio.run(main())

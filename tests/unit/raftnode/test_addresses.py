@@ -138,7 +138,7 @@ async def test_founders_that_are_listed_everywhere_find_each_other_on_one_host(c
         RaftNode(Words(), MemoryStorage(), wire, id=id, founders=founders)
         for id, wire in enumerate(wires, start=1)
     )
-    assert "member 1 is listed at 0.0.0.0" in caplog.text
+    assert "member 1 is listed at the wildcard address 0.0.0.0" in caplog.text
     async with run_raft(one), run_raft(two):
         await two.propose(b"word", timeout=60.0)
         leader = await leader_of([one, two])
