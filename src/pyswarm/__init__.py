@@ -171,7 +171,7 @@ if TYPE_CHECKING:
     from pyswarm.sdk.authority import Rotation as Rotation, RotationProgress as RotationProgress
     from pyswarm.sdk.controllers import Requeue as Requeue
     from pyswarm.sdk.convergence import Chained as Chained
-    from pyswarm.sdk.dashboard import Page as Page
+    from pyswarm.sdk.dashboard import Dashboard as Dashboard
     from pyswarm.sdk.events import Event as Event, Position as Position
     from pyswarm.sdk.handles import Collection as Collection, Handle as Handle
     from pyswarm.sdk.jobs import CompletedRun as CompletedRun, FunctionCaller as FunctionCaller
@@ -276,7 +276,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.sdk.authority": "Rotation RotationProgress",
     "pyswarm.sdk.controllers": "Requeue",
     "pyswarm.sdk.convergence": "Chained",
-    "pyswarm.sdk.dashboard": "Page",
+    "pyswarm.sdk.dashboard": "Dashboard",
     "pyswarm.sdk.events": "Event Position",
     "pyswarm.sdk.handles": "Collection Handle",
     "pyswarm.sdk.jobs": "CompletedRun FunctionCaller",

@@ -85,7 +85,7 @@ from pyswarm.scheduler.filters import FilterFunction
 from pyswarm.scheduler.strategy import Strategy
 from pyswarm.sdk.authority import Pem
 from pyswarm.sdk.authority import RotationProgress
-from pyswarm.sdk.dashboard import Page
+from pyswarm.sdk.dashboard import Dashboard
 from pyswarm.sdk.deployment import Files
 from pyswarm.sdk.deployment import ResolveImage
 from pyswarm.sdk.events import After
@@ -154,7 +154,7 @@ class ClusterWork(SyncProxy):
         left, ``FailedPrecondition`` if the node cannot run it, and ``DeadlineExceeded``.
         """
 
-class HostVerbs(SyncProxy):
+class HostMethods(SyncProxy):
     """A host's methods with plain arguments, as users call them."""
     def state(self) -> HostStatus:
         """Return the state: ``.state`` is inactive, pending, active, error or locked."""
@@ -760,7 +760,7 @@ class Cluster(ClusterWork, Block[Cluster]):
         *,
         token: str | None = None,
         certificate: tuple[str | PathLike[str], str | PathLike[str]] | None = None,
-    ) -> Startable[Page]:
+    ) -> Startable[Dashboard]:
         """Serve the web dashboard during the block, at its ``url``. Needs the extra ``web``.
 
         The dashboard is read-only. On a loopback address, programs of this host can read it. On
@@ -903,7 +903,7 @@ class Cluster(ClusterWork, Block[Cluster]):
     def check(self) -> builtins.list[Violation]:
         """Return the invariants that the swarm's state violates; each is a bug in pyswarm."""
 
-class Daemon(HostVerbs, Block[Daemon]):
+class Daemon(HostMethods, Block[Daemon]):
     """A daemon, in a swarm or not: ``async with Daemon.connect("unix:///…/control.sock")``.
 
     ``cluster`` is the handle on its swarm, as :meth:`Cluster.connect` returns it. While the daemon

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
     from pyswarm import model, scheduler, sdk
     from pyswarm.invariants.state import Violation
-    from pyswarm.web import Page
+    from pyswarm.web import Dashboard
 else:
     # The node's code is loaded with the first Cluster, not when a program imports the class.
     model = LazyModule("pyswarm.model")
@@ -402,7 +402,7 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
         *,
         token: str | None = None,
         certificate: tuple[str | os.PathLike[str], str | os.PathLike[str]] | None = None,
-    ) -> Startable[Page]:
+    ) -> Startable[Dashboard]:
         """Serve the web dashboard during the block, at its ``url``. Needs the extra ``web``.
 
         The dashboard is read-only. On a loopback address, programs of this host can read it. On
@@ -414,7 +414,7 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
             cert, key = certificate
             certificate = absolute_path(cert, "the certificate"), absolute_path(key, "the key")
         block = serve_dashboard(self, address, token, certificate)
-        return Startable("Page", block, self._member.loop)
+        return Startable("Dashboard", block, self._member.loop)
 
     @checks_keywords
     def autoscale(

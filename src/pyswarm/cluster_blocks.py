@@ -15,7 +15,7 @@ from pyswarm.ioutil.startable import Startable
 
 if TYPE_CHECKING:
     from pyswarm import sdk
-    from pyswarm.web import Page
+    from pyswarm.web import Dashboard
 
 C = TypeVar("C")  # ``Cluster``, whose module imports this one
 
@@ -75,7 +75,7 @@ async def connect(
 @asynccontextmanager
 async def serve_dashboard(
     cluster: Any, address: str, token: str | None, certificate: Any
-) -> AsyncIterator[Page]:
+) -> AsyncIterator[Dashboard]:
     """Serve the dashboard of ``cluster``."""
     from pyswarm.web import options, served
 

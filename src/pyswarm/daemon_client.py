@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from pyswarm.cluster import Cluster
-from pyswarm.daemon import HostVerbs, remote
+from pyswarm.daemon import HostMethods, remote
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.paths import absolute_url
 from pyswarm.ioutil.startable import Closeable, Startable
@@ -15,7 +15,7 @@ from pyswarm.keywords import checks_keywords
 
 
 @exported_by("pyswarm")
-class Daemon(HostVerbs, Closeable):
+class Daemon(HostMethods, Closeable):
     """A daemon, in a swarm or not: ``async with Daemon.connect("unix:///…/control.sock")``.
 
     ``cluster`` is the handle on its swarm, as :meth:`Cluster.connect` returns it. While the daemon

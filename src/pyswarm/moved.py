@@ -237,6 +237,8 @@ NAMES = {
     "cluster.WhatIf": "sdk.WhatIf",
     "cluster.by_cpu": "sdk.scaling.by_cpu",
     "machine.Because": "machine.Reason",
+    "network.doors.Door": "network.LoopbackListener",
+    "network.doors.doors": "network.listener_rules",
     "runtime.MemoryTransport": "raftnode.MemoryTransport",
     "runtime.RaftNode": "raftnode.RaftNode",
     "runtime.Remembered": "runtime.RecoveredState",
@@ -250,6 +252,7 @@ NAMES = {
         "executors.container.attachments.ContainerAttachment"
     ),
     "runtime.containers.find_engine": "docker.client.find_engine",
+    "runtime.daemon.HostVerbs": "daemon.HostMethods",
     "runtime.daemon.memory.Memory": "daemon.saved_addresses.AddressFile",
     "runtime.executors.honours.Honour": "executors.field_support.Support",
     "runtime.front.found": "sdk.init_swarm",
@@ -257,6 +260,7 @@ NAMES = {
     "runtime.run_raft": "raftnode.run_raft",
     "runtime.storage.nodedisk.Remembered": "runtime.RecoveredState",
     "runtime.storage.protocol.Lasting": "storage.protocol.HasStorageId",
+    "runtime.web.Page": "web.Dashboard",
 }
 """Current names by their old ones, for names that were renamed or left their module."""
 

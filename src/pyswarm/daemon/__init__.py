@@ -7,4 +7,4 @@ and ``remote`` (the client).
 """
 
 from pyswarm.daemon.host import Host as Host, HostConfig as HostConfig, open_host as open_host
-from pyswarm.daemon.rpc_methods import HostVerbs as HostVerbs
+from pyswarm.daemon.rpc_methods import HostMethods as HostMethods

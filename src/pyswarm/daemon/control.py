@@ -29,7 +29,7 @@ from pyswarm.daemon.frames import (
 )
 from pyswarm.daemon.host import Host
 from pyswarm.daemon.listener import Address, SocketStream, accept_all, listening
-from pyswarm.daemon.rpc_methods import HostVerbs
+from pyswarm.daemon.rpc_methods import HostMethods
 from pyswarm.daemon.wire import Wire, peer_format
 from pyswarm.errors import Internal, InvalidArgument, ResourceExhausted, SwarmError, encode_error
 from pyswarm.ioutil.errorgroups import leaves
@@ -96,7 +96,7 @@ class _Client:
 
     def __init__(self, host: NodeSource, make_cluster: MakeCluster, frames: Frames) -> None:
         self._host = host
-        self._verbs = HostVerbs(host) if isinstance(host, Host) else None
+        self._host_methods = HostMethods(host) if isinstance(host, Host) else None
         self._client_id = ""  # of a client that repeats its calls on the next connection
         self._make_cluster = make_cluster
         self._frames = frames
@@ -106,7 +106,7 @@ class _Client:
         self._running = 0
         self._bytes = 0
         self._streams: dict[int, sdk.Stream[Any]] = {}
-        self._told: Any = None
+        self._last_about: Any = None
 
     async def run(self) -> None:
         with trio.fail_after(HANDSHAKE_S):
@@ -149,7 +149,7 @@ class _Client:
             if op != Op.TAKE and not self._has_room():
                 job, rest = self._refuse, []
             elif op == Op.OPEN:
-                job, rest = self._said, [self._open(number, rest)]
+                job, rest = self._outcome_frame, [self._open(number, rest)]
             nursery.start_soon(self._answer, scope, number, job, rest, size)
         else:
             raise BadFrame(f"an unknown operation: {op!r}")
@@ -209,7 +209,7 @@ class _Client:
         with repeatable(self._client_id and f"{self._client_id}.{number}"):
             value = await method(*wire.decode(args), **wire.decode(kwargs))
         state = self._wire.encode(thing) if isinstance(thing, Handle) else None
-        return [await self._encoded(value), state, self._news()]
+        return [await self._encoded(value), state, self._changed_about()]
 
     def _open(self, number: int, question: list[Any]) -> Exception | None:
         """Open a stream; return the error if that fails.
@@ -232,7 +232,7 @@ class _Client:
         self._streams[number] = stream
         return None
 
-    async def _said(self, number: int, problem: Exception | None) -> list[Any]:
+    async def _outcome_frame(self, number: int, problem: Exception | None) -> list[Any]:
         if problem is not None:
             raise problem
         return [None, None, None]
@@ -252,7 +252,7 @@ class _Client:
     ) -> tuple[Any, Callable[..., Any]]:
         """Return the object that a method is called on, and the method. Raises ``InvalidArgument``
         if either is unknown, and the reason if this node cannot answer for the swarm."""
-        if (target, name) == ("cluster", "leave") and self._verbs is not None:
+        if (target, name) == ("cluster", "leave") and self._host_methods is not None:
             target = "daemon"  # the host leaves, as it also wipes the disk
         cls: Any = TARGETS.get(target)
         if cls is None:
@@ -260,10 +260,10 @@ class _Client:
         operation = remote_methods(cls).get(name)
         if operation is None:
             raise InvalidArgument(f"{target} has no method {name!r} here", hint=OTHER_VERSION)
-        if cls is HostVerbs:
-            if self._verbs is None:
+        if cls is HostMethods:
+            if self._host_methods is None:
                 raise InvalidArgument("this socket belongs to an application's node, not a daemon")
-            thing: Any = self._verbs
+            thing: Any = self._host_methods
         elif has_state(cls):
             thing = self._wire.with_handles(partial(self._handle, scope=scope)).decode(own)
             if not isinstance(thing, cls):
@@ -293,11 +293,11 @@ class _Client:
 
     # -- what the client knows without asking
 
-    def _news(self) -> Any:
+    def _changed_about(self) -> Any:
         about = self._about()
-        if about == self._told:
+        if about == self._last_about:
             return None
-        self._told = about
+        self._last_about = about
         return about
 
     def _about(self) -> Any:

@@ -15,7 +15,7 @@ from pyswarm.ioutil.operations import ApiObject, InProcess, reads, writes
 from pyswarm.model import Availability, SwarmSpec
 
 
-class HostVerbs(ApiObject, target="daemon"):
+class HostMethods(ApiObject, target="daemon"):
     """A host's methods with plain arguments, as users call them."""
 
     def __init__(self, host: Host) -> None:

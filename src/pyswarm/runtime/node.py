@@ -146,7 +146,7 @@ class RunningNode:
         self._next_request = 0
         self._concurrency = ConcurrencyHint()
         self._rested_at = float("-inf")
-        self._news: dict[Callable[[], None], None] = {}
+        self._change_listeners: dict[Callable[[], None], None] = {}
         self._sealer: tuple[Any, Sealer] | None = None
         self._bridge: ExecutorBridge | None = None
         self.began: trio.Event = trio.Event()
@@ -154,7 +154,7 @@ class RunningNode:
         self.keys: KeyWrapper = KeyWrapper(
             disk, lambda needs: self.driver.post(KeysWrapped(needs)), self._perform
         )
-        self._life = trio.CancelScope(shield=True)
+        self._run_scope = trio.CancelScope(shield=True)
         self.taps: dict[type, Callable[[Any, str, Any], None]] = {}
         """Handlers of messages (logs) that the machine does not see, by class."""
         self.completing: dict[type, Callable[[str, Any], None]] = {}
@@ -272,7 +272,7 @@ class RunningNode:
         store = self.machine.store
         watch = store.watch(after, kinds)
         news = RepeatingEvent()
-        self._news[news.set] = None
+        self._change_listeners[news.set] = None
         try:
             while True:
                 for commit in watch.take():
@@ -285,7 +285,7 @@ class RunningNode:
                     )
                 await news.wait()
         finally:
-            del self._news[news.set]
+            del self._change_listeners[news.set]
             watch.close()
 
     async def wait_changed(self) -> None:
@@ -293,11 +293,11 @@ class RunningNode:
         if self.halted is not None:
             return
         news = RepeatingEvent()
-        self._news[news.set] = None
+        self._change_listeners[news.set] = None
         try:
             await news.wait()
         finally:
-            del self._news[news.set]
+            del self._change_listeners[news.set]
 
     def seal(self, data: bytes) -> Sealed:
         """Seal a payload under the swarm's key, before it enters a request."""
@@ -346,7 +346,7 @@ class RunningNode:
             case PersistLog():
                 self._persist(effect.ready, effect.seat)
             case Published():
-                for ring in tuple(self._news):
+                for ring in tuple(self._change_listeners):
                     ring()
             case Reply():
                 if (waiter := self._waiters.get(effect.token)) is not None:
@@ -450,7 +450,7 @@ class RunningNode:
         self._halted.set()
         for waiter in self._waiters.values():
             waiter.answer(None, Cancelled(f"the node has stopped: {halted.reason}"))
-        for ring in tuple(self._news):
+        for ring in tuple(self._change_listeners):
             ring()
 
     # -- life -------------------------------------------------------------------------------
@@ -475,7 +475,7 @@ class RunningNode:
         """Drive the machine until it halts. This is shielded: a cancellation around the node makes
         it stop cleanly, with the executor still at work; only :meth:`end` ends it at once."""
         try:
-            with self._life:
+            with self._run_scope:
                 async with (
                     open_bridge(
                         executor,
@@ -516,7 +516,7 @@ class RunningNode:
 
     def end(self) -> None:
         """Cancel :meth:`run` at once, without stopping tasks cleanly."""
-        self._life.cancel()
+        self._run_scope.cancel()
 
     def _ends_cleanly(self) -> bool:
         return self.halted is not None and self.halted.reason != CRASHED

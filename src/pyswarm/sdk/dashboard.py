@@ -10,7 +10,7 @@ from pyswarm.exports import exported_by
 
 @exported_by("pyswarm")
 @attrs.frozen
-class Page:
+class Dashboard:
     """The dashboard while it is served. ``repr`` hides the token in its address."""
 
     url: str = attrs.field(repr=lambda url: repr("/".join([*url.split("/")[:3], ""])))

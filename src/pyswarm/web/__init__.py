@@ -5,4 +5,4 @@ answers queries, ``server`` serves these with the files of ``page/``, and ``metr
 Prometheus.
 """
 
-from pyswarm.web.server import Page as Page, options as options, served as served
+from pyswarm.web.server import Dashboard as Dashboard, options as options, served as served

@@ -34,7 +34,7 @@ from pyswarm.ioutil.addresses import Address as Place, advertise_address, split
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.httpserver import HttpServer, Streaming
 from pyswarm.ioutil.paths import absolute_path
-from pyswarm.sdk.dashboard import Page as Page
+from pyswarm.sdk.dashboard import Dashboard as Dashboard
 from pyswarm.web.certificate import server_context
 from pyswarm.web.details import about_service, about_task, what_if
 from pyswarm.web.feed import Feed, FindCluster
@@ -226,7 +226,7 @@ def options(
 
 
 @asynccontextmanager
-async def served(find: FindCluster, where: WebOptions) -> AsyncIterator[Page]:
+async def served(find: FindCluster, where: WebOptions) -> AsyncIterator[Dashboard]:
     """Serve the dashboard for the duration of the block.
 
     Raises ``AlreadyExists`` if the address is taken, ``Unavailable`` if it cannot be used, and
@@ -249,7 +249,7 @@ async def served(find: FindCluster, where: WebOptions) -> AsyncIterator[Page]:
         port = sock.getsockname()[1]
         scheme = "http" if context is None else "https"
         below = f"{where.token}/" if where.token else ""
-        yield Page(f"{scheme}://{Place(name, port)}/{below}")
+        yield Dashboard(f"{scheme}://{Place(name, port)}/{below}")
         nursery.cancel_scope.cancel()
 
 
