@@ -42,7 +42,6 @@ MODULES = {
     "model.stepnotes": "model.step_notes",
     "model.texts": "model.strings",
     "model.twins": "model.fastcopy",
-    "network.doors": "network.loopback_rules",
     "network.networks": "network.topology",
     "network.proxyprotocol": "network.proxy_protocol",
     "network.reach": "network.reachability",

@@ -130,7 +130,7 @@ class TaskNetworks:
         if not keys.lacks_wireguard():
             self._key, _ = keys.key_pair(executor)
         try:
-            await self._thread.run(filters.sweep)
+            await self._thread.run(_clean_up_after_killed_nodes)
         except OSError as error:
             self.is_on = False
             self._report_failure(error)
@@ -343,3 +343,12 @@ def _open(node_id: str, key: str) -> Kernel:
     from pyswarm.dataplane.overlay.kernel import Kernel  # imports pyroute2, which is optional
 
     return Kernel(node_id, key)
+
+
+def _clean_up_after_killed_nodes() -> None:
+    """Remove their nftables tables, and restore the forwarding setting that they changed."""
+    filters.sweep()
+    if any(name.startswith("pyswarm-forwarding") for name in filters.tables()):
+        from pyswarm.dataplane.overlay import forwarding  # imports pyroute2, which takes long
+
+        forwarding.restore()
