@@ -50,3 +50,37 @@ def zeros(size: int) -> bytes:
 
 def opaque():
     return time
+
+
+def plain_service(task) -> None:
+    task.log(f"{task.slot} {task.args} {task.secrets} {task.configs} {os.getpid()}")
+    task.wait_stop(None)
+    task.log("stopped")
+
+
+def busy_service(task) -> None:
+    try:
+        task.log("started")
+        time.sleep(1000)
+    finally:
+        task.log("stopped")
+
+
+async def asyncio_service(task) -> None:
+    import asyncio
+
+    try:
+        task.log("started")
+        await asyncio.Event().wait()
+    finally:
+        task.log("stopped")
+
+
+async def trio_service(task) -> None:
+    import trio
+
+    try:
+        task.log("started")
+        await trio.sleep_forever()
+    finally:
+        task.log("stopped")

@@ -76,9 +76,9 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     # These two need each other: executors attach tasks to networks, and the data plane finds the
     # ports and files of tasks.
     "dataplane": IO | {"executors", "cryptography", "dnslib", "pyroute2"},
-    "executors": IO | {"dataplane", "docker.client", "storage"},
+    "executors": IO | {"runner", "dataplane", "docker.client", "storage"},
     "runtime": IO | {"dataplane", "executors", "storage", "cryptography"},
-    "runner": IO | {"cattrs"},
+    "runner": IO | {"cattrs", "executors"},
     "sdk": IO | {"runner", "runtime", "storage", "docker.registry", "opentelemetry"},
     "docker.swarm": FACADE | {"docker.client", "docker.registry"},
     "docker.server": FACADE | {"daemon", "docker.client", "docker.registry", "executors", "h11"},

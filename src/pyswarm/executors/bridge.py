@@ -60,6 +60,7 @@ from pyswarm.ioutil.errorgroups import beside
 from pyswarm.model.objects import NodeDescription, Sealed, Task
 from pyswarm.model.session import Driven, Plain
 from pyswarm.model.specs import PortConfig
+from pyswarm.runner.services import with_context_file
 from pyswarm.templating import expand_task
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
@@ -198,7 +199,7 @@ class ExecutorBridge:
         match effect.operation:
             case Operation.PREPARE:
                 context = self.context(await self._fetched(effect))
-                await executor.prepare(await self._joining(context))
+                await executor.prepare(await self._joining(with_context_file(context)))
             case Operation.START:
                 if self.make_way is not None:
                     await self.make_way(effect.task)

@@ -20,6 +20,7 @@ from pyswarm.keywords import check_keywords
 from pyswarm.model import policies
 from pyswarm.model.keyword_rules import (
     ENDPOINT,
+    FUNCTION,
     LABELS,
     LOG_DRIVER,
     MODE,
@@ -112,6 +113,9 @@ class ServiceOptions(TypedDict, total=False):
     """The image. The default, ``"host"``, runs a program that is installed on the node."""
     command: Annotated[Sequence[str | PathLike[str]], in_container("command")]
     """The program and its arguments. It replaces the image's entrypoint."""
+    function: Annotated[str, FUNCTION]
+    """A Python function, ``"module:name"``, that each task runs in a process of its own. It
+    receives the ``TaskContext``. It replaces ``command``."""
     args: Annotated[Sequence[str | PathLike[str]], in_container("args")]
     """Further arguments. They replace the image's command."""
     env: Annotated[Environment, in_container("env", environment)]

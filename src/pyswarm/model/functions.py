@@ -13,8 +13,19 @@ RUNNER = ("python3", "-m", "pyswarm.runner")
 CALL = "call"
 """The runner calls the function once, with stored arguments, and reports its result."""
 
+SERVE = "serve"
+"""The runner passes the function its task's context, and exits with the code that it returns."""
+
+CONTEXT_FILE = ".pyswarm-task"
+"""The name of the secret file from which the runner rebuilds that context."""
+
 ARGUMENTS_FILE = ".pyswarm-arguments"
 """The name of the secret file that holds the arguments of a call."""
+
+
+def service_command(function: object) -> tuple[str, ...]:
+    """Return the command of a service whose tasks run ``function``."""
+    return (*RUNNER, SERVE, function_name(function))
 
 
 def function_name(function: object) -> str:

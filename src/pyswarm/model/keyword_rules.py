@@ -14,6 +14,7 @@ from typing import Any, TypeAlias
 import attrs
 
 from pyswarm.errors import InvalidArgument, shown
+from pyswarm.model.functions import service_command
 from pyswarm.model.host_ports import AUTO, auto_order
 from pyswarm.model.label_settings import own_settings
 from pyswarm.model.limits import PORTS
@@ -185,6 +186,12 @@ def _labels(spec: ServiceSpec, options: Options, key: str) -> object:
     return {**own_settings(spec.labels), **labels}
 
 
+def _function(spec: ServiceSpec, options: Options, key: str) -> object:
+    if "command" in options:
+        raise InvalidArgument("a service runs either a function or a command, not both")
+    return service_command(options[key])
+
+
 def _mode(spec: ServiceSpec, options: Options, key: str) -> ServiceMode:
     current = spec.mode
     mode = options.get("mode", MODE_WORDS[type(current)])
@@ -255,6 +262,7 @@ def _group(cls: type[RestartPolicy | UpdateConfig], *path: str) -> Rule:
 
 
 LABELS: Rule = Rule((("labels",),), _labels)
+FUNCTION: Rule = Rule((("task", "container", "command"),), _function)
 MODE: Rule = Rule((("mode",),), _mode)
 ENDPOINT: Rule = Rule((("endpoint",),), _endpoint)
 LOG_DRIVER: Rule = Rule((("task", "log_driver"),), _log_driver)

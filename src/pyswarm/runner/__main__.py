@@ -1,10 +1,22 @@
-"""The entry point: ``python -m pyswarm.runner call MODULE:NAME``."""
+"""The entry point: ``python -m pyswarm.runner call|serve MODULE:NAME``."""
 
 from __future__ import annotations
 
 import sys
 
-from pyswarm.runner.calls import answer
+from pyswarm.model.functions import CALL
+
+
+def main(mode: str, name: str) -> int:
+    """Run the function, and return the exit code."""
+    if mode == CALL:
+        from pyswarm.runner.calls import answer
+
+        answer(name)
+    from pyswarm.runner.services import serve
+
+    return serve(name)
+
 
 if __name__ == "__main__":
-    answer(sys.argv[2])
+    sys.exit(main(*sys.argv[1:3]))

@@ -1,0 +1,121 @@
+"""Both ends of a function that runs as a service: the node describes the task in a file, and the
+task's process rebuilds its ``TaskContext`` from that file.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import threading
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import attrs
+
+from pyswarm.agent.executor import TaskContext, TaskFile
+from pyswarm.model.functions import CONTEXT_FILE, RUNNER, SERVE
+from pyswarm.model.objects import Task
+from pyswarm.model.references import SECRETS_ROOT
+from pyswarm.model.resources import Platform
+from pyswarm.model.wire import decode, encode
+from pyswarm.runner.functions import load, uses_trio
+from pyswarm.runner.values import pack, unpack
+
+STOPPED = 128 + signal.SIGTERM  # the exit code of a function that was interrupted
+
+
+def with_context_file(task: TaskContext) -> TaskContext:
+    """Add the file that describes a task, if the task runs a function."""
+    if task.command[: len(RUNNER) + 1] != (*RUNNER, SERVE):
+        return task
+    container = attrs.evolve(task.container, registry_auth="")
+    described = attrs.evolve(task.task, spec=attrs.evolve(task.task.spec, container=container))
+    files = [(f.kind, f.name, f.path, f.uid, f.gid, f.mode) for f in task.files.values()]
+    data = pack([encode(described), task.hostname, encode(task.platform), files])
+    file = TaskFile("secret", CONTEXT_FILE, f"{SECRETS_ROOT}/{CONTEXT_FILE}", data)
+    return attrs.evolve(task, files={**task.files, file.path: file})
+
+
+def _read_context() -> TaskContext:
+    described, hostname, platform, listed = unpack(_read("secret", CONTEXT_FILE))
+    task, files = decode(Task, described), {}
+    for kind, name, path, *permissions in listed:
+        with suppress(PermissionError):  # the file is meant for another user
+            files[path] = TaskFile(kind, name, path, _read(kind, path), *permissions)
+    assert task.spec.container is not None
+    context = TaskContext(task, task.node_id, hostname, task.spec.container, os.environ, files)
+    return attrs.evolve(context, platform=decode(Platform, platform), log=print)
+
+
+def _read(kind: str, path: str) -> bytes:
+    """Read a secret or config. A container has it at its path, a process below a directory."""
+    directory = os.environ.get(f"PYSWARM_{kind.upper()}S_DIR", "/")
+    below = path.removeprefix(f"{SECRETS_ROOT}/") if kind == "secret" else path
+    moved = Path(directory, below.lstrip("/"))
+    return (moved if moved.exists() else Path(path)).read_bytes()
+
+
+def serve(name: str) -> int:
+    """Run the function ``module:name`` until it returns or is stopped; return the exit code."""
+    from pyswarm.executors.credentials import stop_signal
+
+    sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]
+    context = _read_context()
+    number, function = stop_signal(context.container.stop_signal), load(name)
+    stopping, is_listening = threading.Event(), False
+
+    def wait_stop(seconds: float | None) -> bool:
+        nonlocal is_listening
+        is_listening = True
+        return stopping.wait(seconds)
+
+    def stop(*_: object) -> None:
+        # The interrupted code may hold the event's lock.
+        threading.Thread(target=stopping.set).start()
+        if not is_listening:
+            sys.exit(STOPPED)
+
+    if number != signal.SIGKILL:
+        signal.signal(number, stop)
+    result = function(attrs.evolve(context, wait_stop=wait_stop))
+    if isinstance(result, Coroutine):
+        run = _under_trio if uses_trio(function) else _under_asyncio
+        result = run(result, signal.SIGTERM if number == signal.SIGKILL else number, stopping.set)
+    return result & 0xFF if isinstance(result, int) and result is not True else 0
+
+
+def _under_asyncio(work: Coroutine[Any, Any, Any], number: int, stop: Callable[[], None]) -> object:
+    import asyncio
+
+    async def main() -> object:
+        task = asyncio.create_task(work)
+        asyncio.get_running_loop().add_signal_handler(number, task.cancel)
+        try:
+            return await task
+        except asyncio.CancelledError:
+            return STOPPED
+        finally:
+            stop()
+
+    return asyncio.run(main())
+
+
+def _under_trio(work: Coroutine[Any, Any, Any], number: int, stop: Callable[[], None]) -> object:
+    import trio
+
+    async def main() -> object:
+        token = trio.lowlevel.current_trio_token()
+        with trio.CancelScope() as scope:
+
+            def cancel() -> None:
+                stop()
+                scope.cancel()
+
+            signal.signal(number, lambda *_: token.run_sync_soon(cancel))
+            return await work
+        return STOPPED
+
+    return trio.run(main)
