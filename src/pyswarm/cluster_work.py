@@ -27,6 +27,17 @@ class ClusterWork(ApiObject):
         """Runs a Python function on some node: ``await cluster.call(function, *args)``."""
         return sdk.FunctionCaller(cast("Cluster", self))
 
+    @reads
+    async def address(
+        self, task: sdk.TaskHandle | model.Task | str, port: int, *, protocol: str = "tcp"
+    ) -> tuple[str, int]:
+        """Return the host and port at which a client reaches the target ``port`` of one task.
+
+        Raises ``Unavailable`` if the task is not running, and ``FailedPrecondition`` if it is on
+        another node and no published port leads to it alone.
+        """
+        return await sdk.address(self._member, task, port, protocol)
+
     @local
     async def run(
         self,

@@ -133,6 +133,11 @@ class Health:
         return health_note(self.state, self.failures, self._check.retries, self.why)
 
     @property
+    def check(self) -> Healthcheck:
+        """The check that is applied."""
+        return self._check
+
+    @property
     def timeout(self) -> float:
         """Seconds after which a probe has failed."""
         return self._check.timeout or TIMEOUT_SECONDS

@@ -110,9 +110,36 @@ def free_port(protocol: str) -> int:
         return int(probe.getsockname()[1])
 
 
+def _unnumbered(task: TaskContext) -> list[PortConfig]:
+    """Return the host-mode ports whose number is left to the node, unless the service sets their
+    variable itself."""
+    ports = task.task.endpoint.ports if task.task.endpoint is not None else ()
+    own = parse_environment(task.container.env)
+    return [
+        one
+        for one in ports
+        if one.publish_mode is PublishMode.HOST
+        and not (one.published_port or one.protocol is Protocol.SCTP or port_name(one) in own)
+    ]
+
+
+def on_host(task: TaskContext) -> TaskContext:
+    """Return the task in its host's network, with a free port for each unnumbered host port."""
+    task = task.on_host()
+    chosen = {port_name(one): str(free_port(str(one.protocol))) for one in _unnumbered(task)}
+    return attrs.evolve(task, env={**task.env, **chosen}) if chosen else task
+
+
+def chosen_ports(task: TaskContext) -> tuple[PortConfig, ...]:
+    """Return the ports that :func:`on_host` has chosen."""
+    ports = _unnumbered(task) if task.attach is None else ()
+    return tuple(attrs.evolve(p, published_port=int(task.env[port_name(p)])) for p in ports)
+
+
 def in_namespace(task: TaskContext) -> TaskContext:
     """Return the task with a network namespace of its own, where it may listen at all addresses."""
     told = {ADDRESS: "0.0.0.0"} if ADDRESS in task.host_env else {}
+    told |= {port_name(one): str(one.target_port) for one in _unnumbered(task)}
     return attrs.evolve(
         task, env={**task.env, **told, **task.names_env()}, host_env={}, names_env=dict
     )

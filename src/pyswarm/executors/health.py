@@ -2,8 +2,8 @@
 
 A task with a health check counts as started when its first probe succeeds. If the task ends before,
 START reports how; if it becomes unhealthy, then or later, it is shut down within its grace period
-and ends with code 137 and Docker's reason, beside a note on the last probe. Without ``probe``, only
-the executor's ``start`` and ``wait`` are called: a container engine runs health checks itself.
+and ends with code 137 and Docker's reason, beside a note on the last probe. TCP and HTTP probes
+work with every executor. Commands need its ``probe``: a container engine runs them itself.
 """
 
 from __future__ import annotations
@@ -29,8 +29,11 @@ from pyswarm.agent.health import (
     probe_failure,
 )
 from pyswarm.errors import SwarmError
+from pyswarm.executors.probes import probe
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.model.objects import Task
+from pyswarm.model.probes import is_probe
+from pyswarm.model.specs import Healthcheck
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
@@ -100,14 +103,19 @@ class HealthWatch:
             return ended_for(health)
         return exited
 
-    def _begin(self, task: Task, *, healthy: bool) -> Health | None:
+    def _check_of(self, task: Task) -> Healthcheck | None:
         container = task.spec.container
+        if container is not None and is_probe(container.healthcheck):
+            return container.healthcheck
         if container is None or not isinstance(self._executor, Prober):
             return None
         if container.healthcheck is None and isinstance(self._executor, HasImageChecks):
             own = self._executor.image_healthcheck(container.image)
             container = attrs.evolve(container, healthcheck=own)
-        check = healthcheck_of(container)
+        return healthcheck_of(container)
+
+    def _begin(self, task: Task, *, healthy: bool) -> Health | None:
+        check = self._check_of(task)
         if check is None:
             return None
         known = self._known.get(task.id)
@@ -159,22 +167,25 @@ class HealthWatch:
 
     async def _probe(self, task_id: str, health: Health) -> None:
         await trio.sleep_until(health.due)
-        executor, code = self._executor, NO_ANSWER
+        code = NO_ANSWER
         why = f"no answer within {health.timeout:g} s"
-        assert isinstance(executor, Prober)
         with trio.move_on_after(health.timeout):
             try:
-                code = await executor.probe(task_id)
-                output = (
-                    executor.probe_output(task_id)
-                    if isinstance(executor, ReportsProbeOutput)
-                    else ""
-                )
-                why = probe_failure(code, output)
+                code, why = await self._probe_once(task_id, health.check)
             except SwarmError as error:
                 logger.info("the health check of task %s cannot be run: %s", task_id, error)
                 code, why = 1, f"it cannot be run: {error}"
         health.probed(trio.current_time(), code, why)
+
+    async def _probe_once(self, task_id: str, check: Healthcheck) -> tuple[int, str]:
+        executor = self._executor
+        if is_probe(check):
+            why = await probe(executor, task_id, check)
+            return int(bool(why)), why
+        assert isinstance(executor, Prober)
+        code = await executor.probe(task_id)
+        output = executor.probe_output(task_id) if isinstance(executor, ReportsProbeOutput) else ""
+        return code, probe_failure(code, output)
 
     async def _end(self, task_id: str) -> None:
         self.forget(task_id)

@@ -24,6 +24,7 @@ from pyswarm.model.keyword_rules import (
     LABELS,
     LOG_DRIVER,
     MODE,
+    READY,
     RESTART,
     ROLLBACK,
     UPDATE,
@@ -157,6 +158,9 @@ class ServiceOptions(TypedDict, total=False):
         in_container("healthcheck", optional(parse_healthcheck)),
     ]
     """A shell command, or the fields of ``Healthcheck``. ``"NONE"`` disables the image's check."""
+    ready: Annotated[str | None, READY]
+    """A health check that the node performs: ``"tcp:7777"`` or ``"http:8080/health"``. A task
+    counts as running only once it has passed."""
     tty: Annotated[bool, in_container("tty")]
     """Whether tasks get a pseudo-terminal."""
     open_stdin: Annotated[bool, in_container("open_stdin")]

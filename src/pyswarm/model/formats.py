@@ -25,6 +25,7 @@ from pyswarm.model.label_settings import policies_in, settings_in
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import NodeDescription
 from pyswarm.model.policies import POLICIES_FORMAT
+from pyswarm.model.probes import PROBES_FORMAT, has_probe
 from pyswarm.model.replace import replace
 
 T = TypeVar("T")
@@ -83,6 +84,8 @@ def check_within(value: Any, format: int) -> None:
 def _unknown(value: Any, format: int) -> Iterator[str]:
     """Yield the fields and settings of a request that are newer than ``format``."""
     yield from _beyond(value, format)
+    if format < PROBES_FORMAT and has_probe(getattr(value, "spec", None)):
+        yield "a TCP or HTTP probe"
     if format < SETTINGS_FORMAT:
         yield from settings_in(value)
     if format < POLICIES_FORMAT:

@@ -20,6 +20,7 @@ from pyswarm.model.label_settings import own_settings
 from pyswarm.model.limits import PORTS
 from pyswarm.model.objects import Config, Network, Secret
 from pyswarm.model.parse import parse_duration, parse_ports, parse_reference
+from pyswarm.model.probes import parse_ready
 from pyswarm.model.resources import GenericResource
 from pyswarm.model.spec_paths import Path, value_at
 from pyswarm.model.specs import (
@@ -192,6 +193,12 @@ def _function(spec: ServiceSpec, options: Options, key: str) -> object:
     return service_command(options[key])
 
 
+def _ready(spec: ServiceSpec, options: Options, key: str) -> object:
+    if "healthcheck" in options:
+        raise InvalidArgument("ready is a short form of healthcheck, so give only one of them")
+    return optional(parse_ready)(options[key])
+
+
 def _mode(spec: ServiceSpec, options: Options, key: str) -> ServiceMode:
     current = spec.mode
     mode = options.get("mode", MODE_WORDS[type(current)])
@@ -263,6 +270,7 @@ def _group(cls: type[RestartPolicy | UpdateConfig], *path: str) -> Rule:
 
 LABELS: Rule = Rule((("labels",),), _labels)
 FUNCTION: Rule = Rule((("task", "container", "command"),), _function)
+READY: Rule = Rule((("task", "container", "healthcheck"),), _ready)
 MODE: Rule = Rule((("mode",),), _mode)
 ENDPOINT: Rule = Rule((("endpoint",),), _endpoint)
 LOG_DRIVER: Rule = Rule((("task", "log_driver"),), _log_driver)

@@ -17,6 +17,7 @@ import attrs
 from pyswarm.errors import InvalidArgument, Unimplemented
 from pyswarm.model.images import is_image_reference
 from pyswarm.model.label_settings import check_settings
+from pyswarm.model.probes import check_probe, is_probe
 from pyswarm.model.references import check_account, check_files
 from pyswarm.model.resources import NANO, ResourceRequirements
 from pyswarm.model.specs import (
@@ -219,6 +220,8 @@ def _check_mounts(mounts: Sequence[Mount]) -> None:
 
 
 def _check_health(check: Healthcheck) -> None:
+    if is_probe(check):
+        check_probe(check)
     for label, seconds in (
         ("Interval", check.interval),
         ("Timeout", check.timeout),

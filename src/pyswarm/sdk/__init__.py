@@ -54,6 +54,7 @@ from pyswarm.sdk import (
     scaling as scaling,
     singletons as singletons,
 )
+from pyswarm.sdk.addresses import address as address
 from pyswarm.sdk.autolock import rotate_unlock_key as rotate_unlock_key, unlock_key as unlock_key
 from pyswarm.sdk.backup import Backup as Backup, backup as backup
 from pyswarm.sdk.convergence import (

@@ -15,6 +15,7 @@ from pyswarm.errors import (
     InvalidArgument,
     NotFound,
     OutOfSequence,
+    Unimplemented,
 )
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock
@@ -31,6 +32,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.build import ServiceOptions, service_spec
 from pyswarm.model.change import ServiceChanges, changed, form_networks
+from pyswarm.model.probes import has_probe
 from pyswarm.model.references import (
     Reference,
     named,
@@ -380,6 +382,10 @@ async def resolve_references(member: Member, spec: ServiceSpec) -> ServiceSpec:
 
     Raises ``NotFound`` for one that does not exist.
     """
+    if not member.tells_all and has_probe(spec):
+        raise Unimplemented(
+            "a Docker swarm has no TCP or HTTP probes", hint="use a health check command"
+        )
     if not spec.task.networks and not references(spec.task):
         return spec
 

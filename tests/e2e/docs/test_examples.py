@@ -56,6 +56,13 @@ def test_a_farm_tells_each_job_with_its_log_and_exit_code() -> None:
     assert told == "passed (0): echo hello\nhello\nfailed (3): sh -c 'echo oops; exit 3'\noops\n"
 
 
+def test_each_session_gets_a_server_of_its_own() -> None:
+    code, told = _run("session_servers.py", "ada", "grace")
+    ada, grace = (line.split() for line in told.splitlines())
+    assert (code, ada[3], grace[3]) == (0, "ada,", "grace,")
+    assert ada[0] != grace[0] and ada[-1] != grace[-1]  # addresses and processes
+
+
 def test_a_web_application_survives_its_broken_workers() -> None:
     program = [sys.executable, str(EXAMPLES / "web_workers.py"), "0"]
     with subprocess.Popen(program, stdout=subprocess.PIPE, text=True) as process:

@@ -20,6 +20,7 @@ from pyswarm.docker.api.convert.mounts import show_mount
 from pyswarm.executors.container.ownership import NODE_LABEL, TASK_LABEL
 from pyswarm.executors.container.ports import bindings
 from pyswarm.executors.field_support import UNKNOWN_MOUNTS
+from pyswarm.model.probes import is_probe
 from pyswarm.model.references import SECRETS_ROOT
 from pyswarm.model.specs import Healthcheck, LogDriver, Mount, Privileges, Ulimit
 
@@ -80,7 +81,9 @@ def creation(
         body["Entrypoint"] = list(container.command)
     if container.args:
         body["Cmd"] = list(container.args)
-    if container.healthcheck is not None:
+    if is_probe(container.healthcheck):
+        body["Healthcheck"] = {"Test": ["NONE"]}  # the node probes, in place of the image's check
+    elif container.healthcheck is not None:
         body["Healthcheck"] = _health(container.healthcheck)
     if network:
         body["HostConfig"]["NetworkMode"] = network

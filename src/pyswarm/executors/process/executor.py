@@ -35,7 +35,13 @@ from pyswarm.agent.executor import (
     Usage,
 )
 from pyswarm.agent.health import healthcheck_of, probe_command
-from pyswarm.dataplane.host_ports import in_namespace, reached_at, reached_inside
+from pyswarm.dataplane.host_ports import (
+    chosen_ports,
+    in_namespace,
+    on_host,
+    reached_at,
+    reached_inside,
+)
 from pyswarm.executors.credentials import User, find_user, rlimits, stop_signal
 from pyswarm.executors.directories import Directories, may_enter
 from pyswarm.executors.field_support import (
@@ -185,7 +191,7 @@ class ProcessExecutor:
         if self._closed:
             raise TaskFailed("the executor was closed")
         if task.id not in self._tasks:
-            task = task.on_host() if task.attach is None else in_namespace(task)
+            task = on_host(task) if task.attach is None else in_namespace(task)
             image = find_image(self._images, task.container.image)
             argv = command_line(image, task)
             if argv[: len(RUNNER)] == RUNNER:
@@ -206,7 +212,7 @@ class ProcessExecutor:
         if task.process is None:
             await self._launch(task)
         assert task.process is not None
-        return Started(task_id, await task.process.begun())
+        return Started(task_id, await task.process.begun(), chosen_ports(task.context))
 
     async def wait(self, task_id: str, /) -> Exited:
         return await self._process(task_id).wait()

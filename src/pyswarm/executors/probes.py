@@ -1,0 +1,44 @@
+"""Performs the TCP and HTTP probes of :mod:`pyswarm.model.probes`, for any executor."""
+
+from __future__ import annotations
+
+import re
+
+import trio
+
+from pyswarm.agent.abilities import ReachesTasks
+from pyswarm.model.specs import Healthcheck
+
+_STATUS = re.compile(rb"HTTP/1\.[01] (\d{3})")
+_STATUS_BYTES = len(b"HTTP/1.1 200")
+
+
+async def probe(executor: object, task_id: str, check: Healthcheck) -> str:
+    """Probe a task once. Return why it failed, or "" if it succeeded."""
+    form, port, *path = check.test
+    if not isinstance(executor, ReachesTasks):
+        return f"{type(executor).__name__} cannot tell where its tasks listen"
+    address = await executor.reach(task_id, int(port), "tcp")
+    if address is None:
+        return f"nothing listens on port {port}"
+    try:
+        async with await trio.open_tcp_stream(*address) as stream:
+            return await _get(stream, address[1], *path) if form == "HTTP" else ""
+    except (OSError, trio.BrokenResourceError):
+        return f"the connection to port {port} failed"
+
+
+async def _get(stream: trio.SocketStream, port: int, path: str) -> str:
+    request = f"GET {path} HTTP/1.1\r\nHost: localhost:{port}\r\nConnection: close\r\n\r\n"
+    await stream.send_all(request.encode())
+    head = b""
+    while len(head) < _STATUS_BYTES and (data := await stream.receive_some()):
+        head += data
+    # Closing with unread data resets the connection, which servers report as an error.
+    with trio.move_on_after(0.1):
+        while await stream.receive_some():
+            pass
+    status = _STATUS.match(head)
+    if status is None:
+        return f"GET {path} got no HTTP response"
+    return "" if 200 <= int(status[1]) < 400 else f"GET {path} returned {int(status[1])}"

@@ -1,0 +1,50 @@
+"""``cluster.address``: where a client reaches one replica."""
+
+from __future__ import annotations
+
+from pyswarm.agent.abilities import ReachesTasks
+from pyswarm.errors import FailedPrecondition, Unavailable
+from pyswarm.ioutil.addresses import split
+from pyswarm.model import PublishMode, Replicated, Task, TaskState
+from pyswarm.sdk.member import Member
+from pyswarm.store import Store
+
+
+async def address(member: Member, reference: object, port: int, protocol: str) -> tuple[str, int]:
+    """Return the host and port at which a task serves its target ``port``."""
+    task: Task = await member.find("task", str(getattr(reference, "id", reference)))
+    if task.state is not TaskState.RUNNING:
+        raise Unavailable(
+            f"task {task.name} has no address, because its state is {task.state}",
+            hint="use a task of `await service.wait_converged()`",
+        )
+    has_network = not member.tells_all or member.node.mesh.is_on
+    is_here = member.tells_all and task.node_id == member.node_id
+    published = _published(member.store, task, port, protocol)
+    node = member.store.node(task.node_id)
+    if published and has_network and node is not None:
+        return split(node.addr).host, published
+    if is_here and isinstance(executor := member.node.bridge.executor, ReachesTasks):
+        if found := await executor.reach(task.id, port, protocol):
+            return found
+        raise Unavailable(
+            f"task {task.name} does not listen on port {port}/{protocol}",
+            hint=f'with ready="tcp:{port}", wait_converged() waits until it does',
+        )
+    if published:
+        return "127.0.0.1", published  # nodes without a network share one process
+    raise FailedPrecondition(
+        f"no published port leads to port {port}/{protocol} of task {task.name} alone",
+        hint=f'publish it in host mode: ports=["{port}/{protocol}@host"]',
+    )
+
+
+def _published(store: Store, task: Task, port: int, protocol: str) -> int:
+    """Return a port of the task's node that leads to this task and no other; 0 if there is none."""
+    service = store.service(task.service_id)
+    is_alone = service is not None and service.spec.mode == Replicated(1)
+    for one in (*task.port_status, *(task.endpoint.ports if task.endpoint else ())):
+        is_wanted = one.target_port == port and str(one.protocol) == protocol
+        if is_wanted and one.published_port and (is_alone or one.publish_mode is PublishMode.HOST):
+            return one.published_port
+    return 0

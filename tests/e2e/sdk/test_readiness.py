@@ -1,0 +1,87 @@
+"""TCP and HTTP probes, and ``cluster.address``."""
+
+from __future__ import annotations
+
+import socket
+import sys
+from functools import partial
+
+import pytest
+import trio
+
+from pyswarm import Converged, Failed, InvalidArgument, Unavailable, blocking, service_spec
+from pyswarm.executors.probes import probe
+from pyswarm.model import Healthcheck
+from swarms import WAIT_S
+
+SERVER = """
+import os, socket, time
+time.sleep(0.2)
+address = os.environ.get("PYSWARM_LISTEN_ADDR", "127.0.0.1"), int(os.environ["PYSWARM_PORT_80_TCP"])
+server = socket.create_server(address)
+while True:
+    with server.accept()[0] as client:
+        if request := client.recv(1000):
+            status = 200 if b" /health " in request else 503
+            client.sendall(f"HTTP/1.0 {status} {os.environ['PYSWARM_TASK_ID']}".encode())
+"""
+COMMAND = [sys.executable, "-S", "-c", SERVER]
+
+
+@pytest.fixture(params=[None, "127.0.0.1:0"], ids=["plain", "mesh"])
+def cluster(request):
+    with blocking.Cluster.init(listen_addr=request.param) as cluster:
+        yield cluster
+
+
+@pytest.mark.parametrize(
+    ("ready", "port", "replicas"), [("tcp:80", "80@host", 2), ("http:80/health", 80, 1)]
+)
+def test_a_converged_replica_answers_at_its_address(cluster, ready, port, replicas) -> None:
+    web = cluster.services.create(
+        "web", command=COMMAND, ports=[port], ready=ready, replicas=replicas
+    )
+    outcome = web.wait_converged(timeout=WAIT_S)
+    assert isinstance(outcome, Converged) and len(outcome.tasks) == replicas
+    for task in outcome.tasks:
+        with socket.create_connection(cluster.address(task, 80), WAIT_S) as client:
+            client.sendall(b"GET /health HTTP/1.0")
+            assert client.recv(1000).decode() == f"HTTP/1.0 200 {task.id}"
+    web.remove()
+
+
+def test_a_task_that_fails_its_probe_is_stopped(cluster) -> None:
+    check = {"test": ["TCP", "81"], "interval": 0.02, "retries": 2}
+    sick = cluster.services.create(
+        "sick", command=["sleep", "1000"], healthcheck=check, restart_condition="none"
+    )
+    outcome = sick.wait_converged(timeout=WAIT_S)
+    assert isinstance(outcome, Failed)
+    assert "nothing listens on port 81" in outcome.tasks[0].message
+    with pytest.raises(Unavailable, match="no address"):
+        cluster.address(outcome.tasks[0], 81)
+
+
+def test_an_http_error_is_not_ready() -> None:
+    async def main() -> str:
+        async def serve(stream: trio.SocketStream) -> None:
+            await stream.receive_some()
+            await stream.send_all(b"HTTP/1.1 503 Busy\r\n\r\n")
+
+        class Executor:
+            async def reach(self, task_id, port, protocol):
+                return listener.socket.getsockname()
+
+        async with trio.open_nursery() as nursery:
+            (listener,) = await nursery.start(partial(trio.serve_tcp, serve, 0, host="127.0.0.1"))
+            why = await probe(Executor(), "task", Healthcheck(("HTTP", "80", "/")))
+            nursery.cancel_scope.cancel()
+        return why
+
+    assert trio.run(main) == "GET / returned 503"
+
+
+@pytest.mark.parametrize("ready", ["80", "tcp:0", "tcp:70000", "tcp:80/x", "http:80/a b", 80])
+def test_invalid_probes_are_refused(ready) -> None:
+    with pytest.raises(InvalidArgument):
+        service_spec("web", ready=ready)
