@@ -29,6 +29,7 @@ from pyswarm.model import (
 from pyswarm.model.backoff import ended_by_itself
 from pyswarm.model.serializable import Serializable, Variant
 from pyswarm.model.step_notes import split
+from pyswarm.model.value import since
 from pyswarm.node.waiting import lasting_obstacles, waits_for_place
 from pyswarm.orchestrator.approval import waits_for_person
 from pyswarm.orchestrator.depends_on import awaited_services
@@ -81,6 +82,8 @@ class Failed(Variant):
     service: Service
     reason: str
     tasks: tuple[Task, ...] = ()
+    last_lines: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
+    """The last output of the first of ``tasks``, if its node can be asked."""
 
 
 @exported_by("pyswarm")

@@ -87,6 +87,8 @@ class Explanation(Serializable):
     lacks: str = ""
     errors: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
     """The nodes that a custom strategy could not score, each with the exception."""
+    last_lines: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
+    """The last output of the task if it has failed, or of the failed task that it replaces."""
 
     def _repr_html_(self) -> str:
         rows: list[tuple[object, ...]] = [
@@ -100,6 +102,7 @@ class Explanation(Serializable):
     def __str__(self) -> str:
         lines = [self.reason or f"placed on {self.node}" if self.node or self.reason else "unknown"]
         lines += [one for one in (self.note, self.lacks, *self.errors[:SHOWN_MAX]) if one]
+        lines += [f"  | {line}" for line in self.last_lines]
         lines += [str(candidate) for candidate in self.ranking]
         return printable_lines([*lines, *show_rejections(self.rejections)])
 

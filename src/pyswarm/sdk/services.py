@@ -43,7 +43,7 @@ from pyswarm.model.references import (
 )
 from pyswarm.model.requests import CreateService, RemoveService, UpdateService
 from pyswarm.model.strings import trimmed
-from pyswarm.node.convergence import Outcome, Progress, Watcher, monitor_left
+from pyswarm.node.convergence import Failed, Outcome, Progress, Watcher, monitor_left
 from pyswarm.node.explain import explain_service
 from pyswarm.node.lookup import find
 from pyswarm.node.stacks import keeping_force_count
@@ -51,6 +51,7 @@ from pyswarm.runtime.usage import TaskUsage
 from pyswarm.scheduler.explain import Explanation
 from pyswarm.sdk.convergence import chained, wait_stable
 from pyswarm.sdk.handles import Collection, Handle, retry_on_conflict
+from pyswarm.sdk.last_lines import all_with_last_lines, last_lines
 from pyswarm.sdk.logs import LogOptions, TaskLine, read_logs
 from pyswarm.sdk.member import Member
 from pyswarm.sdk.options import ServiceFilters, TaskFilters
@@ -237,6 +238,8 @@ class ServiceHandle(Handle[Service], target="service"):
             late=lambda: watcher.late(timeout or 0.0),
         )
         self.value = outcome.service
+        if isinstance(outcome, Failed) and outcome.tasks:
+            return attrs.evolve(outcome, last_lines=await last_lines(member, outcome.tasks[0]))
         return outcome
 
     @reads
@@ -265,7 +268,8 @@ class ServiceHandle(Handle[Service], target="service"):
         """Explain for each wanted task why it is where it is, or has no node. Waiting ones come
         first."""
         make, now = self._member.make_scheduler, SystemClock().realtime()
-        return await self._member.read(lambda s: explain_service(s, self._current(s), make, now))
+        found = await self._member.read(lambda s: explain_service(s, self._current(s), make, now))
+        return await all_with_last_lines(self._member, found)
 
     @streams
     def logs(self, **options: Unpack[LogOptions]) -> Stream[TaskLine]:

@@ -25,6 +25,7 @@ from pyswarm.sdk.authority import check_external, with_root
 from pyswarm.sdk.autolock import change_swarm, with_fresh_key, wrapped_here
 from pyswarm.sdk.events import blanked
 from pyswarm.sdk.handles import Handle, retry_on_conflict
+from pyswarm.sdk.last_lines import all_with_last_lines, with_last_lines
 from pyswarm.sdk.member import Member, with_timeout
 from pyswarm.sdk.nodes import NodeHandle
 from pyswarm.secretstore import UnlockKey
@@ -226,7 +227,10 @@ async def explain(
             return explain_task(store, task, make, now)
         return explain_service(store, find(store, "service", id), make, now)
 
-    return await member.read(ask)
+    found = await member.read(ask)
+    if isinstance(found, Explanation):
+        return await with_last_lines(member, found)
+    return await all_with_last_lines(member, found)
 
 
 async def check(member: Member) -> list[Any]:

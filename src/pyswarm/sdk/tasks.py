@@ -26,6 +26,7 @@ from pyswarm.node.explain import explain_task
 from pyswarm.orchestrator.event_messages import hindrance
 from pyswarm.scheduler.explain import Explanation
 from pyswarm.sdk.handles import Collection, Handle
+from pyswarm.sdk.last_lines import with_last_lines
 from pyswarm.sdk.logs import LogOptions, TaskLine, read_logs
 from pyswarm.sdk.options import TaskFilters
 from pyswarm.sdk.streams import Stream
@@ -88,7 +89,8 @@ class TaskHandle(Handle[Task], target="task"):
     async def explain(self) -> Explanation:
         """Explain the task's placement, or why it has none: filter by filter, node by node."""
         make, now = self._member.make_scheduler, SystemClock().realtime()
-        return await self._member.read(lambda s: explain_task(s, self._current(s), make, now))
+        found = await self._member.read(lambda s: explain_task(s, self._current(s), make, now))
+        return await with_last_lines(self._member, found)
 
     @streams
     def logs(self, **options: Unpack[LogOptions]) -> Stream[TaskLine]:

@@ -1,0 +1,63 @@
+"""Adds the last output of failed tasks to outcomes and explanations.
+
+The lines are fetched from the task's node when they are asked for, and never enter the Raft log.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import attrs
+import trio
+
+from pyswarm.errors import SwarmError
+from pyswarm.model import NodeState, Task, TaskState
+from pyswarm.model.limits import truncated
+from pyswarm.orchestrator.task import tasks_of_slot
+from pyswarm.runtime.log_broker import Lines, LogQuery
+from pyswarm.scheduler.explain import Explanation
+from pyswarm.sdk.member import Member
+
+LINES = 10
+LINE_CHARACTERS = 500
+TIMEOUT_S = 2.0  # the lines are an extra, so a silent node must not hold up the answer
+
+
+async def last_lines(member: Member, task: Task | None) -> tuple[str, ...]:
+    """Return the end of a failed task's log; nothing if it cannot be read."""
+    if task is None or task.state is not TaskState.FAILED or not member.tells_all:
+        return ()
+    found: list[str] = []
+
+    async def put(lines: Lines) -> None:
+        found.extend(truncated(one.data.decode(errors="replace"), LINE_CHARACTERS) for one in lines)
+
+    node = member.store.node(task.node_id)
+    if node is not None and node.state is not NodeState.DOWN:
+        with trio.move_on_after(TIMEOUT_S), suppress(SwarmError):
+            await member.log_broker.fetch(node.id, node.addr, LogQuery(task.id, tail=LINES), put)
+    return tuple(found[-LINES:])
+
+
+async def with_last_lines(member: Member, explanation: Explanation) -> Explanation:
+    """Add the output of the explained task if it failed, or of the failed one that it replaces."""
+    store = member.store
+    task = store.task(explanation.task_id)
+    service = store.service(task.service_id) if task is not None else None
+    if task is not None and service is not None and task.state < TaskState.RUNNING:
+        slot = tasks_of_slot(store, service, task.slot, task.node_id)
+        ended = [one for one in slot if one.state > TaskState.RUNNING]
+        task = max(ended, key=lambda one: one.created_at, default=None)
+    lines = await last_lines(member, task)
+    return attrs.evolve(explanation, last_lines=lines) if lines else explanation
+
+
+async def all_with_last_lines(
+    member: Member, explanations: tuple[Explanation, ...]
+) -> tuple[Explanation, ...]:
+    """Apply :func:`with_last_lines` to as many explanations as time allows."""
+    found = list(explanations)
+    with trio.move_on_after(TIMEOUT_S):
+        for position, one in enumerate(explanations):
+            found[position] = await with_last_lines(member, one)
+    return type(explanations)(found)
