@@ -138,6 +138,18 @@ class ClusterWork(SyncProxy):
     @property
     def call(self) -> FunctionCaller:
         """Runs a Python function on some node: ``await cluster.call(function, *args)``."""
+    def address(
+        self,
+        task: TaskHandle | Task | str,
+        port: int,
+        *,
+        protocol: str = 'tcp',
+    ) -> tuple[str, int]:
+        """Return the host and port at which a client reaches the target ``port`` of one task.
+
+        Raises ``Unavailable`` if the task is not running, and ``FailedPrecondition`` if it is on
+        another node and no published port leads to it alone.
+        """
     def run(
         self,
         command: Sequence[str | PathLike[str]],
