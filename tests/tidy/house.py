@@ -150,4 +150,4 @@ MAY_LOAD = {  # on import, in a fresh process
     unit: {"trio", "cryptography"}
     for unit in MAY_IMPORT.keys() - PURE - {"__init__", "cli", "docker", "moved", "version"}
 }
-MAY_LOAD |= {unit: MAY_LOAD[unit] | {"h11"} for unit in ("docker.server", "web")}
+MAY_LOAD |= {unit: MAY_LOAD[unit] | {"h11"} for unit in ("docker.client", "docker.server", "web")}
