@@ -290,3 +290,23 @@ def test_resolv_conf_is_read_as_the_c_library_does() -> None:
     assert found.search == ("corp.example", "lab.example")
     assert (found.timeout, found.attempts, found.rotate, found.use_tcp) == (2, 5, True, True)
     assert ResolvConf.parse("").servers == (("127.0.0.1", 53),)
+
+
+@pytest.mark.parametrize("tcp", [False, True])
+@pytest.mark.parametrize("networks", [("vault",), ("vault", "back"), ("vault", "ingress"), ()])
+async def test_internal_networks_resolve_no_outside_names(
+    networks: tuple[str, ...], tcp: bool
+) -> None:
+    known, others = names(), Others(elsewhere)
+    spec = NetworkSpec(name="vault", internal=True)
+    vault = Network("vault", spec, ipam=(IPAMConfig("10.1.0.0/24"),))
+    safe = NetworkService("safe", "safe", "10.1.0.2")
+    known.update(known.view.learn([NetworkNews("vault", vault, services=(safe,))], full=False))
+    async with served(others, known=known, asker=Asker(networks)) as at:
+        answer = await ask(at, "example.com", tcp=tcp)
+        if networks == ("vault",):
+            assert (answer.header.rcode, answer.q.qname) == (RCODE.SERVFAIL, "example.com")
+            assert said(await ask(at, "safe", tcp=tcp)) == ["10.1.0.2"]
+            assert not others.asked
+        else:
+            assert said(answer) == ["192.0.2.0"]

@@ -81,10 +81,16 @@ def read(data: bytes) -> Question:
 
 
 def refusal(question: bytes, code: str) -> bytes:
-    """Return an answer that has only an error code, such as ``SERVFAIL``."""
+    """Return an answer with an error code, such as ``SERVFAIL``, and no records. It repeats a
+    well-formed question, because Go's resolver ignores any answer that does not."""
     asked = question[2] & 0x79  # opcode and the bit "recursion desired"
     head = bytes((asked | _ANSWER_BIT, 0x80 | int(RCODE.reverse[code])))
-    return question[:2] + head + bytes(8)
+    end = HEAD_BYTES
+    while end < len(question) and 0 < question[end] < 64:  # the labels of an uncompressed name
+        end += 1 + question[end]
+    if question[4:6] != b"\0\1" or end + 5 > len(question) or question[end]:
+        return question[:2] + head + bytes(8)
+    return question[:2] + head + b"\0\1" + bytes(6) + question[HEAD_BYTES : end + 5]
 
 
 def write(question: Question, answer: Answer, *, size: int, turn: int = 0) -> bytes:

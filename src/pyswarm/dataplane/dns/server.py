@@ -1,7 +1,8 @@
 """A DNS server for sockets that its caller opened on this host or in a task's own namespace.
 
 The socket identifies the client. Names of the swarm are answered at once; all other questions are
-forwarded to the host's servers. The sockets serve until :meth:`NameServer.serve` is cancelled.
+forwarded to the host's servers, unless all of the client's networks are internal. The sockets serve
+until :meth:`NameServer.serve` is cancelled.
 """
 
 from __future__ import annotations
@@ -43,6 +44,8 @@ class _ClientState:
         factory=lambda: trio.CapacityLimiter(FORWARDED_MAX)
     )
     clients: int = 0
+    is_internal: bool = False
+    """Once set, it stays set: the node may forget a network before the task has ended."""
 
 
 class NameServer:
@@ -88,11 +91,18 @@ class NameServer:
         """Answer ``asker`` at these sockets: bound ones for UDP, listening ones for TCP. They are
         closed at the end. ``forwarder`` replaces the one for the host's servers."""
         desk = _ClientState(asker, forwarder or self._forwarder)
+        desk.is_internal = self._is_internal(asker)
         async with trio.open_nursery() as nursery:
             for sock in sockets:
                 fork.close_on_fork(sock).setblocking(False)
                 serve = self._datagrams if sock.type == socket.SOCK_DGRAM else self._clients
                 nursery.start_soon(serve, desk, trio.socket.from_stdlib_socket(sock))
+
+    def _is_internal(self, asker: Asker) -> bool:
+        """Return whether all of the asker's networks are internal. The view never has the ingress
+        network, which gives a task a route to the outside."""
+        known = [self._names.view.networks.get(id) for id in asker.networks]
+        return bool(known) and all(one is not None and one.network.spec.internal for one in known)
 
     # -- UDP
 
@@ -124,6 +134,9 @@ class NameServer:
             await sock.sendto(reply, client)
 
     async def _ask_others(self, desk: _ClientState, data: bytes, *, by_tcp: bool) -> bytes:
+        desk.is_internal = desk.is_internal or self._is_internal(desk.asker)
+        if desk.is_internal:  # a forwarded question would carry data out of the network
+            return messages.refusal(data, "SERVFAIL")
         if desk.forwarded.statistics().tasks_waiting >= WAITING_MAX:
             return messages.refusal(data, "REFUSED")
         async with desk.forwarded:
