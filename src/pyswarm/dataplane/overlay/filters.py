@@ -85,6 +85,9 @@ def forwarding_script(bridge: str, *, is_on: bool) -> str:
 def gateway(name: str, subnet: str) -> str:
     """Return the table that lets a node's tasks reach the outside, but not each other.
 
+    Only replies are forwarded to tasks, and connections that a NAT rule of the host's administrator
+    sends there. Published ports need no rule, because the node connects to them from the host.
+
     VXLAN and WireGuard packets between hosts (:func:`notrack_script`) bypass connection tracking:
     each connection inside has its own UDP source port, and would take an entry in the host's table.
     """
@@ -106,6 +109,27 @@ table ip {name} {{
   chain passing {{
     type filter hook forward priority filter;
     iifname "{name}" oifname "{name}" drop
+    oifname "{name}" ct state established,related accept
+    oifname "{name}" ct status dnat accept
+    oifname "{name}" drop
+  }}
+}}
+"""
+
+
+def no_routing(name: str) -> str:
+    """Return the table that keeps a host from becoming a router when a node enables forwarding.
+
+    Bridges are exempt: a container engine that starts later needs forwarding, and filters its own.
+    """
+    return f"""
+table ip {name} {{
+  chain passing {{
+    type filter hook forward priority filter; policy drop;
+    iifname "{NAME}*" accept
+    oifname "{NAME}*" accept
+    meta iifkind "bridge" accept
+    meta oifkind "bridge" accept
   }}
 }}
 """

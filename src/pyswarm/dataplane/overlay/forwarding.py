@@ -1,8 +1,9 @@
 """Enables IPv4 forwarding on the host while any node there needs it.
 
 Several processes may run nodes on one host, and any of them may be killed. So the kernel itself
-keeps the record that forwarding was off: an empty nftables table, whose name holds what is needed
-to restore the setting. The last node to stop restores it and deletes the table.
+keeps the record that forwarding was off: an nftables table, whose name holds what is needed to
+restore the setting, and whose rules keep the host from routing other hosts' traffic. The last node
+to stop restores the setting and deletes the table.
 
 All functions act on the calling thread's network namespace.
 """
@@ -27,7 +28,7 @@ def enable() -> None:
     if _read(FORWARDING) == "1":
         return
     newest = max(index for index, _, _ in _links())
-    filters.apply(f"add table ip {RECORD}-{newest}-{_read(REDIRECTS)}")
+    filters.apply(filters.no_routing(f"{RECORD}-{newest}-{_read(REDIRECTS)}"))
     namespaces.set_sysctls({FORWARDING: "1"})
 
 
