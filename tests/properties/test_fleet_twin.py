@@ -12,10 +12,11 @@ from pyswarm.model.requests import CreateService, RemoveService, UpdateNode, Upd
 from pyswarm.node.preview import is_placed, unfinished_updates
 from pyswarm.orchestrator.task import is_unplaced
 from pyswarm.sim import Faults, Simulation
-from pyswarm.testing import placement, strategies
+from pyswarm.testing import placement
+from pyswarm.testing.strategies import fleets, services
 
 WORKERS = ["node-2", "node-3", "node-4"]
-SPECS = strategies.services(node_labels={"zone": ("a", "b")}, max_size=1).map(lambda one: one[0])
+SPECS = services(node_labels={"zone": ("a", "b")}, max_size=1).map(lambda one: one[0])
 NAMES = st.sampled_from(["web", "db"])
 STEPS = st.one_of(
     st.tuples(st.just("deploy"), NAMES, SPECS, st.sampled_from(UpdateOrder)),
@@ -122,7 +123,7 @@ def test_longer_histories(first, steps):
 
 
 @settings(max_examples=20, deadline=None)
-@given(strategies.fleets())
+@given(fleets())
 def test_generated_fleets_overcommit_no_node(fleet):
     for info in fleet.plan.scheduler.by_id.values():
         assert info.nano_cpus >= 0 and info.memory_bytes >= 0

@@ -25,6 +25,7 @@ PUBLIC_PACKAGES = {"pyswarm"} | {
         *(
             "model",
             "testing",
+            "testing.placement",
             "testing.raft",
             "executors",
             "raft",

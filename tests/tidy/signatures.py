@@ -18,7 +18,7 @@ from tidy import house
 
 PUBLIC_MODULES = house.PUBLIC_PACKAGES | {
     *("pyswarm.errors", "pyswarm.model.requests", "pyswarm.model.session"),
-    *("pyswarm.testing.placement", "pyswarm.testing.executors"),
+    "pyswarm.testing.executors",
 }
 """``pyswarm.blocking`` is derived from these, so its signatures are theirs."""
 

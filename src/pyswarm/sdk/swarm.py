@@ -208,9 +208,8 @@ async def plan(member: Member, changes: Hypothesis | Sequence[Hypothesis]) -> Wh
         )
 
     prediction = await member.read(ask)
-    for (
-        _
-    ) in prediction.settling():  # a long update takes many turns, and the node must keep running
+    # A long update takes many turns, during which the node must keep running.
+    for _ in prediction.settling():
         await trio.lowlevel.checkpoint()
     return prediction.result()
 
