@@ -230,8 +230,8 @@ class Prediction:
     """A what-if query in progress. The constructor makes ``changes`` (in order, as one) on a copy
     of ``store`` at cluster time ``now``, and :meth:`settling` follows their consequences.
 
-    In a swarm that pyswarm does not run itself (``is_own`` False), the reconcilers run once before
-    the changes. They add what its engine does not report, such as addresses of load balancers,
+    In a swarm that pyswarm does not run itself (``is_own`` False), the copy comes to rest before
+    the changes. That adds what its engine does not report, such as addresses of load balancers,
     which is not a consequence of the changes.
 
     Raises the errors that the same requests would raise: ``NotFound``, ``InvalidArgument`` …
@@ -252,7 +252,7 @@ class Prediction:
         listed: Any = [changes] if is_one else changes
         self._preview = preview = Preview(store, now, rng, make_scheduler, admission)
         if not is_own:
-            preview.turn(lambda tx, context: None)
+            preview.settle()
             preview.decisions.clear()
 
         def suppose(tx: Transaction, context: Context) -> None:
