@@ -18,6 +18,7 @@ from pathlib import Path
 from pyswarm.blocking import Cluster
 from pyswarm.dataplane.overlay import filters, namespaces
 del os.environ["PYSWARM_HOST_NETWORK"]
+os.environ["PYSWARM_GATEWAY_POOL"] = "10.200.0.0/20"
 
 SERVER = '''
 import socket, time
@@ -57,6 +58,7 @@ with Cluster.init(listen_addr="10.99.0.1:2377") as cluster:
     [task] = web.running()
     inside = os.open(f"/proc/{task.pid}/ns/net", os.O_RDONLY)
     address = ip("route get 10.99.0.2", inside).partition(" src ")[2].split()[0]
+    assert address.startswith("10.200.")
 
     assert reaches(host, address, 81) and reaches(neighbour, "10.99.0.1", 8080)
     assert not reaches(neighbour, address, 81), "the unpublished port is open"

@@ -10,22 +10,22 @@ name, so the next node recognizes and removes it.
 
 from __future__ import annotations
 
+import os
 import socket
 from collections.abc import Iterable
-from ipaddress import IPv4Network, ip_network
+from ipaddress import IPv4Network
 from zlib import crc32
 
 from pyroute2 import IPRoute
 
+from pyswarm.dataplane.dns.resolvconf import ResolvFile
 from pyswarm.dataplane.overlay import filters, forwarding, namespaces
 from pyswarm.dataplane.overlay.fabric import Fabric, TaskInterface, whole
+from pyswarm.dataplane.overlay.gateway_subnet import PREFIX, configured_pools, free_subnet
 from pyswarm.ipam import Subnet
 from pyswarm.network.overlay import mac_of
 
 BRIDGE, UPLINK = "gateway", "uplink"
-
-RANGE, PREFIX = ip_network("172.16.0.0/12"), 20
-"""The range from which container engines take their networks; they too look for a free subnet."""
 
 
 class Gateway:
@@ -38,7 +38,8 @@ class Gateway:
         fabric.add_bridge(BRIDGE)
         with namespaces.inside(fabric.host), IPRoute() as links:
             filters.sweep()
-            self._subnet = Subnet(str(free_subnet(_used(links), crc32(node_id.encode()))))
+            pools = configured_pools(os.environ)
+            self._subnet = Subnet(str(free_subnet(pools, _used(links), crc32(node_id.encode()))))
             peer = {"ifname": UPLINK, "net_ns_fd": fabric.namespace}
             links.link("add", ifname=self.name, kind="veth", peer=peer)
             index = links.link_lookup(ifname=self.name)[0]
@@ -83,22 +84,9 @@ class Gateway:
             forwarding.restore()
 
 
-def free_subnet(used: Iterable[IPv4Network], first: int) -> IPv4Network:
-    """Return a subnet that overlaps none of ``used``. The search begins at block ``first``, which
-    differs between nodes that share a host."""
-    used = tuple(used)
-    blocks = list(RANGE.subnets(new_prefix=PREFIX))
-    for number in range(len(blocks)):
-        block = blocks[(first + number) % len(blocks)]
-        assert isinstance(block, IPv4Network)
-        if not any(block.overlaps(one) for one in used):
-            return block
-    raise OSError(f"no free /{PREFIX} in {RANGE} for the link between this host and its tasks")
-
-
 def _used(links: IPRoute) -> list[IPv4Network]:
-    """Return the destinations of the host's routes, without the default route."""
-    found = []
+    """Return the host's name servers, and the destinations of its routes except the default."""
+    found = [IPv4Network(host) for host, _ in ResolvFile().read().servers if ":" not in host]
     for route in whole(lambda: links.get_routes(family=socket.AF_INET)):
         if (to := route.get("dst")) and route.get("dst_len"):
             found.append(IPv4Network(f"{to}/{route['dst_len']}", strict=False))

@@ -22,6 +22,7 @@ from pyswarm.agent import Agent, NetworksChanged
 from pyswarm.agent.abilities import JoinsNetworks
 from pyswarm.agent.executor import Attachment, TaskFailed, TaskRejected, TemporaryFailure
 from pyswarm.dataplane.overlay import filters, keys, namespaces
+from pyswarm.dataplane.overlay.gateway_subnet import configured_pools
 from pyswarm.ioutil.capabilities import NAMES, can_make_namespaces, effective
 from pyswarm.ioutil.thread import OwnThread
 from pyswarm.model import Network, Task
@@ -91,6 +92,7 @@ class TaskNetworks:
     """The overlay networks of one node's tasks."""
 
     def __init__(self, agent: Agent, view: NetworksView, observe: Observe) -> None:
+        configured_pools(os.environ)  # an invalid setting stops the node at its start
         self.is_on: bool = False
         self._view = view
         self.rules: dict[Subject, tuple[Rule, ...]] = {}  # the rules in force

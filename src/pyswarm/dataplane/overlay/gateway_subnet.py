@@ -1,0 +1,57 @@
+"""Chooses the subnet between a host and its tasks. It hides any real network that it overlaps."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from ipaddress import IPv4Network
+
+from pyswarm.errors import InvalidArgument
+
+PREFIX = 20
+POOL_VARIABLE = "PYSWARM_GATEWAY_POOL"
+POOLS = tuple(map(IPv4Network, ("172.20.0.0/14", "172.24.0.0/14", "172.16.0.0/12")))
+"""The ends of 172.16.0.0/12 come last: engines begin at one, and cloud networks use the other."""
+
+SITE_PREFIX = 16  # the usual size of a cloud network, of which a host sees only its own zone
+CATCH_ALL_PREFIX = 8  # wider routes, such as a VPN's 0.0.0.0/1, stand for the default route
+
+
+def configured_pools(environment: Mapping[str, str]) -> tuple[IPv4Network, ...]:
+    """Return the ranges to choose from, in order. Raises ``InvalidArgument``."""
+    text = environment.get(POOL_VARIABLE, "").strip()
+    if not text:
+        return POOLS
+    try:
+        pools = tuple(IPv4Network(one.strip()) for one in text.split(","))
+    except ValueError:
+        pools = ()
+    if not pools or not all(CATCH_ALL_PREFIX <= one.prefixlen <= PREFIX for one in pools):
+        raise InvalidArgument(
+            f"{POOL_VARIABLE} must list IPv4 ranges from /{CATCH_ALL_PREFIX} to /{PREFIX}, not "
+            f"{text!r}",
+            hint="separate ranges with commas, as in 10.200.0.0/16,10.210.0.0/20",
+        )
+    return pools
+
+
+def free_subnet(
+    pools: Sequence[IPv4Network], used: Iterable[IPv4Network], seed: int
+) -> IPv4Network:
+    """Return a subnet of the first pool that has room, if possible outside the /16 of each network
+    in ``used``. ``seed`` keeps apart the nodes that start on one host at the same time.
+
+    Raises ``OSError`` if every subnet overlaps ``used``.
+    """
+    known = [one for one in used if one.prefixlen >= CATCH_ALL_PREFIX]
+    sites = [one.supernet(new_prefix=min(one.prefixlen, SITE_PREFIX)) for one in known]
+    for avoided in (sites, known):
+        for pool in pools:
+            blocks = list(pool.subnets(new_prefix=PREFIX))
+            first = seed % len(blocks)
+            for block in blocks[first:] + blocks[:first]:
+                if not any(block.overlaps(one) for one in avoided):
+                    return block
+    raise OSError(
+        f"no /{PREFIX} is free in {', '.join(map(str, pools))} for the link between this host and "
+        f"its tasks; set {POOL_VARIABLE} to an unused range"
+    )
