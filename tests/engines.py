@@ -33,6 +33,8 @@ from pyswarm.errors import SwarmError
 
 IMAGE = "localhost/busybox:latest"
 NAMES = ("docker", "podman")
+NAMES_AS_PARAMS = [NAMES[0], *(pytest.param(one, marks=pytest.mark.long) for one in NAMES[1:])]
+"""For fixtures: the default run uses the first engine, and the ``long`` set the others."""
 PATIENCE_S = 120.0
 NOWHERE = "http://127.0.0.1:9"
 APPLETS = (

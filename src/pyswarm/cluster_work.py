@@ -10,8 +10,7 @@ from pyswarm.exports import LazyModule
 from pyswarm.ioutil.operations import ApiObject, local, reads
 
 if TYPE_CHECKING:
-    from pyswarm import model, sdk
-    from pyswarm.cluster import Cluster
+    from pyswarm import Cluster, model, sdk
 else:
     model = LazyModule("pyswarm.model")
     sdk = LazyModule("pyswarm.sdk")

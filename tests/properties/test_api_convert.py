@@ -279,6 +279,7 @@ def bodies(draw: st.DrawFn) -> Any:
     return body
 
 
+@pytest.mark.long
 @given(bodies())
 @settings(max_examples=150, deadline=None)
 def test_a_malformed_body_is_refused_and_nothing_else_happens(body: Any) -> None:

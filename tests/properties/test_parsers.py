@@ -61,6 +61,7 @@ def test_right_inputs_are_read(name: str) -> None:
     assert good * 2 > len(parser.right)
 
 
+@pytest.mark.long
 def test_hostile_sizes_stay_within_limits() -> None:
     """Of memory and time: the process has a cap on both."""
     subprocess.run([sys.executable, "-m", "parsers.limits"], cwd="tests", check=True)

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
+import pytest
 from hypothesis import example, given, settings, strategies as st
 
 from pyswarm.errors import InvalidArgument
@@ -284,6 +285,7 @@ def test_decides_as_the_reference_after_any_changes(data: st.DataObject) -> None
         assert world.twin().schedule(world.now) == []
 
 
+@pytest.mark.long
 @settings(max_examples=100)
 @given(st.data())
 def test_decides_as_the_reference_when_it_forgets_early(data: st.DataObject) -> None:
@@ -498,6 +500,7 @@ ANYTHING = st.recursive(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=300)
 @given(
     st.fixed_dictionaries(

@@ -57,6 +57,7 @@ def player() -> Iterator[Player]:
         shutil.rmtree(folder)
 
 
+@pytest.mark.long
 def test_recorded_calls(player: Player) -> None:
     differing = []
     for record in records():

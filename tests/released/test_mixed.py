@@ -329,6 +329,7 @@ async def answers(one: Program | Member, command: str, expected: str) -> None:
     await until(is_right)
 
 
+@pytest.mark.long
 async def test_a_raft_group_is_upgraded_member_by_member(release: Path, tmp_path: Path) -> None:
     """Whoever starts again has lost the lead: so each version leads the other."""
     ports = free_ports(3)

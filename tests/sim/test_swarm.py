@@ -23,6 +23,7 @@ CHUNK = 5
 SHORT = Plan(managers=3, workers=2, seconds=5.0, workload="any")
 
 
+@pytest.mark.long
 @pytest.mark.seeds("first", range(0, SEEDS, CHUNK))
 def test_histories(first: int) -> None:
     summary = run(seeds=CHUNK, first=first, managers=3, workers=5, seconds=60.0)

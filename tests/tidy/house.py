@@ -86,7 +86,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "web": FACADE | {"daemon", "cryptography", "prometheus_client"},
     "daemon": FACADE | {"docker.registry", "docker.server", "storage", "web"},
     "cluster": FACADE | {"prometheus_client", "cluster_blocks", "cluster_work", "web"},
-    "cluster_work": FACADE | {"cluster"},
+    "cluster_work": FACADE,
     "cluster_blocks": FACADE | {"daemon", "docker.swarm", "web"},
     "daemon_client": VOCABULARY | {"cluster", "daemon", "ioutil"},
     "blocking": {"cluster", "daemon_client", "ioutil", "sdk"},
@@ -111,6 +111,7 @@ HARMLESS = {
 }
 # fmt: on
 STDLIB_EXCEPTIONS = {
+    ("cluster_work", "pyswarm.Cluster"): "for annotations only: it is a base class of Cluster",
     ("sdk", "pyswarm.Cluster"): "for annotations only: a lease gives access to a cluster",
     ("exports", "importlib.import_module"): "names that are imported when first used",
     ("node", "inspect"): "whether an admission function is a coroutine function",

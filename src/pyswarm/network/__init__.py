@@ -7,6 +7,9 @@ its client's address. The sockets are in :mod:`pyswarm.dataplane.mesh`. For over
 rules for the kernel.
 """
 
+from typing import TYPE_CHECKING
+
+from pyswarm.moved import released_names
 from pyswarm.network.answers import (
     Answer as Answer,
     Asker as Asker,
@@ -29,5 +32,5 @@ from pyswarm.network.plane import (
 from pyswarm.network.topology import NetworksView as NetworksView, NetworkView as NetworkView
 from pyswarm.network.view import TrafficView as TrafficView
 
-# The released names. ``doors`` cannot be a row of ``moved.NAMES``: it was also a module's name.
-Door, doors = LoopbackListener, listener_rules
+if not TYPE_CHECKING:
+    __getattr__ = released_names(__name__)

@@ -83,7 +83,7 @@ class Formation:
     """One run of a replica that has no state. ``managers`` replicas are needed to found a swarm."""
 
     def __init__(self, own: PeerState, managers: int) -> None:
-        self.own = own
+        self.own: PeerState = own
         self._managers = managers
         self._confirming: dict[str, str] = {}
 

@@ -149,7 +149,8 @@ class GroupPlacement(Rankings):
         watches_load = by_task or self._filter_reads.scope is Scope.LOAD
         if (by_task, watches_load) == (self.by_task, self._watches_load):
             return False
-        self.by_task, self._watches_load = by_task, watches_load
+        self.by_task: bool = by_task
+        self._watches_load = watches_load
         self.regroup()
         return True
 

@@ -152,6 +152,7 @@ async def form(processes: list[Process]) -> str:
         return worker
 
 
+@pytest.mark.long
 def test_the_life_of_five_daemons(tmp_path: Path) -> None:
     """Each wait is bounded; on a machine that does other things all of them together take longer
     than one test of coroutines may."""

@@ -180,7 +180,12 @@ async def says_back(host: str, port: int, said: bytes) -> bool:
         return False
 
 
-@pytest.mark.parametrize("example", versions("examples/routing_mesh.py"))
+TODAYS, *RELEASED = versions("examples/routing_mesh.py")
+
+
+@pytest.mark.parametrize(
+    "example", [TODAYS, *(pytest.param(one, marks=pytest.mark.long) for one in RELEASED)]
+)
 def test_the_example_has_one_port_answer_on_ten_nodes(example: Path) -> None:
     [port] = free_ports(1, "127.0.1.1")
     done = subprocess.run(
@@ -196,6 +201,7 @@ def test_the_example_has_one_port_answer_on_ten_nodes(example: Path) -> None:
     assert all(f":{port}  hello from web." in line for line in lines)
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)
 def test_docker_service_create_publish() -> None:
     port, own = free_ports(2, "127.0.0.36")

@@ -6,6 +6,8 @@ import subprocess
 import time
 from pathlib import Path
 
+import pytest
+
 from hosts import NEEDS_HOSTS, hosts, ip, on
 from swarms import WAIT_S
 
@@ -14,6 +16,7 @@ pytestmark = NEEDS_HOSTS
 NODE = """
 import sys, trio
 from pathlib import Path
+import pytest
 from pyswarm import Cluster
 from pyswarm.executors import Image, ProcessExecutor
 
@@ -69,6 +72,7 @@ def heard(host: str, wanted: int) -> set[str]:
     return set(found)
 
 
+@pytest.mark.long
 def test_each_side_of_a_cut_goes_on_with_its_own_tasks(tmp_path: Path) -> None:
     with hosts() as (first, second):
         nodes = [subprocess.Popen(on(first, NODE, str(tmp_path)))]

@@ -125,6 +125,7 @@ async def test_the_mesh_outlives_the_last_published_service() -> None:
             await until_all(port, "")
 
 
+@pytest.mark.long
 async def test_a_manager_that_began_anew_by_force_has_its_ports() -> None:
     [port] = free_ports(1, HOSTS[0])
     state = MemoryDirectory()
@@ -227,6 +228,7 @@ async def test_a_crowd_of_clients_asks_once_for_their_task() -> None:
         assert executor.times < 100
 
 
+@pytest.mark.long
 async def test_a_port_that_somebody_has_is_reported_and_served_by_the_others() -> None:
     [port] = free_ports(1, HOSTS[0])
     seen: list[tuple[str, str]] = []

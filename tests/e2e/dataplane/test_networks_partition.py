@@ -87,6 +87,7 @@ def heard(host: str, wanted: int) -> set[str]:
         time.sleep(0.1)
 
 
+@pytest.mark.long
 def test_networks_lead_to_the_tasks_that_a_host_reaches_while_it_is_cut_off(tmp_path: Path) -> None:
     with switched(3) as (switch, (manager, *workers)):
         nodes = [subprocess.Popen(on(manager, NODE, str(tmp_path)))]

@@ -42,6 +42,7 @@ def cli() -> Iterator[Cli]:
         yield found
 
 
+@pytest.mark.long
 def test_constraints_that_say_what_people_mean(cli: Cli) -> None:
     wrong = cli.try_("n2", "service create --constraint 'node.labels.ram in 8, 64' nginx")
     assert "at character 20 of 'node.labels.ram in 8, 64'" in wrong.stderr
@@ -55,6 +56,7 @@ def test_constraints_that_say_what_people_mean(cli: Cli) -> None:
     cli("n2", "service rm big")
 
 
+@pytest.mark.long
 def test_who_fails_again_and_again_waits_longer(cli: Cli) -> None:
     cli("n2", "service create -d --name crash busybox sh -c 'exit 3'")
     note = "failed 2 times, next try in 7 s"
@@ -65,6 +67,7 @@ def test_who_fails_again_and_again_waits_longer(cli: Cli) -> None:
     cli("n2", "service rm crash")
 
 
+@pytest.mark.long
 def test_a_drain_without_a_gap(cli: Cli) -> None:
     """A label asks for it; without a place for its successor, the task stays."""
     cli("n2", "service create --name steady --constraint node.labels.gpu==yes -d nginx")
@@ -85,6 +88,7 @@ def test_a_drain_without_a_gap(cli: Cli) -> None:
     cli("n2", "service rm steady")
 
 
+@pytest.mark.long
 def test_a_rebalance_by_the_command(cli: Cli) -> None:
     def rebalance(words: str) -> Result:
         socket = cli.folder / "n2" / "control.sock"
@@ -106,6 +110,7 @@ def test_a_rebalance_by_the_command(cli: Cli) -> None:
     cli("n2", "service rm even")
 
 
+@pytest.mark.long
 def test_neighbours_in_a_stack(cli: Cli) -> None:
     cli("n2", "stack deploy --detach=false --resolve-image never -c - shop", stdin=SHOP)
     places = cli("n2", f"stack ps shop {PLACES}").splitlines()

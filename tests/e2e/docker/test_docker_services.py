@@ -160,6 +160,7 @@ def test_tasks_are_containers(cli: Cli) -> None:
     assert "mysql" in cli("n2", "images --format '{{.Repository}}'")
 
 
+@pytest.mark.long
 def test_an_update_pauses_until_its_label_is_removed(cli: Cli) -> None:
     label = "pyswarm.update.pause-after"
     create = f"service create --name slow --replicas 3 --label {label}=1 {QUICK}"

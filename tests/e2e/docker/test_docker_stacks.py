@@ -40,6 +40,7 @@ def secrets(cluster: Cluster) -> list[str]:
     return sorted(name for name in found if "root" in name)
 
 
+@pytest.mark.long
 def test_what_the_cli_deployed_goes_on_here(cli: Cli) -> None:
     cli("n2", f"{DEPLOY} blog")
     file = cli.folder / "stack.yml"
@@ -81,6 +82,7 @@ def test_what_the_cli_deployed_goes_on_here(cli: Cli) -> None:
         assert "only updates to Labels are allowed" in refused.stderr
 
 
+@pytest.mark.long
 def test_the_cli_goes_on_when_the_first_version_is_gone(cli: Cli) -> None:
     file = cli.folder / "stack.yml"
     cli("n2", "info")
@@ -97,6 +99,7 @@ def test_the_cli_goes_on_when_the_first_version_is_gone(cli: Cli) -> None:
         assert secrets(cluster) == ["blog_db_root_password", "blog_db_root_password_v2"]
 
 
+@pytest.mark.long
 def test_what_was_deployed_here_goes_on_with_the_cli(cli: Cli) -> None:
     file = cli.folder / "stack.yml"
     cli("n2", "info")

@@ -46,6 +46,7 @@ def promote(cli: Cli, node: str, name: str) -> None:
     cli.until(node, "node ls -q", lambda text: len(text.split()) == 3)
 
 
+@pytest.mark.long
 def test_a_swarm_by_the_cli_alone() -> None:
     with opened() as cli:
         cli("n2", "swarm init --listen-addr 127.0.0.2:0 --advertise-addr 127.0.0.2")

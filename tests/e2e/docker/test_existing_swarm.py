@@ -368,6 +368,7 @@ async def test_a_rollback_restores_all_that_a_deployment_changed(
         await two.remove(timeout=PATIENCE_S)
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not HAS_CLI, reason="there is no docker CLI here")
 async def test_the_docker_cli_and_we_go_on_with_each_other_s_stack(
     dockerd: EngineProcess, file: Path

@@ -35,7 +35,13 @@ def test_released_programs_run_where_they_have_changed(
     ]
 
 
-@pytest.mark.parametrize("program", programs(), ids=lambda program: program.place)
+@pytest.mark.parametrize(
+    "program",
+    [
+        pytest.param(one, id=one.place, marks=[pytest.mark.long] if one.is_released else [])
+        for one in programs()
+    ],
+)
 def test_it_runs(program: Program, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     if program.is_released:  # it may use what has been deprecated since

@@ -75,7 +75,9 @@ def wait_until_gone(pids: set[int]) -> None:
         assert time.monotonic() < give_up, left
 
 
-@pytest.mark.parametrize("example", [TODAYS, *RELEASED])
+@pytest.mark.parametrize(
+    "example", [TODAYS, *(pytest.param(one, marks=pytest.mark.long) for one in RELEASED)]
+)
 def test_it_tells_the_whole_story(example: Path, tmp_path: Path) -> None:
     program = start(tmp_path, example)
     out, err = program.communicate(timeout=300)

@@ -23,6 +23,7 @@ from pyswarm.model import (
 )
 from pyswarm.node import batch
 from pyswarm.runtime import MemoryNetwork
+from pyswarm.sdk import jobs
 from swarms import executor
 
 LARGE = "x" * 3_000_000
@@ -137,7 +138,7 @@ async def test_the_sockets_of_a_daemon(tmp_path):
 def test_the_manual_lists_every_limit():
     page = (Path(__file__).parents[3] / "docs" / "limits.md").read_text()
     rows = re.findall(r"^\| (.+?) \| ([\d,]+) \|", page, re.MULTILINE)
-    defined = [*vars(limits).values(), batch.PAYLOADS, frames.CALL_BYTES]
+    defined = [*vars(limits).values(), batch.PAYLOADS, frames.CALL_BYTES, jobs.ARGUMENT_BYTES]
     assert {name.lower(): int(number.replace(",", "")) for name, number in rows} == {
         one.quantity: one.maximum for one in defined if isinstance(one, limits.Limit)
     }

@@ -60,7 +60,7 @@ async def test_an_update_leaves_no_former_task_behind_a_name() -> None:
         await until(is_new)
         await web.scale(0)
         await until(lambda: has_none(cluster, "web"))
-        with pytest.raises(Unavailable, match="no task of web runs"):
+        with pytest.raises(Unavailable, match="no task of web is running"):
             _ = (await cluster.resolve("web")).address
         await web.remove()
         with pytest.raises(NotFound):

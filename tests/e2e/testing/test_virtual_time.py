@@ -300,6 +300,7 @@ async def test_calm(local_swarm):
 """
 
 
+@pytest.mark.long
 def test_the_marker_runs_each_seed_and_prints_a_command_that_replays_a_failure(tmp_path):
     def run(command):
         env = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}

@@ -32,7 +32,7 @@ from pyswarm.model.requests import (
     UpdateService,
 )
 from pyswarm.node import snapshots
-from pyswarm.scheduler import Scheduler, scheduler
+from pyswarm.scheduler import Scheduler, rankings
 from pyswarm.sdk.events import Event
 from pyswarm.store import watch
 from pyswarm.web import feed
@@ -135,7 +135,7 @@ def test_no_part_of_a_leader_remembers_removed_objects():
 
 
 def test_the_scheduler_keeps_a_bounded_number_of_bytes_for_removed_tasks(monkeypatch):
-    monkeypatch.setattr(scheduler, "SHAPES_MAX", 100)
+    monkeypatch.setattr(rankings, "SHAPES_MAX", 100)
     placer = Scheduler()
     for number in range(300):
         constraints = [f"node.labels.a=={number}{'x' * 2000}", f"services!=other-{number}"]

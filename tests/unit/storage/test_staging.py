@@ -16,8 +16,8 @@ from pyswarm.storage.staging import MARK, remove_stale, staged_directory
 MAKER = """
 import sys, time
 from pathlib import Path
-from pyswarm.storage.staging import made
-with made(Path(sys.argv[1]), "the part") as path:
+from pyswarm.storage.staging import staged_directory
+with staged_directory(Path(sys.argv[1]), "the part") as path:
     (path / "half").write_bytes(b"...")
     print(path, flush=True)
     sys.stdin.read()

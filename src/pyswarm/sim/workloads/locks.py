@@ -184,5 +184,5 @@ class LocksWorkload(Workload):
     ) -> None:
         host = caller.host
         if host.is_up:
-            self.asked += 1
+            self.asked: int = self.asked + 1
             self._world.call(host, Request(f"lock {self.asked}", body, host.identity, scope), done)

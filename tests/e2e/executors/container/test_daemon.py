@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from e2e.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S
-from engines import IMAGE, NAMES, EngineProcess, engine
+from engines import IMAGE, NAMES, NAMES_AS_PARAMS, EngineProcess, engine
 from pyswarm.dataplane.overlay import missing
 from pyswarm.docker.client import EngineAddress, EngineClient
 from pyswarm.docker.client.engine import EngineRefusal
@@ -111,7 +111,7 @@ def swarm(one: EngineProcess, **options: bool) -> Iterator[Daemon]:
         daemon.kill()
 
 
-@pytest.fixture(scope="module", params=NAMES)
+@pytest.fixture(scope="module", params=NAMES_AS_PARAMS)
 def daemon(request: pytest.FixtureRequest) -> Iterator[Daemon]:
     """One for all tests of an engine, with a swarm. They leave no service behind."""
     with engine(request.param) as one, swarm(one) as daemon:

@@ -25,7 +25,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from e2e.container_cuts import outlive
-from engines import IMAGE, NAMES, EngineProcess, engine
+from engines import IMAGE, NAMES_AS_PARAMS, EngineProcess, engine
 from pyswarm import Healthcheck
 from pyswarm.agent import Exited, TaskFailed, TaskFile, TemporaryFailure, task_context
 from pyswarm.agent.abilities import Execution
@@ -71,7 +71,7 @@ ELSEWHERE = {
 """What an engine does in its own way: see the table in docs/containers.md."""
 
 
-@pytest.fixture(scope="module", params=NAMES)
+@pytest.fixture(scope="module", params=NAMES_AS_PARAMS)
 def an_engine(request: pytest.FixtureRequest) -> Iterator[EngineProcess]:
     with engine(request.param) as one:
         yield one

@@ -12,7 +12,7 @@ import attrs
 import pytest
 import trio
 
-from engines import NAMES, EngineProcess, busybox, engine
+from engines import NAMES_AS_PARAMS, EngineProcess, busybox, engine
 from pyswarm import ContainerExecutor
 from pyswarm.agent import Exited, TaskRejected
 from pyswarm.executors.container import pulls
@@ -27,7 +27,7 @@ AUTH = urlsafe_b64encode(json.dumps(USER).encode()).decode()
 BASIC = {"Authorization": f"Basic {b64encode(b'me:hunter2').decode()}"}
 
 
-@pytest.fixture(scope="module", params=NAMES)
+@pytest.fixture(scope="module", params=NAMES_AS_PARAMS)
 def an_engine(request: pytest.FixtureRequest) -> Iterator[EngineProcess]:
     with engine(request.param) as one:
         yield one

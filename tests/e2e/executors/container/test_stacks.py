@@ -32,6 +32,7 @@ async def said(cluster: Cluster, name: str) -> list[str]:
     return [line.text async for line in service.logs()]
 
 
+@pytest.mark.long
 async def test_wordpress_and_its_database(docker: EngineProcess, tmp_path: Path) -> None:
     file = tmp_path / "stack.yml"
     (port,) = free_ports(1)

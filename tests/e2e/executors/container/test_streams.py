@@ -10,7 +10,7 @@ import attrs
 import pytest
 import trio
 
-from engines import IMAGE, NAMES, PATIENCE_S, EngineProcess, engine
+from engines import IMAGE, NAMES_AS_PARAMS, PATIENCE_S, EngineProcess, engine
 from pyswarm.agent import task_context
 from pyswarm.docker.client import logs
 from pyswarm.executors.container import ContainerExecutor
@@ -25,7 +25,7 @@ LAST_CHUNK = b"0\r\n\r\n"
 Answer = Callable[[bytes, trio.SocketStream, trio.SocketStream], Awaitable[None]]
 
 
-@pytest.fixture(scope="module", params=NAMES)
+@pytest.fixture(scope="module", params=NAMES_AS_PARAMS)
 def an_engine(request: pytest.FixtureRequest) -> Iterator[EngineProcess]:
     with engine(request.param) as one:
         yield one

@@ -63,6 +63,7 @@ def printed(tmp_path: Path, body: str) -> list[str]:
     return said.splitlines()
 
 
+@pytest.mark.long
 def test_the_executor_passes_the_conformance_kit(tmp_path: Path) -> None:
     body = """
     await check_executor(ProcessExecutor, SHELL, checks=(*EXECUTOR_CHECKS, *PROGRAM_CHECKS))
@@ -128,7 +129,7 @@ def test_a_swarm_on_disk_restarts_and_says_what_its_networks_lack(tmp_path: Path
             print(line.data.decode())
             break
         [task] = await db.running()
-        print("need Linux" in str(await task.explain()))
+        print("needs Linux" in str(await task.explain()))
     async with Cluster.open("state", network=TlsNetwork()) as cluster:
         print((await cluster.services.get("db")).name)
     """
@@ -147,6 +148,7 @@ def example(aliases: list[str]) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.long
 def test_one_port_answers_on_ten_nodes_once_they_have_addresses() -> None:
     hosts = [f"127.0.1.{number}" for number in range(1, 11)]
     done = example(hosts)
