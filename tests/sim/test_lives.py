@@ -50,7 +50,7 @@ def test_much_happens_in_them() -> None:
                     states[status.state] = states.get(status.state, 0) + 1
 
     wanted = {"create-secret", "remove-config", "update-paused", "restart", "node-lost"}
-    for seed in (34, 10, *range(8)):
+    for seed in (13, 34, 10, *range(8)):
         simulation = Simulation(seed, workload="life")
         simulation.world.observers.append(observe)
         simulation.run(45.0)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import os
 import socket
+import threading
 from contextlib import suppress
 from typing import Protocol, TypeVar
 from weakref import WeakSet
@@ -32,6 +33,10 @@ D = TypeVar("D", bound=int | Socket)
 
 _sockets: WeakSet[Socket] = WeakSet()
 _files: dict[int, os.stat_result] = {}
+
+no_fork = threading.RLock()
+"""Hold this while starting a program; a fork waits for it. A child that was forked meanwhile would
+inherit the write ends of the pipes, and their readers would wait until that child exits."""
 
 
 def check_not_forked(pid: int) -> None:
@@ -91,3 +96,6 @@ def _release_in_child() -> None:
 
 
 os.register_at_fork(after_in_child=_release_in_child)
+os.register_at_fork(
+    before=no_fork.acquire, after_in_parent=no_fork.release, after_in_child=no_fork.release
+)

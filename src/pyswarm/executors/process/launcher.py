@@ -19,6 +19,7 @@ from importlib.resources import files
 from pyswarm.agent.executor import TaskFailed
 from pyswarm.executors.process.execution import encode_frame
 from pyswarm.ioutil import fork
+from pyswarm.ioutil.fork import no_fork
 from pyswarm.ioutil.open_files import restore_limit
 from pyswarm.ioutil.thread import OwnThread
 
@@ -53,7 +54,7 @@ class Zygote:
     def __init__(self, python: str) -> None:
         ours, theirs = fork.socket_pair()
         try:
-            with theirs:
+            with theirs, no_fork:
                 self._process = subprocess.Popen(
                     [python, "-I", "-S", "-c", source(ZYGOTE), str(os.getpid())],
                     stdin=theirs.fileno(),
