@@ -34,7 +34,7 @@ D = TypeVar("D", bound=int | Socket)
 _sockets: WeakSet[Socket] = WeakSet()
 _files: dict[int, os.stat_result] = {}
 
-no_fork = threading.RLock()
+no_fork: threading.RLock = threading.RLock()
 """Hold this while starting a program; a fork waits for it. A child that was forked meanwhile would
 inherit the write ends of the pipes, and their readers would wait until that child exits."""
 
