@@ -110,12 +110,12 @@ def parse_ports(text: str | int | PortConfig) -> tuple[PortConfig, ...]:
             f"invalid port: {shown(text)}", hint='write it like "8080:80", "53/udp" or "80:80@host"'
         )
     targets = _range(text, match["target"], match["target_to"], lowest=1)
+    PORTS.check(len(targets))
     published: range | list[int] = [0] * len(targets)
     if match["published"]:
         published = _range(text, match["published"], match["published_to"])
     if len(published) != len(targets):
         raise InvalidArgument(f"invalid port: {shown(text)}: the ranges differ in length")
-    PORTS.check(len(targets))
     protocol = _word(Protocol, "protocol", match["protocol"] or "tcp")
     mode = _word(PublishMode, "publish mode", match["mode"] or "ingress")
     return tuple(
