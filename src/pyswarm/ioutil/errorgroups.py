@@ -12,14 +12,22 @@ from typing import Any
 
 import trio
 
+from pyswarm.errors import SwarmError
+
 
 @contextmanager
 def plain_errors() -> Iterator[None]:
-    """Raise an exception that is alone in its group without the group; several stay a group."""
+    """Raise an exception that is alone in its group without the group; several stay a group.
+
+    Ctrl-C stops the node whose task it interrupts, which fails the calls that wait for that node.
+    Those errors are dropped, so that the program can catch a plain ``KeyboardInterrupt``.
+    """
     try:
         yield
     except BaseExceptionGroup as group:
         leaf: Any = group
+        if group.subgroup(KeyboardInterrupt):
+            _, leaf = group.split(SwarmError)
         while isinstance(leaf, BaseExceptionGroup) and len(leaf.exceptions) == 1:
             leaf = leaf.exceptions[0]
         if isinstance(leaf, BaseExceptionGroup):
