@@ -26,7 +26,7 @@ from pyswarm.agent import TaskContext, TaskFailed, TaskFile, TemporaryFailure
 from pyswarm.agent.executor import Attachment
 from pyswarm.dataplane.host_ports import in_namespace
 from pyswarm.dataplane.hosts_files import HOSTS, INSIDE
-from pyswarm.docker.client.engine import EngineClient, NoSuchObject, fields
+from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, fields
 from pyswarm.executors.container.mutations import create, delete, shield_request
 from pyswarm.executors.container.ownership import HOLDER_LABEL, NODE_LABEL
 from pyswarm.executors.process.sandbox_plan import hosts_file, resolver_file
@@ -79,7 +79,15 @@ class TaskNamespaces:
             return f"ns:/proc/{os.getpid()}/fd/{attachment.namespace}", attachment.address
         with shield_request():
             holder = await self._hold(task, labels)
-            pid = await self._process(holder)
+            try:
+                await self._client.ask("POST", f"/containers/{holder}/start")
+                pid = await self._process(holder)
+            except EngineRefusal as refusal:
+                # When an engine is back, the holders of tasks that do not run yet are cleaned up.
+                if refusal.status not in (404, 409):
+                    raise
+                what = "the container of the task's networks was removed while it started"
+                raise TemporaryFailure(what) from refusal
         return f"container:{holder}", await self.complete(task, pid)
 
     async def _process(self, holder: str) -> int:
@@ -129,7 +137,7 @@ class TaskNamespaces:
             self._holders.pop(task_id, None)
 
     async def _hold(self, task: TaskContext, labels: Mapping[str, str]) -> str:
-        """Start the holder of a task."""
+        """Create the holder of a task."""
         body = {
             "Image": REPOSITORY,
             "Entrypoint": [f"/{PROGRAM}"],
@@ -154,7 +162,6 @@ class TaskNamespaces:
                 await self._client.ask("POST", "/images/create", query, image(machine()))
                 made = await create(self._client, name, body, HOLDER_LABEL)
         holder = self._holders[task.id] = str(made["Id"])
-        await self._client.ask("POST", f"/containers/{holder}/start")
         return holder
 
 
