@@ -8,6 +8,7 @@ from typing import Any
 from pyswarm.compose.entry import Entry
 from pyswarm.compose.keys import Ignored, Key, Keys, by_name, joined, section
 from pyswarm.compose.values import cpus, labels, name, ratio, seconds, size, texts, whole, word
+from pyswarm.model.limits import CONSTRAINTS, PREFERENCES
 from pyswarm.model.resources import GenericResource
 from pyswarm.model.specs import MODE_WORDS, Preference, RestartPolicy, UpdateConfig
 from pyswarm.model.states import FailureAction, RestartCondition, UpdateOrder
@@ -78,8 +79,10 @@ DEPLOY: Keys = {
     "placement": section(
         "where tasks may run",
         {
-            "constraints": Key(texts, "`node.role == manager`", joined),
-            "preferences": Key(_preferences, "`spread: node.labels.zone`", joined),
+            "constraints": Key(texts, "`node.role == manager`", joined, limit=CONSTRAINTS),
+            "preferences": Key(
+                _preferences, "`spread: node.labels.zone`", joined, limit=PREFERENCES
+            ),
             "max_replicas_per_node": Key(whole, "the maximum number of tasks per node"),
         },
     ),

@@ -14,6 +14,7 @@ import attrs
 
 from pyswarm.compose.entry import Entry, Severity
 from pyswarm.model.labels import FrozenDict
+from pyswarm.model.limits import Limit
 
 Merge = Callable[[Any, Any], Any]
 
@@ -43,8 +44,12 @@ class Key:
     keys: Keys = FrozenDict()
     in_docker: bool = attrs.field(default=True, kw_only=True)
     """Whether ``docker stack deploy`` accepts the key."""
+    limit: Limit | None = attrs.field(default=None, kw_only=True)
+    """The limit on the number of items."""
 
     def __call__(self, entry: Entry) -> Any:
+        if self.limit is not None:
+            self.limit.check_length(entry.value)
         return self.read(entry)
 
 

@@ -10,7 +10,7 @@ from pyswarm.compose.keys import IgnoredKey, Key, Keys
 from pyswarm.compose.values import name, text
 from pyswarm.document import ScalarNode
 from pyswarm.model.limits import PORTS
-from pyswarm.model.parse import PORT_MAX, parse_ports
+from pyswarm.model.parse import PORT_MAX, check_port_count, parse_ports
 from pyswarm.model.specs import PortConfig
 from pyswarm.model.states import Protocol, PublishMode
 
@@ -39,15 +39,16 @@ LONG: Keys = {
 
 def ports(entry: Entry) -> tuple[PortConfig, ...]:
     """Read the list under ``ports``."""
-    found: dict[PortConfig, None] = {}
-    count = 0
-    for item in entry.entries():
-        some = item.attempt(_one) or ()
-        found.update(dict.fromkeys(some))
-        count += len(some)
-        if count > PORTS.maximum:
-            raise item.refuse(PORTS.error(count).message, PORTS.hint)
-    return tuple(found)
+    PORTS.check_length(entry.value)
+    items = entry.entries()
+    check_port_count(_ranges(item) for item in items)
+    return tuple(dict.fromkeys(port for item in items for port in item.attempt(_one) or ()))
+
+
+def _ranges(item: Entry) -> str:
+    """Return the port numbers of an item in the short form, without its address and protocol."""
+    found = _short.fullmatch(item.value.strip().lower()) if isinstance(item.value, str) else None
+    return ":".join(filter(None, found.group("published", "target"))) if found else ""
 
 
 def merged_ports(old: tuple[PortConfig, ...], new: tuple[PortConfig, ...]) -> Any:
@@ -90,7 +91,6 @@ def _of_text(entry: Entry) -> tuple[PortConfig, ...]:
         first, _, last = published.partition("-")
         if not 0 < int(first) <= int(last) <= PORT_MAX:
             raise entry.refuse(f"{text(entry)!r} is not a port: ports range from 1 to {PORT_MAX}")
-        PORTS.check(int(last) - int(first) + 1)
         texts = [f"{port}:{target}{protocol}" for port in range(int(first), int(last) + 1)]
     else:
         texts = [f"{published}:{target}{protocol}" if published else f"{target}{protocol}"]

@@ -43,6 +43,7 @@ from pyswarm.document import MappingNode, ScalarNode
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.build import service_spec
 from pyswarm.model.images import ImageReference
+from pyswarm.model.limits import FILES, MOUNTS, NETWORKS, VARIABLES
 from pyswarm.model.specs import RestartPolicy, Ulimit
 from pyswarm.model.states import RestartCondition
 
@@ -310,7 +311,10 @@ SERVICE: Keys = {
     "command": Key(command, "arguments: a list, or a string that is split into words"),
     "entrypoint": Key(command, "overrides the image's entrypoint"),
     "environment": Key(
-        environment, "environment variables: a mapping or a `KEY=VALUE` list", by_name
+        environment,
+        "environment variables: a mapping or a `KEY=VALUE` list",
+        by_name,
+        limit=VARIABLES,
     ),
     "env_file": Key(env_files, "files with more environment variables"),
     "working_dir": Key(text, "the working directory"),
@@ -327,14 +331,28 @@ SERVICE: Keys = {
     "labels": Key(labels, "container labels; see also `deploy.labels`", by_name),
     "ports": Key(ports, 'published ports: `"8080:80"` or the long form', merged_ports, LONG_PORT),
     "networks": Key(
-        _networks, "the networks to attach; the default is `default`", by_name, NETWORK_USE
+        _networks,
+        "the networks to attach; the default is `default`",
+        by_name,
+        NETWORK_USE,
+        limit=NETWORKS,
     ),
-    "volumes": Key(uses, "mounts: `data:/data:ro` or the long form", merged_uses, LONG_VOLUME),
+    "volumes": Key(
+        uses, "mounts: `data:/data:ro` or the long form", merged_uses, LONG_VOLUME, limit=MOUNTS
+    ),
     "secrets": Key(
-        _file_uses, "secrets to mount: names, or the long form", _merged_files, FILE_USE
+        _file_uses,
+        "secrets to mount: names, or the long form",
+        _merged_files,
+        FILE_USE,
+        limit=FILES,
     ),
     "configs": Key(
-        _file_uses, "configs to mount: names, or the long form", _merged_files, FILE_USE
+        _file_uses,
+        "configs to mount: names, or the long form",
+        _merged_files,
+        FILE_USE,
+        limit=FILES,
     ),
     "deploy": section("replication, placement and update settings", deploy.DEPLOY),
     "depends_on": Key(depends_on, "services to wait for at the first start", by_name),

@@ -112,10 +112,10 @@ class RequestHead:
 
 
 class TooLarge(Exception):
-    """Raised for a body above a limit, with the HTTP status for the answer."""
+    """Raised for a body above a limit, with the HTTP status and message for the answer."""
 
-    def __init__(self, status: int) -> None:
-        super().__init__(status)
+    def __init__(self, status: int, message: str) -> None:
+        super().__init__(message)
         self.status = status
 
 
@@ -292,7 +292,7 @@ class _Connection:
             await self._refuse(problem.error_status_hint, str(problem))
             return False
         except TooLarge as problem:
-            await self._refuse(problem.status, "the request's body is too large")
+            await self._refuse(problem.status, str(problem))
             return False
         if found is None:
             return False
@@ -395,9 +395,9 @@ class _Connection:
     def _hold(self, count: int, size: int) -> None:
         """Count bytes that are held until the request is answered. Raises :class:`TooLarge`."""
         if size > BODY_BYTES_MAX:
-            raise TooLarge(413)
+            raise TooLarge(413, f"too many bytes in a request body: the limit is {BODY_BYTES_MAX}")
         if self._server.bodies_bytes + count > BODIES_BYTES_MAX:
-            raise TooLarge(503)
+            raise TooLarge(503, "too many large requests are in progress; try again later")
         self._server.bodies_bytes += count
         self._held += count
 

@@ -33,8 +33,7 @@ from pyswarm.model.build import (
     with_options,
 )
 from pyswarm.model.keyword_rules import config, environment, network, reference, secret
-from pyswarm.model.limits import PORTS
-from pyswarm.model.parse import parse_mount, parse_ports, parse_preference
+from pyswarm.model.parse import check_port_count, parse_mount, parse_ports, parse_preference
 from pyswarm.model.references import named, renamed
 from pyswarm.model.resources import GenericResource
 from pyswarm.model.spec_paths import Path, value_at, with_values
@@ -417,11 +416,10 @@ def apply_forms(
     for name in dict.fromkeys(_name(key) for key in forms):
         form = LIST_OPTIONS[name]
         removed = [form.removal_key(item) for item in _items(forms.get(f"{name}_rm", ()))]
-        added: list[Any] = []
-        for item in _items(forms.get(f"{name}_add", ())):
-            added += form.entries(item)
-            if name == "publish":  # a few short ranges can stand for millions of ports
-                PORTS.check(len(added))
+        items = tuple(_items(forms.get(f"{name}_add", ())))
+        if name == "publish":
+            check_port_count(items)
+        added = [entry for item in items for entry in form.entries(item)]
         if name == "network":
             removed = [network_id(target) for target in removed]
             added = [attrs.evolve(one, target=network_id(one.target)) for one in added]

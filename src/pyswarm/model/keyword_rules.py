@@ -17,9 +17,8 @@ from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.functions import service_command
 from pyswarm.model.host_ports import AUTO, auto_order
 from pyswarm.model.label_settings import own_settings
-from pyswarm.model.limits import PORTS
 from pyswarm.model.objects import Config, Network, Secret
-from pyswarm.model.parse import parse_duration, parse_ports, parse_reference
+from pyswarm.model.parse import check_port_count, parse_duration, parse_ports, parse_reference
 from pyswarm.model.probes import parse_ready
 from pyswarm.model.resources import GenericResource
 from pyswarm.model.spec_paths import Path, value_at
@@ -31,7 +30,6 @@ from pyswarm.model.specs import (
     GlobalJob,
     LogDriver,
     NetworkAttachmentConfig,
-    PortConfig,
     Replicated,
     ReplicatedJob,
     RestartPolicy,
@@ -222,12 +220,9 @@ def _mode(spec: ServiceSpec, options: Options, key: str) -> ServiceMode:
 
 def _endpoint(spec: ServiceSpec, options: Options, key: str) -> EndpointSpec | None:
     current = spec.endpoint
-    listed = options.get("ports", current.ports if current else ())
-    ports: list[PortConfig] = []
-    for one in _elements("ports", listed):
-        ports += parse_ports(one)
-        if isinstance(one, str):  # a few short ranges can stand for millions of ports
-            PORTS.check(len(ports))
+    listed = tuple(_elements("ports", options.get("ports", current.ports if current else ())))
+    check_port_count(listed)
+    ports = [port for one in listed for port in parse_ports(one)]
     mode = options.get("endpoint_mode", current.mode if current else None)
     if mode is None and not ports:
         return None

@@ -9,7 +9,7 @@ a limit can still be updated, as long as the update does not move it further abo
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import attrs
@@ -41,6 +41,11 @@ class Limit:
         """Raise ``InvalidArgument`` if ``amount`` exceeds both the limit and the stored amount."""
         if amount > self.maximum and amount > stored:
             raise self.error(amount)
+
+    def check_length(self, items: object) -> None:
+        """Check the length of a list or dict, before any time is spent on converting its items."""
+        if isinstance(items, (list, tuple, dict)):
+            self.check(len(items))
 
     def error(self, amount: float, cls: type[InvalidArgument] = InvalidArgument) -> InvalidArgument:
         """Return the error for an ``amount`` above the limit."""
@@ -150,6 +155,25 @@ def storable(status: TaskStatus) -> TaskStatus:
     if err == status.err and message == status.message:
         return status
     return attrs.evolve(status, err=err, message=message)
+
+
+_KEYWORD_LIMITS = {
+    "env": VARIABLES,
+    "mounts": MOUNTS,
+    "secrets": FILES,
+    "configs": FILES,
+    "networks": NETWORKS,
+    "constraints": CONSTRAINTS,
+    "preferences": PREFERENCES,
+    "platforms": PLATFORMS,
+}
+
+
+def check_keywords(options: Mapping[str, object]) -> None:
+    """Raise ``InvalidArgument`` if a list among the keywords of a new service is too long."""
+    for keyword, argument in options.items():
+        if keyword in _KEYWORD_LIMITS:
+            _KEYWORD_LIMITS[keyword].check_length(argument)
 
 
 def check_spec(spec: Any, stored: Any = None) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from math import isfinite
 from typing import Any, TypeVar
 
@@ -122,6 +122,25 @@ def parse_ports(text: str | int | PortConfig) -> tuple[PortConfig, ...]:
         PortConfig(target, given, protocol, mode)
         for target, given in zip(targets, published, strict=True)
     )
+
+
+def count_ports(text: object) -> int:
+    """Return how many ports a port or range stands for, without creating them."""
+    match = _port.fullmatch(text) if isinstance(text, str) and "-" in text else None
+    if match is None:
+        return 1
+    ranges = match.group("published", "published_to"), match.group("target", "target_to")
+    return max([1, *(int(last) - int(first) + 1 for first, last in ranges if last)])
+
+
+def check_port_count(items: Iterable[object]) -> None:
+    """Raise ``InvalidArgument`` if the strings among ``items`` stand for too many ports. A few
+    short ranges can stand for millions, so call this before parsing them."""
+    total = 0
+    for item in items:
+        if isinstance(item, str):
+            total += count_ports(item)
+            PORTS.check(total)
 
 
 def _range(text: object, first: str, last: str | None, *, lowest: int = 0) -> range:

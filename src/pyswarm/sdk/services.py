@@ -32,6 +32,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.build import ServiceOptions, service_spec
 from pyswarm.model.change import ServiceChanges, changed, form_networks
+from pyswarm.model.limits import check_keywords
 from pyswarm.model.probes import has_probe
 from pyswarm.model.references import (
     Reference,
@@ -315,6 +316,7 @@ class Services(Collection[ServiceHandle], target="services"):
         Secrets, configs and networks may be given by name. Raises ``InvalidArgument``,
         ``AlreadyExists``, ``NotFound`` (a network), ``FailedPrecondition``.
         """
+        check_keywords(options)
         wanted = await resolve_references(self._member, given_spec(spec, name, options))
         wanted, warnings = await pin_image(self._member, wanted)
         return self._made(await self._member.request(CreateService(wanted)), warnings)

@@ -39,7 +39,8 @@ SERVICES = [
     (limits.TEMPLATE_ACTIONS, {"env": ["A={{.Task.ID}}"] * 4097}),
     (limits.TEMPLATES, {"env": [f"A{number}={{{{.Task.ID}}}}" for number in range(257)]}),
     (limits.MOUNTS, {"mounts": [f"/m{number}" for number in range(4097)]}),
-    (limits.NETWORKS, {"networks": ["host"] * 1025}),
+    (limits.NETWORKS, {"networks": ["unknown"] * 1025}),
+    (limits.FILES, {"secrets": ["unknown"] * 4097}),
     (limits.ALIAS_CHARACTERS, {"networks": [NetworkAttachmentConfig("host", (LARGE[:70_000],))]}),
     (limits.CONSTRAINTS, {"constraints": ["node.role==worker"] * 1025}),
     (limits.CONSTRAINT_CHARACTERS, {"constraints": [f"node.id=={LARGE[:70_000]}"]}),
@@ -92,7 +93,13 @@ async def test_python_refuses_every_kind_of_object():
         (limits.REPLICAS, "deploy: {replicas: 1000000000}"),
         (limits.PORTS, "ports: ['1-65535:1-65535']"),
         (limits.PORTS, "ports: ['1-65535:80']"),
+        (limits.PORTS, "ports: ['1-16000:80', '127.0.0.1:20001-36000:80/udp']"),
+        # The items are invalid, so the limit is only named if it is checked before they are read.
+        (limits.PORTS, "ports: [x, '1-65535']"),
+        (limits.MOUNTS, f"volumes: [{'[], ' * 4097}]"),
+        (limits.NETWORKS, f"networks: [{'unknown, ' * 1025}]"),
     ],
+    ids=lambda value: str(getattr(value, "quantity", value))[:30],
 )
 async def test_stacks(tmp_path, limit, line):
     file = tmp_path / "stack.yml"
@@ -123,14 +130,18 @@ async def test_the_sockets_of_a_daemon(tmp_path):
         with pytest.raises(TypeError, match="replica"):
             await services.create("web", image="sleeper", replica=2)
 
-        def create():
+        def create(replicas, container):
             with docker.APIClient(api, version="1.44") as client:
-                task = {"ContainerSpec": {"Image": "sleeper"}}
-                client.create_service(task, "web", mode={"Replicated": {"Replicas": 10**9}})
+                task = {"ContainerSpec": {"Image": "sleeper", **container}}
+                client.create_service(task, "web", mode={"Replicated": {"Replicas": replicas}})
 
         await nursery.start(serve, host, [api])
-        with pytest.raises(docker.errors.APIError, match=r"400 .*too many replicas"):
-            await trio.to_thread.run_sync(create)
+        for replicas, container, message in [
+            (10**9, {}, "400 .*too many replicas"),
+            (1, {"Mounts": ["invalid"] * 4097}, "400 .*too many mounts"),
+        ]:
+            with pytest.raises(docker.errors.APIError, match=message):
+                await trio.to_thread.run_sync(create, replicas, container)
         assert not await services.list()  # over the same connection
         nursery.cancel_scope.cancel()
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 import binascii
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, NoReturn
 
 import attrs
@@ -188,8 +188,13 @@ class Struct(JsonType):
         return taken
 
 
-def decode(request: HttpRequest, shape: Struct) -> dict[str, Any]:
-    """Decode the request's body. Raises ``Refused`` (400) if it does not fit ``shape``."""
+def decode(
+    request: HttpRequest, shape: Struct, check: Callable[[object], None] | None = None
+) -> dict[str, Any]:
+    """Decode the request's body. Raises ``Refused`` (400) if it does not fit ``shape``.
+
+    ``check`` may refuse the parsed JSON before it is converted.
+    """
     recorded = as_recorded(request.version)
     if not recorded:
         _check_content_type(request)
@@ -201,6 +206,8 @@ def decode(request: HttpRequest, shape: Struct) -> dict[str, Any]:
         value, end = gojson.parse(request.body)
         if not recorded and end < len(request.body):
             raise Refused(400, "unexpected content after JSON")
+        if check is not None:
+            check(value)
         return {} if value is None else shape.take(value, "")
     except (gojson.BadJson, WrongType) as problem:
         raise Refused(400, json_text(str(problem), request.version)) from None

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import re
+from itertools import accumulate
 from typing import Any, NoReturn
 
 DEPTH_MAX = 200
@@ -63,7 +64,7 @@ def _number(text: str) -> int:
 
 
 _decoder = json.JSONDecoder(parse_constant=_refuse_constant, parse_int=_number)
-_BRACKETS = re.compile(r'"(?:[^"\\]|\\.)*+"|([\[{])|([\]}])', re.DOTALL)
+_NOT_BRACKETS = re.compile(r'(?:"(?:[^"\\]++|\\.)*+"?|[^"\[\]{}]++)++', re.DOTALL)
 _SURROGATE = re.compile("[\ud800-\udfff]")
 
 
@@ -103,14 +104,9 @@ def parse_whole(data: bytes) -> Any:
 def _check_depth(text: str) -> None:
     if text.count("[") + text.count("{") <= DEPTH_MAX:
         return
-    depth = 0
-    for found in _BRACKETS.finditer(text):
-        if found[1]:
-            depth += 1
-            if depth > DEPTH_MAX:
-                raise BadJson("exceeded max depth")
-        elif found[2]:
-            depth -= 1
+    steps = (1 if bracket in "[{" else -1 for bracket in _NOT_BRACKETS.sub("", text))
+    if max(accumulate(steps), default=0) > DEPTH_MAX:
+        raise BadJson("exceeded max depth")
 
 
 def _cleaned(value: Any) -> Any:

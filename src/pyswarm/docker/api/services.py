@@ -33,7 +33,7 @@ from pyswarm.docker.api.rendering import answer, array, created_response, fragme
 from pyswarm.docker.api.tasks import runtime_of
 from pyswarm.docker.api.versions import as_recorded
 from pyswarm.errors import AlreadyExists
-from pyswarm.model import NodeState, Service, ServiceSpec, TaskSpec
+from pyswarm.model import NodeState, Service, ServiceSpec, TaskSpec, limits
 from pyswarm.model.references import with_container
 from pyswarm.model.requests import CreateService, RemoveService, UpdateService
 from pyswarm.model.specs import MODE_WORDS
@@ -48,13 +48,22 @@ Prepared: TypeAlias = tuple[ServiceSpec, tuple[str, ...]]
 
 AUTH_HEADER = "x-registry-auth"
 
+LIST_LIMITS = {
+    "EndpointSpec.Ports": limits.PORTS,
+    "TaskTemplate.Networks": limits.NETWORKS,
+    "TaskTemplate.ContainerSpec.Mounts": limits.MOUNTS,
+    "TaskTemplate.ContainerSpec.Secrets": limits.FILES,
+    "TaskTemplate.ContainerSpec.Configs": limits.FILES,
+}
+"""The lists of a spec whose items are slow to convert."""
+
 
 # -- create
 
 
 def create(request: HttpRequest) -> Conversation:
     """Create a service; returns its id, and warnings about its image."""
-    body = GoStruct(decode(request, SERVICE_SPEC))
+    body = GoStruct(decode(request, SERVICE_SPEC, _check_lengths))
     targets = _targets(body)
     # Only resolving network names needs a linearizable read.
     spec: ServiceSpec = yield Read(partial(_converted, body, targets), stale=not targets)
@@ -66,6 +75,15 @@ def create(request: HttpRequest) -> Conversation:
     if warnings or not as_recorded(request.version):
         return answer({"ID": service.id, "Warnings": list(warnings) or None}, 201)
     return created_response(service.id)
+
+
+def _check_lengths(body: object) -> None:
+    """Refuse a list that is too long before it is converted. The leader checks all limits again."""
+    for path, limit in LIST_LIMITS.items():
+        value = body
+        for key in path.split("."):
+            value = value.get(key) if isinstance(value, dict) else None
+        limit.check_length(value)
 
 
 def _created(spec: ServiceSpec) -> Generator[Any, Any, Service]:
