@@ -104,6 +104,8 @@ class Manager:
         self.has_changed: bool = True
         """Set when the replica's ``standing`` or the leadership changes; the node resets it."""
         self._heard: dict[int, float] = {}
+        self.confirmed_at: float = 0.0
+        """The wall-clock time of the last message from the leader, or to this member as leader."""
         self._began = now
         self.store: Store = restore(log.snapshot.chunks) if log.snapshot else Store()
         self._timings = attrs.evolve(config.raft or RaftConfig(id=1), id=log.member_id)
@@ -150,6 +152,8 @@ class Manager:
         self._peers[message.from_] = peer
         self._heard[message.from_] = self._now
         self.replica.step(message)
+        if self.replica.leader in (message.from_, self.replica.id):
+            self.confirmed_at = self._now + self._wall_ahead
 
     def woken(self, wall: float, now: float) -> None:
         """Note the wall clock's time."""
@@ -488,7 +492,7 @@ class Manager:
         """Return the error for a swarm without a leader, with the number of reachable managers."""
         status = self.replica.status()
         voters = status.configuration.voters
-        reachable = sum(1 for voter in voters if voter == self.replica.id or self._hears(voter))
+        reachable = sum(1 for voter in voters if voter == self.replica.id or self.hears(voter))
         hint = (
             f"{reachable} of {len(voters)} managers can be reached, {len(voters) // 2 + 1} "
             "are needed"
@@ -499,7 +503,7 @@ class Manager:
             NO_LEADER, hint=hint, details={"reachable": reachable, MANAGERS: len(voters)}
         )
 
-    def _hears(self, member_id: int) -> bool:
+    def hears(self, member_id: int) -> bool:
         """Return whether the member was heard within three election timeouts: in that time every
         member that is up campaigns or votes. After a start, all members get that time."""
         timeout_s = self._timings.election_timeout_ticks * self.config.tick_s

@@ -1,4 +1,4 @@
-"""Diagnoses what is wrong with a service from its tasks, for the dashboard and the CLI.
+"""Summarizes a service's health from its tasks, for the dashboard and the CLI.
 
 A service whose tasks start, fail and start again has all of them running for a part of the time.
 Its failures therefore count for a while after the last one.
@@ -6,14 +6,21 @@ Its failures therefore count for a while after the last one.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import re
+from collections.abc import Collection, Container, Iterable
 
 import attrs
 
-from pyswarm.model import Task, TaskState
+from pyswarm.model import Replicated, ReplicatedJob, Service, Task, TaskState
+from pyswarm.orchestrator.approval import waits_for_person
 from pyswarm.orchestrator.event_messages import describe_error, hindrance
+from pyswarm.orchestrator.schedules import has_never_run
+from pyswarm.orchestrator.task import is_job, is_pinned, is_unplaced
+from pyswarm.scheduler.explain import Explanation, Rejected, together
 
 FAILED = (TaskState.FAILED, TaskState.REJECTED)
+
+NEED = re.compile(r"(?:^|; )needs (.+?), ")  # in a filter's description of what a node lacks
 
 QUIET_MIN_S = 30.0
 QUIET_MAX_S = 600.0
@@ -38,10 +45,119 @@ class Diagnosis:
         return prefix + (self.plain or describe_error(self.error))
 
 
+@attrs.frozen(kw_only=True)
+class ServiceSummary:
+    """How many of a service's tasks run or have completed, and what is wrong with it."""
+
+    running: int
+    wanted: int
+    completed: int
+    """The slots whose task has ended successfully and is not restarted; in a job's current run."""
+    is_completed: bool
+    is_scheduled: bool
+    """Whether it is a job that waits for its first scheduled run."""
+    problem: str
+    """What is wrong, in plain words; "" if nothing is."""
+    error: str
+    """The same problem in Docker's wording."""
+    pending_task: str
+    """If the problem is that a task has no node, its id. :func:`specific_reason` turns that task's
+    explanation into a more useful description than ``problem``."""
+    until: float
+    """The time at which a recent failure stops counting as a problem; 0.0 if none counts."""
+
+
+def summarize(
+    service: Service, tasks: Collection[Task], now: float, absent_nodes: Container[str] = ()
+) -> ServiceSummary:
+    """Summarize a service from all its tasks. ``absent_nodes`` has the ids of the nodes that are
+    not ready, whose tasks do not count as running."""
+    if service.job_status is not None:
+        tasks = [one for one in tasks if one.job_iteration == service.job_status.iteration]
+    live = [one for one in tasks if one.desired_state <= TaskState.COMPLETE]
+    running = sum(
+        one.state is TaskState.RUNNING and one.node_id not in absent_nodes for one in live
+    )
+    slots = _slots(service, tasks)
+    wanted = _wanted(service, len(slots))
+    completed = min(sum(one.state is TaskState.COMPLETE for one in slots), wanted)
+    is_completed = completed == wanted > 0
+    if is_job(service):  # it may run fewer tasks at a time than it needs in total
+        is_short = any(one.state not in (TaskState.RUNNING, TaskState.COMPLETE) for one in slots)
+    else:
+        is_short = running + completed < wanted
+    found = None if is_completed else trouble_of(tasks, service.spec_version)
+    if found is not None and not is_short and now >= found.until:
+        found = None
+    last = latest(one for one in tasks if is_trouble(one)) if found is not None else None
+    stopped = _stopped_because(service)
+    return ServiceSummary(
+        running=running,
+        wanted=wanted,
+        completed=completed,
+        is_completed=is_completed,
+        is_scheduled=has_never_run(service),
+        problem=": ".join(filter(None, (describe_error(stopped), str(found or "")))),
+        error=found.error if found is not None else stopped,
+        pending_task=last.id if last is not None and is_unplaced(last) and not stopped else "",
+        until=found.until if found is not None and now < found.until else 0.0,
+    )
+
+
+def _slots(service: Service, tasks: Iterable[Task]) -> list[Task]:
+    """Return one task for each slot: the one that should run, or else the last one if it has ended
+    on its own."""
+    by_node, newest = is_pinned(service), dict[int | str, Task]()
+    for one in sorted(tasks, key=lambda t: (t.desired_state <= TaskState.COMPLETE, t.created_at)):
+        if one.desired_state is not TaskState.REMOVE:
+            newest[one.node_id if by_node else one.slot] = one
+    ended = (TaskState.COMPLETE, *FAILED)
+    return [t for t in newest.values() if t.desired_state <= TaskState.COMPLETE or t.state in ended]
+
+
+def _wanted(service: Service, slots: int) -> int:
+    mode = service.spec.mode
+    if isinstance(mode, ReplicatedJob):
+        return mode.max_concurrent if mode.total_completions is None else mode.total_completions
+    return mode.replicas if isinstance(mode, Replicated) else slots
+
+
+def _stopped_because(service: Service) -> str:
+    """Return why the swarm has stopped working on a service; "" if it has not."""
+    update = service.update_status
+    if service.set_aside:
+        return f"the leader has set it aside: {service.set_aside}"
+    if update is not None and update.state.is_paused and not waits_for_person(update):
+        return update.message or "the update is paused"
+    return ""
+
+
+def specific_reason(found: Explanation) -> str:
+    """Return in one line why a task has no node: ``needs 900 GiB of memory, which no node offers``.
+
+    Only the nodes that fail the fewest filters are described, because they are the easiest to fix.
+    """
+    rejected = [one for some in found.rejections.values() for one in some]
+    fewest = min((len(one.also) for one in rejected), default=0)
+    closest = (
+        [one for one in some if len(one.also) == fewest] for some in found.rejections.values()
+    )
+    return "; ".join(_lack(some, len(rejected)) for some in closest if some) or found.reason
+
+
+def _lack(rejected: list[Rejected], nodes: int) -> str:
+    """Describe what the nodes that one filter rejected lack."""
+    needs = dict.fromkeys(" and ".join(NEED.findall(one.missing)) for one in rejected)
+    if len(rejected) > 1 and len(needs) == 1 and "" not in needs:
+        who = "no node offers" if len(rejected) == nodes else f"{len(rejected)} nodes lack"
+        return f"needs {next(iter(needs))}, which {who}"
+    first, *others = together(rejected)
+    return f"{first}, …" if others else first
+
+
 def is_trouble(task: Task) -> bool:
     """Return whether a task failed, or waits for a reason that users should know."""
-    waits = task.state <= TaskState.PENDING and task.desired_state <= TaskState.RUNNING
-    return task.state in FAILED or (waits and bool(task.err))
+    return task.state in FAILED or (is_unplaced(task) and bool(task.err))
 
 
 def latest(tasks: Iterable[Task]) -> Task | None:

@@ -102,9 +102,16 @@ def label(task: Task, nodes: Mapping[str, str]) -> str:
     return f"{task.service_name}.{task.slot or nodes.get(task.node_id, task.node_id)}"
 
 
-def describe_task(task: Task, nodes: Mapping[str, str]) -> str:
-    """Describe what a task does now, or how it ended: ``runs on node-2``."""
-    return STATES[task.state].format(nodes.get(task.node_id, task.node_id) or "a node")
+def describe_task(task: Task, nodes: Mapping[str, str], *, is_stale: bool = False) -> str:
+    """Describe what a task does now, or how it ended: ``runs on node-2``.
+
+    With ``is_stale``, its node is down or the swarm has no leader, so the state of an unfinished
+    task is only the last one known: ``was running on node-2``.
+    """
+    text = STATES[task.state]
+    if is_stale and task.state <= TaskState.RUNNING:
+        text = f"was {task.state}" + (" on {0}" if task.node_id else "")
+    return text.format(nodes.get(task.node_id, task.node_id) or "a node")
 
 
 def describe_change(old: Any, new: Any, because: Reason, nodes: Mapping[str, str]) -> str:

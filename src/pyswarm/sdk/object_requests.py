@@ -25,7 +25,7 @@ from pyswarm.model.requests import (
 )
 from pyswarm.node.lookup import has_label
 from pyswarm.node.object_watch import ObjectCursor, Update
-from pyswarm.node.objects import find_object, objects_of
+from pyswarm.node.objects import RESERVED_PREFIX, find_object, objects_of
 from pyswarm.sdk.member import Member
 from pyswarm.sdk.streams import Stream
 
@@ -50,6 +50,12 @@ class ObjectRequests(ApiObject, target="objects"):
         if not labels:
             return found
         return [one for one in found if any(has_label(one.spec.labels, it) for it in labels)]
+
+    @reads
+    async def _list_all(self, stale: bool = False) -> list[Resource]:
+        """Return the objects of every kind, except the kinds that pyswarm itself stores."""
+        found = await self._member.read(lambda store: list(store.all("resource")), stale=stale)
+        return [one for one in found if not one.spec.kind.startswith(RESERVED_PREFIX)]
 
     @writes
     async def _create(

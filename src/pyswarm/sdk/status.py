@@ -10,6 +10,7 @@ from pyswarm.durations import Histogram
 from pyswarm.exports import exported_by
 from pyswarm.model import Role
 from pyswarm.model.serializable import Serializable
+from pyswarm.model.value import since
 from pyswarm.raft import Role as RaftRole
 from pyswarm.runtime.node import RunningNode
 from pyswarm.sdk.member import Member
@@ -26,7 +27,8 @@ class ManagerState(Serializable):
     addr: str
     is_leader: bool
     reachability: str
-    """``reachable``, ``unreachable`` or ``unknown``; only the leader knows of the others."""
+    """``reachable``, ``unreachable`` or ``unknown``. A follower does not know about the others, but
+    a manager without a leader reports which of them still answer it."""
 
 
 @exported_by("pyswarm")
@@ -68,6 +70,9 @@ class Status(Serializable):
     times: Mapping[str, Histogram] = {}
     """How long this manager's work took: ``transactions`` and ``starts`` of tasks while it led,
     ``snapshots``, ``writes`` (requests made here), and ``reads`` that had to ask the leader."""
+    stale_since: float | None = attrs.field(default=None, metadata=since(3))
+    """On a manager without a leader, the time up to which its copy of the state is known to have
+    been current, in seconds since the epoch. None while there is a leader, and on a worker."""
 
 
 async def status(member: Member) -> Status:
@@ -88,6 +93,7 @@ def status_of(node: RunningNode) -> Status:
     managers: tuple[ManagerState, ...] = ()
     objects: dict[str, int] = {}
     times: dict[str, Histogram] = {}
+    stale_since = None
     leader_id = agent.manager.node_id if agent.session_id and agent.manager else ""
     if manager is not None:
         store = manager.store
@@ -101,6 +107,7 @@ def status_of(node: RunningNode) -> Status:
         term, commit_index = raft.term, raft.commit_index
         leader_id = manager.leader.node_id if manager.leader is not None else ""
         managers = managers_of(node)
+        stale_since = None if leader_id else max(manager.confirmed_at, store.stamp)
     return Status(
         node_id=machine.node_id,
         hostname=machine.config.description.hostname,
@@ -123,6 +130,7 @@ def status_of(node: RunningNode) -> Status:
         counters=dict(getattr(node.observer, "values", {})),
         objects=objects,
         times=times,
+        stale_since=stale_since,
     )
 
 
@@ -136,6 +144,11 @@ def managers_of(node: RunningNode) -> tuple[ManagerState, ...]:
     seen = {follower.id: follower.reachability.name.lower() for follower in raft.followers}
     if manager.replica.role is RaftRole.LEADER:
         seen[manager.replica.id] = "reachable"
+    elif not leader_id:
+        seen = {
+            id: "reachable" if id == manager.replica.id or manager.hears(id) else "unreachable"
+            for id in raft.configuration.voters
+        }
     found = []
     for one in store.nodes():
         if one.manager is not None:

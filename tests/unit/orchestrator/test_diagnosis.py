@@ -1,0 +1,81 @@
+"""The summary of a service that the dashboard and the CLI show."""
+
+from __future__ import annotations
+
+import trio
+
+from pyswarm.orchestrator.diagnosis import specific_reason, summarize
+from pyswarm.testing import LocalSwarm
+
+
+async def done(task) -> int:
+    return 0
+
+
+async def crash(task) -> int:
+    return 3
+
+
+async def web(task) -> None:
+    await trio.sleep_forever()
+
+
+IMAGES = {"done": done, "crash": crash, "web": web}
+
+
+async def summary(service, now=1e12, absent=()):
+    await service.refresh()
+    return summarize(service.value, [one.value for one in await service.tasks()], now, absent)
+
+
+async def test_jobs_and_pending_tasks() -> None:
+    labels = {"node-1": {"disk": "ssd"}}
+    async with LocalSwarm(
+        managers=1, workers=2, images=IMAGES, labels=labels, virtual_time=True
+    ) as swarm:
+        cluster = swarm["node-1"]
+        create = cluster.services.create
+        finished = {
+            await create("a", image="done", mode="replicated-job", replicas=4): 4,
+            await create("b", image="done", mode="global-job"): 3,
+            await create("c", image="done", restart_condition="none"): 1,
+        }
+        failed = await create("d", image="crash", mode="global-job", restart_condition="none")
+        restarted = await create("e", image="done")
+        huge, ssd = {"image": "web", "reserve_memory": "900GiB"}, ["engine.labels.disk==ssd"]
+        pending = {
+            await create("f", **huge): "needs 900 GiB of memory, which no node offers",
+            await create("g", mode="replicated-job", **huge): "needs 900 GiB of memory, which",
+            await create("h", constraints=ssd, **huge): "needs 900 GiB of memory, node-1 has",
+        }
+        running = await create("i", image="web", mode="global")
+        await swarm.advance(3)
+
+        for service, count in finished.items():
+            found = await summary(service)
+            assert (found.completed, found.wanted, found.problem) == (count, count, "")
+            assert found.is_completed
+        found = await summary(failed)
+        assert (found.is_completed, found.wanted) == (False, 3)
+        assert found.problem == "the program ended with exit code 3"
+        assert not (await summary(restarted)).is_completed
+        for service, reason in pending.items():
+            task = (await summary(service)).pending_task
+            assert specific_reason(await cluster.explain(task)).startswith(reason)
+        found = await summary(running, absent={cluster.node_id})
+        assert (found.running, found.wanted) == (2, 3)
+
+
+async def test_a_manager_without_a_leader_reports_how_old_its_state_is() -> None:
+    async with LocalSwarm(managers=3, workers=0, virtual_time=True) as swarm:
+        await swarm.advance(20)
+        cluster = swarm["node-3"]
+        assert (await cluster.status()).stale_since is None
+        crashed_at = cluster._member.now()
+        await swarm.crash("node-1")
+        await swarm.crash("node-2")
+        await swarm.advance(10)
+        status = await cluster.status()
+        assert abs(status.stale_since - crashed_at) < 1
+        reachable = [one.hostname for one in status.managers if one.reachability == "reachable"]
+        assert reachable == ["node-3"]
