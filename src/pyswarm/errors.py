@@ -46,7 +46,7 @@ class SwarmError(Exception):
             self.add_note(hint)  # so that tracebacks show it below the message
         self.details: dict[str, Any] = dict(details or {})
 
-    def to_wire(self) -> dict[str, Any]:
+    def to_wire(self) -> dict[str, object]:
         """Convert to plain data (code, message, hint, details), for :func:`from_wire`."""
         return {
             "code": self.code,
@@ -254,13 +254,14 @@ _BY_CODE: dict[str, type[SwarmError]] = {
 CODES: tuple[str, ...] = tuple(_BY_CODE)
 
 
-def from_wire(data: Mapping[str, Any]) -> SwarmError:
+def from_wire(data: Mapping[str, object]) -> SwarmError:
     """Return the error that ``to_wire`` described; an unknown code becomes ``Internal``."""
     cls = _BY_CODE.get(str(data.get("code")), Internal)
+    details = data.get("details")
     return cls(
         str(data.get("message", "")),
         hint=str(data.get("hint", "")),
-        details=data.get("details") or {},
+        details=details if isinstance(details, Mapping) else None,
     )
 
 

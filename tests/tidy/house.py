@@ -53,7 +53,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "model": VOCABULARY | {"cattrs", "cronsim", "msgpack"},
     "document": {"errors", "exports", "yaml"},  # the only reader of YAML: plan files, stack files
     "raft": VOCABULARY | {"msgpack"},
-    "store": VOCABULARY | {"model", "msgpack"},
+    "store": VOCABULARY | {"model", "msgpack", "typing_extensions"},
     "scheduler": VOCABULARY | {"model", "document", "notebook"},
     "orchestrator": VOCABULARY | {"model", "store", "ipam", "scheduler"},
     "ipam": VOCABULARY | {"model"},
@@ -71,7 +71,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "docker": set(),
     "ioutil": VOCABULARY | {"model", "agent", "docker.api", "trio", "h11", "psutil"},
     "storage": IO | {"cryptography"},
-    "raftnode": IO | {"storage"},
+    "raftnode": IO | {"storage", "typing_extensions"},
     "docker.client": IO,
     "docker.registry": IO | {"h11"},
     # These two need each other: executors attach tasks to networks, and the data plane finds the

@@ -39,17 +39,6 @@ INTERNAL_MEMBERS = {
     *("MemoryNetwork.detach", "TaskGroup.__init__", "encode_error", "decode_error"),
 }
 
-UNTYPED_VALUES = {
-    # Values whose type the caller chooses: a state machine's result, the context of a read.
-    *("RaftNode.propose", "Ready.reads", "Ready.aborted_reads"),
-    # Values of any shape: parsed YAML, the details of an error, an object of any kind in the store.
-    *("Place.__init__", "Place.plain", "Place.fields", "Place.parse", "Change.old", "Change.new"),
-    *("SwarmError.to_wire", "from_wire", "RequestRecord.error"),
-    # The coroutine protocol.
-    *("Chained.send", "Chained.throw"),
-}
-"""The only public signatures that may have ``Any``."""
-
 
 def public_names(module: str) -> dict[str, Any]:
     """Return ``__all__`` of a public module, or else what the module defines itself."""

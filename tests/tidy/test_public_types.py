@@ -13,7 +13,7 @@ from typing import Any
 import pyswarm
 from pyswarm.exports import defining_module
 from tidy import house
-from tidy.signatures import PUBLIC_MODULES, UNTYPED_VALUES, mentions
+from tidy.signatures import PUBLIC_MODULES, mentions
 
 
 def classes() -> dict[type, list[str]]:
@@ -31,7 +31,7 @@ def test_every_class_is_in_the_public_module_that_it_names() -> None:
 
 
 def test_no_public_signature_has_any() -> None:
-    assert set(mentions()[Any]) == UNTYPED_VALUES
+    assert mentions().get(Any, []) == []
 
 
 def test_annotations_resolve_as_in_the_module_that_defines_the_class() -> None:

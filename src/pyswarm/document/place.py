@@ -8,7 +8,7 @@ a table from keys to the functions that read their values.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import TypeVar, cast
 
 from pyswarm.document.composer import refusal
 from pyswarm.document.nodes import OLD_OCTAL, ScalarNode
@@ -30,13 +30,13 @@ class Place:
 
     __slots__ = ("file", "path", "value")
 
-    def __init__(self, value: Any, file: str, path: str = "") -> None:
-        self.value: Any = value
+    def __init__(self, value: object, file: str, path: str = "") -> None:
+        self.value: object = value
         self.file: str = file
         self.path: str = path
 
     @property
-    def plain(self) -> Any:
+    def plain(self) -> object:
         """The value as plain data; for a node of a file, its text."""
         return str(self.value) if isinstance(self.value, ScalarNode) else self.value
 
@@ -60,12 +60,12 @@ class Place:
 
     def at(self, key: str) -> Place:
         """Return the value under a key of this mapping."""
-        return self._below(f".{key}", self.value[key])
+        return self._below(f".{key}", cast("Mapping[str, object]", self.value)[key])
 
-    def _below(self, step: str, value: Any) -> Place:
+    def _below(self, step: str, value: object) -> Place:
         return Place(value, self.file, f"{self.path}{step}" if self.path else step.lstrip("."))
 
-    def fields(self, readers: Mapping[str, Callable[[Place], Any]]) -> dict[str, Any]:
+    def fields(self, readers: Mapping[str, Callable[[Place], T]]) -> dict[str, T]:
         """Read this mapping by ``readers``; other keys are errors."""
         if not isinstance(self.value, Mapping):
             raise self.wrong("a mapping")
@@ -76,7 +76,7 @@ class Place:
         # A null, such as "key:" without a value, counts as a missing field.
         return {key: readers[key](place) for key, place in places.items() if not place.is_null}
 
-    def _unknown(self, key: Any, known: Mapping[str, Any]) -> InvalidArgument:
+    def _unknown(self, key: object, known: Mapping[str, object]) -> InvalidArgument:
         from difflib import get_close_matches
 
         near = get_close_matches(str(key).lower(), known, n=1) if isinstance(key, str) else []
@@ -150,8 +150,8 @@ class Place:
             raise self.wrong("a whole number")
         return int(value)
 
-    def parse(self, parse: Callable[[Any], T]) -> T:
-        """Convert the text by ``parse``, and add the place to its errors."""
+    def parse(self, parse: Callable[[object], T]) -> T:
+        """Convert :attr:`plain` by ``parse``, and add the place to its errors."""
         try:
             return parse(self.plain)
         except InvalidArgument as error:

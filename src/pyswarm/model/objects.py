@@ -7,7 +7,6 @@ seconds since the Unix epoch. Every change creates a new object.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
 
 import attrs
 
@@ -539,7 +538,7 @@ class RequestRecord(Serializable):
     created_at: float = 0.0
     updated_at: float = 0.0
     written: tuple[tuple[str, str, int], ...] = ()
-    error: Mapping[str, Any] | None = None
+    error: Mapping[str, object] | None = None
 
 
 StoreObject = (

@@ -94,7 +94,7 @@ class Manager:
         self._unapplied: deque[Ready] = deque()
         self._restorer: SnapshotRestorer | None = None
         self._wrapped_by: bytes | None = None
-        self._reads: dict[int, _Read] = {}
+        self._reads: dict[object, _Read] = {}
         self._new_read: _Read | None = None
         self._next_read = 0
         self._peers: dict[int, ManagerAddress] = {}
@@ -476,7 +476,7 @@ class Manager:
         except SwarmError:
             self._end_read(number, self.no_leader())
 
-    def _end_read(self, number: int, error: SwarmError | None) -> None:
+    def _end_read(self, number: object, error: SwarmError | None) -> None:
         read = self._reads.pop(number, None)
         for done in read.callers if read is not None else ():
             done(error and copy(error))  # each caller raises it, and adds a traceback

@@ -16,7 +16,7 @@ import attrs
 from pyswarm.compose.stack import IMAGE
 from pyswarm.env import Rng
 from pyswarm.exports import exported_by
-from pyswarm.model import Service, Task
+from pyswarm.model import Network, Service, Task
 from pyswarm.model.differences import Difference, differences
 from pyswarm.model.references import with_names, with_networks
 from pyswarm.model.requests import (
@@ -117,7 +117,7 @@ def changes_of(
     found = what_if(
         store, Together(steps), now, rng, make_scheduler, is_own=is_own, admission=admission
     )
-    services = {one.new.id: one.new for one in found.changes if one.kind == "service" and one.new}
+    services = {one.id: one.new for one in found.changes if isinstance(one.new, Service)}
     if admission.functions:
         steps = tuple(_as_admitted(store, steps, found, services))
     return tuple([_change(store, step, found, services) for step in steps])
@@ -127,7 +127,7 @@ def _as_admitted(
     store: Reader, steps: Iterable[Step], found: WhatIf, services: dict[str, Service]
 ) -> Iterator[Step]:
     """Yield the steps with the specs that admission made of them, unless nothing would change."""
-    networks = {one.id: one.new for one in found.changes if one.kind == "network" and one.new}
+    networks = {one.id: one.new for one in found.changes if isinstance(one.new, Network)}
     for step in steps:
         if not isinstance(step, UpdateService):
             yield step

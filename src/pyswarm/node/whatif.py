@@ -29,6 +29,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.label_settings import pause_after
 from pyswarm.model.labels import FrozenDict
+from pyswarm.model.objects import StoreObject
 from pyswarm.model.requests import (
     CreateService,
     MoveTasks,
@@ -157,7 +158,7 @@ def _is_constraint(word: str) -> bool:
 class WhatIf(Serializable):
     """The predicted effects. ``changes`` are the net writes, each with its reason."""
 
-    changes: tuple[Change, ...]
+    changes: tuple[Change[StoreObject | None], ...]
     placement: Plan
     """The nodes for tasks that would be created or moved."""
     warning: str = ""
@@ -182,11 +183,10 @@ class WhatIf(Serializable):
         return self.leaving + tuple(
             change.old
             for change in self.changes
-            if change.kind == "task"
+            if isinstance(change.old, Task)
             and change.id not in leaving
-            and change.old is not None
             and change.old.desired_state <= TaskState.RUNNING
-            and (change.new is None or change.new.desired_state > TaskState.COMPLETE)
+            and (not isinstance(change.new, Task) or change.new.desired_state > TaskState.COMPLETE)
         )
 
     def to_dict(self) -> dict[str, Json]:
@@ -213,7 +213,7 @@ class WhatIf(Serializable):
         for service, count, reason in self.placement.pending_counts():
             lines.append(f"  {service}: {count} tasks wait: {reason}")
         for change in self.changes:
-            if change.kind == "service" and change.new and (note := self._note(change.new)):
+            if isinstance(change.new, Service) and (note := self._note(change.new)):
                 lines.append(f"  {change.new.spec.name}: {note}")
         if self.warning:
             lines.insert(0, self.warning)

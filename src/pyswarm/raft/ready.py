@@ -19,8 +19,6 @@ disk. Any number of Readys may be outstanding.
 
 from __future__ import annotations
 
-from typing import Any
-
 from pyswarm.machine import frozen
 from pyswarm.raft.entry import Entry, HardState, MemberID
 from pyswarm.raft.message import Message
@@ -49,10 +47,10 @@ class Ready:
     """Messages that may be sent once this Ready and all before it are on disk."""
     committed: tuple[Entry, ...] = ()
     """Entries to apply, in order; they continue those of the Ready before (or ``restore``)."""
-    reads: tuple[tuple[Any, int], ...] = ()
+    reads: tuple[tuple[object, int], ...] = ()
     """(ctx, index) of reads that may be answered after applying ``committed``; index is the commit
     index at which they are linearizable."""
-    aborted_reads: tuple[Any, ...] = ()
+    aborted_reads: tuple[object, ...] = ()
     """ctx of reads that get no answer because leadership changed; the caller may ask again."""
     removed: bool = False
     """True in one Ready: this member has learned that it was removed from the group."""

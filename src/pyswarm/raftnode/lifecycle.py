@@ -15,7 +15,7 @@ from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.loops import STOPPED, LoopThread, trio_loop
 from pyswarm.ioutil.startable import Startable
 from pyswarm.raftnode.outcomes import stopped_error
-from pyswarm.raftnode.statemachine import MachineFailed
+from pyswarm.raftnode.statemachine import MachineFailed, R_co
 
 if TYPE_CHECKING:
     from pyswarm.raftnode.node import RaftNode
@@ -24,7 +24,7 @@ _SNAPSHOT_METHODS = ("status", "metrics")
 """Plain methods that read several fields, which must not change meanwhile."""
 
 
-def run_raft(node: RaftNode) -> Startable[RaftNode]:
+def run_raft(node: RaftNode[R_co]) -> Startable[RaftNode[R_co]]:
     """Run a member while the block is open. The storage stays open: its owner closes it.
 
     Under asyncio the member runs in a thread of its own, which also calls the state machine.
@@ -39,7 +39,7 @@ def run_raft(node: RaftNode) -> Startable[RaftNode]:
 
 
 @asynccontextmanager
-async def _running(node: RaftNode) -> AsyncIterator[RaftNode]:
+async def _running(node: RaftNode[R_co]) -> AsyncIterator[RaftNode[R_co]]:
     loop = trio_loop()
     with _callable_from_outside(node, loop) if isinstance(loop, LoopThread) else nullcontext():
         async with _driven(node):

@@ -26,7 +26,7 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from math import inf
-from typing import Any
+from typing import Any, Generic, cast
 
 import attrs
 import msgpack
@@ -71,7 +71,13 @@ from pyswarm.raftnode.outcomes import (
 )
 from pyswarm.raftnode.peers import LONE_WAITERS, MESSAGE, PUMP_ENTRIES, Frame, Peers
 from pyswarm.raftnode.snapshots import MemberSnapshots
-from pyswarm.raftnode.statemachine import AnyStateMachine, MachineFailed, check_machine
+from pyswarm.raftnode.statemachine import (
+    MachineFailed,
+    R_co,
+    SlicedStateMachine,
+    StateMachine,
+    check_machine,
+)
 from pyswarm.raftnode.transport import PolledTransport, RaftTransport
 from pyswarm.storage.errors import DiskFull, WriteFailed
 from pyswarm.storage.protocol import Batch, LogStorage, PolledStorage, Timed
@@ -82,7 +88,7 @@ PROPOSE_SECONDS = 10.0
 """The default timeout of a proposal."""
 
 
-class RaftNode:
+class RaftNode(Generic[R_co]):
     """One member, run by :func:`run_raft`.
 
     ``founders`` (id → address, the same on all) starts a group if the storage is empty. A member
@@ -94,7 +100,7 @@ class RaftNode:
 
     def __init__(
         self,
-        machine: AnyStateMachine,
+        machine: StateMachine[R_co] | SlicedStateMachine[R_co],
         storage: LogStorage,
         transport: RaftTransport,
         *,
@@ -185,7 +191,7 @@ class RaftNode:
             self._snapshots.installed,
         )
 
-    async def propose(self, command: bytes, *, timeout: float = PROPOSE_SECONDS) -> Any:
+    async def propose(self, command: bytes, *, timeout: float = PROPOSE_SECONDS) -> R_co:
         """Apply ``command`` on all members; return the result of ``apply`` here.
 
         Raises what ``apply`` raised, ``Unavailable`` (``outcome`` tells whether it may be applied),
@@ -197,11 +203,13 @@ class RaftNode:
             clock.refresh()
         deadline = clock.now + (timeout if timeout is PROPOSE_SECONDS else checked_timeout(timeout))
         try:  # the leader's fast path; errors take the slow one
-            return await self._expect(replica.propose(command), replica.term, deadline).wait()
+            waiter = self._expect(replica.propose(command), replica.term, deadline)
+            result: R_co = await waiter.wait()
+            return result
         except Unavailable as error:
             if error.outcome == "unknown":
                 raise
-        return await self._within(timeout, partial(self._propose_once, command))
+        return cast("R_co", await self._within(timeout, partial(self._propose_once, command)))
 
     async def change(
         self, change: MembershipChange, *, timeout: float = PROPOSE_SECONDS

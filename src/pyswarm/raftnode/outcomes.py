@@ -32,7 +32,7 @@ async def retry_until(
     raise refusal
 
 
-def answer_readers(waiting: Mapping[int, Waiter], ready: Ready) -> None:
+def answer_readers(waiting: Mapping[Any, Waiter], ready: Ready) -> None:
     """Answer the callers whose reads are confirmed, or aborted."""
     for number, _ in ready.reads:
         if (waiter := waiting.get(number)) is not None:

@@ -10,20 +10,30 @@ from __future__ import annotations
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from inspect import iscoroutinefunction
-from typing import Protocol, TypeAlias, runtime_checkable
+from typing import TYPE_CHECKING, Protocol, TypeAlias, TypeVar, runtime_checkable
 
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.raft import SlicePacker, split_chunks, unpack_slices
+
+if TYPE_CHECKING:  # type variables have defaults only since Python 3.13
+    import typing_extensions
+
+    R_co = typing_extensions.TypeVar("R_co", covariant=True, default=object)
+else:
+    R_co = TypeVar("R_co", covariant=True)
 
 SLICED = b"pyswarm: slices, format 1"
 """The marker that is the whole first chunk of a sliced snapshot. No other snapshot starts with it,
 because its first chunk is either full or the whole state."""
 
 
-class StateMachine(Protocol):
-    """The replicated state. Each member has one; after the same commands, all are equal."""
+class StateMachine(Protocol[R_co]):
+    """The replicated state. Each member has one; after the same commands, all are equal.
 
-    def apply(self, command: bytes, /) -> object:
+    The type parameter is the result of ``apply``.
+    """
+
+    def apply(self, command: bytes, /) -> R_co:
         """Apply one command, and return its result."""
         ...
 
@@ -37,11 +47,11 @@ class StateMachine(Protocol):
 
 
 @runtime_checkable
-class SlicedStateMachine(Protocol):
+class SlicedStateMachine(Protocol[R_co]):
     """A state machine of any size. A slice should take a few milliseconds: peers are answered, and
     commands applied, between one and the next."""
 
-    def apply(self, command: bytes, /) -> object:
+    def apply(self, command: bytes, /) -> R_co:
         """Apply one command, and return its result."""
         ...
 

@@ -70,7 +70,7 @@ S = TypeVar("S", bound=Converging)
 
 
 @exported_by("pyswarm")
-class Chained(Coroutine[Any, Any, None]):
+class Chained(Coroutine[object, object, None]):
     """A method call of a service that is not awaited yet. It is a coroutine, and can also wait for
     its effect in one expression: ``await web.scale(9).wait_converged(timeout=60)``."""
 
@@ -85,14 +85,15 @@ class Chained(Coroutine[Any, Any, None]):
         await self._call
         return await self._service.wait_converged(timeout=timeout, monitored=monitored)
 
-    def __await__(self) -> Generator[Any, Any, None]:
+    def __await__(self) -> Generator[object, object, None]:
         return self._call.__await__()
 
-    def send(self, value: Any, /) -> Any:
+    def send(self, value: object, /) -> object:
         return self._call.send(value)
 
-    def throw(self, *problem: Any) -> Any:
-        return self._call.throw(*problem)
+    def throw(self, *problem: object) -> object:
+        throw: Callable[..., object] = self._call.throw  # it has several signatures
+        return throw(*problem)
 
     def close(self) -> None:
         self._call.close()

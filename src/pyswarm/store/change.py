@@ -6,25 +6,36 @@ Both are named tuples, the fastest immutable values in Python, because a turn ca
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeAlias, TypeVar
 
 from pyswarm.exports import exported_by
 from pyswarm.machine import Reason
 
+if TYPE_CHECKING:  # type variables have defaults only since Python 3.13
+    import typing_extensions
+
+    T_co = typing_extensions.TypeVar("T_co", covariant=True, default=Any)
+else:
+    T_co = TypeVar("T_co", covariant=True)
+
 
 @exported_by("pyswarm")
-class Change(NamedTuple):
-    """One object before and after: ``old`` is None if it was created, ``new`` if it was deleted."""
+class Change(NamedTuple, Generic[T_co]):
+    """One object before and after: ``old`` is None if it was created, ``new`` if it was deleted.
+
+    The type parameter is the type of both, as in ``Change[Task | None]``.
+    """
 
     kind: str
-    old: Any
-    new: Any
+    old: T_co
+    new: T_co
     because: Reason
 
     @property
     def id(self) -> str:
         """The id of the object."""
-        found: str = (self.old if self.new is None else self.new).id
+        subject: Any = self.old if self.new is None else self.new
+        found: str = subject.id
         return found
 
     def __repr__(self) -> str:

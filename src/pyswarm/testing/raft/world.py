@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import heapq
 from collections.abc import Callable
+from typing import cast
 
 from pyswarm.env import Rng
 from pyswarm.errors import SwarmError
@@ -259,11 +260,11 @@ class RaftWorld:
                 self.finish(waiting, self.now) if done else self.next_turn(waiting.client)
         for ctx, index in ready.reads:
             assert index <= host.applied
-            waiting = host.reads.pop(ctx)
+            waiting = host.reads.pop(cast("int", ctx))
             waiting.value = host.value
             self.finish(waiting, self.now)
         for ctx in ready.aborted_reads:
-            self.next_turn(host.reads.pop(ctx).client)
+            self.next_turn(host.reads.pop(cast("int", ctx)).client)
         if replica.role is not Role.LEADER and host.writes:
             for waiting in host.writes.values():
                 self.finish(waiting, None)
