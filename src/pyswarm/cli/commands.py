@@ -70,6 +70,12 @@ def demo() -> None:
     help="Serve the Docker Engine API at unix:///path.sock or tcp://127.0.0.1:PORT (repeatable).",
 )
 @click.option(
+    "--read-only-host",
+    multiple=True,
+    metavar="ADDRESS",
+    help="Serve only the API's lists, inspection and events at this address (repeatable).",
+)
+@click.option(
     "--state-dir",
     type=click.Path(file_okay=False, path_type=Path),
     required=True,
@@ -100,6 +106,12 @@ def demo() -> None:
     metavar="ADDRESS",
     help="Run tasks as containers of this Docker or Podman (unix:///run/podman/podman.sock). API "
     "requests outside swarm mode are forwarded to it.",
+)
+@click.option(
+    "--insecure-registry",
+    multiple=True,
+    metavar="HOST",
+    help="Query this registry (HOST, HOST:PORT or a CIDR) without verified TLS (repeatable).",
 )
 @click.option(
     "--web",

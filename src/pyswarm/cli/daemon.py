@@ -6,6 +6,7 @@ import logging
 import shlex
 from collections.abc import Callable, Mapping
 from importlib import import_module
+from ipaddress import ip_network
 from pathlib import Path
 from typing import Any
 
@@ -73,6 +74,19 @@ def images(given: tuple[str, ...]) -> dict[str, Image]:
     return found
 
 
+def registries(given: tuple[str, ...]) -> tuple[str, ...]:
+    """Parse registries' hosts and networks. Raises ``click.BadParameter``."""
+    found = tuple(text.strip().lower().rpartition("://")[2].rstrip("/") for text in given)
+    for text, host in zip(given, found, strict=True):
+        try:
+            if "/" in host or not host:
+                ip_network(host, strict=False)
+        except ValueError:
+            problem = f"{text!r}: expected HOST, HOST:PORT or a network such as 10.1.0.0/16"
+            raise click.BadParameter(problem, param_hint="--insecure-registry") from None
+    return found
+
+
 def load_plugins(name: str) -> dict[str, object]:
     """Import a module, and return the node options that it defines, checked."""
     try:
@@ -114,7 +128,7 @@ def executor_maker(
 
 def run(options: dict[str, Any]) -> None:
     """Run the daemon until a signal ends it."""
-    if options["host"] or options["web"]:
+    if options["host"] or options["read_only_host"] or options["engine"] or options["web"]:
         import_module("pyswarm.docker.server")  # a missing extra is reported before any change
     level = logging.DEBUG if options["debug"] else logging.INFO
     handler = logging.StreamHandler()
@@ -141,6 +155,8 @@ def run(options: dict[str, Any]) -> None:
     config = DaemonConfig(
         host=host,
         addresses=options["host"],
+        read_only_addresses=options["read_only_host"],
+        insecure_registries=registries(options["insecure_registry"]),
         control=Path(absolute_socket_path(control, "--control")),
         beside=engine,
         web=options["web"] or "",

@@ -28,6 +28,10 @@ from pyswarm.storage.files import SystemFiles, replace_file
 CONTROL = "control.sock"
 """The control socket's default name, in the state directory."""
 
+TASKS_SOCKET_SUFFIX = ".api"
+"""A daemon with an engine needs a unix socket for containers that mount ``/var/run/docker.sock``.
+If it was given none, it uses the control socket's path with this suffix."""
+
 PAGE = "page-address"
 """The file in the state directory that holds the dashboard's address, if that contains a token."""
 
@@ -44,6 +48,10 @@ class DaemonConfig:
     host: HostConfig
     addresses: Sequence[str] = ()
     """Where the Engine API is served: ``unix:///path.sock``, ``tcp://127.0.0.1:2375``."""
+    read_only_addresses: Sequence[str] = ()
+    """Where only the API's lists, inspection and events are served."""
+    insecure_registries: Sequence[str] = ()
+    """The hosts and networks, besides loopback, whose registries need no verified TLS."""
     control: Path | None = None
     """The control socket; None: ``control.sock`` in the state directory."""
     beside: str = ""
@@ -60,9 +68,12 @@ async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
     Raises ``DirectoryInUse`` (another daemon), ``InvalidArgument``, ``AlreadyExists`` and
     ``Unavailable`` (an address), before anything runs.
     """
-    for address in config.addresses:
+    for address in (*config.addresses, *config.read_only_addresses):
         parse_address(address)
     control = config.control or config.host.state_dir / CONTROL
+    if config.beside and not any(parse_address(one).path for one in config.addresses):
+        for_tasks = f"unix://{control.with_suffix(TASKS_SOCKET_SUFFIX)}"
+        config = attrs.evolve(config, addresses=(*config.addresses, for_tasks))
     name = config.host.name or socket.gethostname()
     with (
         trio.open_signal_receiver(*SIGNALS, *IGNORED_SIGNALS) as signals,
@@ -76,8 +87,8 @@ async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
             serving(host, control, make_cluster),
             trio.open_nursery() as nursery,
         ):
-            if config.addresses:
-                await nursery.start(_serve_engine, host, config.addresses, config.beside)
+            if config.addresses or config.read_only_addresses:
+                await nursery.start(_serve_engine, host, config)
             startup.close()
             page = await nursery.start(_serve_dashboard, host, config, make_cluster)
             log_event(
@@ -104,13 +115,19 @@ async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
 
 
 async def _serve_engine(
-    host: Host, addresses: Sequence[str], beside: str, *, task_status: trio.TaskStatus[None]
+    host: Host, config: DaemonConfig, *, task_status: trio.TaskStatus[None]
 ) -> None:
-    from pyswarm.docker.registry import RegistryClient
+    from pyswarm.docker.registry.client import LOOPBACK, RegistryClient
     from pyswarm.docker.server.server import serve
 
-    images = RegistryClient()
-    await serve(host, addresses, images=images, beside=beside, task_status=task_status)
+    await serve(
+        host,
+        config.addresses,
+        images=RegistryClient(insecure=(*LOOPBACK, *config.insecure_registries)),
+        beside=config.beside,
+        read_only_addresses=config.read_only_addresses,
+        task_status=task_status,
+    )
 
 
 async def _serve_dashboard(

@@ -110,7 +110,7 @@ def _drive(url: str) -> None:
     client = docker.DockerClient(base_url=url, timeout=60)
     try:
         assert client.ping()
-        assert client.version()["MinAPIVersion"] == "1.41"
+        assert client.version()["MinAPIVersion"] == "1.24"
         assert client.info()["Swarm"]["LocalNodeState"] == "inactive"
         node_id = client.swarm.init(listen_addr="0.0.0.0:2377", task_history_retention_limit=3)
         assert client.info()["Swarm"]["NodeID"] == node_id

@@ -24,6 +24,7 @@ class HostInfo:
     os_version: str = ""
     architecture: str = ""
     """The kernel's name for it: ``x86_64``."""
+    cgroup_version: str = "2"
     root_dir: str = ""
     generic_resources: tuple[GenericResource, ...] = ()
     plugins: tuple[Plugin, ...] = ()

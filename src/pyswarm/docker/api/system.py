@@ -151,7 +151,7 @@ def _before_swarm(facts: HostInfo) -> dict[str, Any]:
         "SystemTime": time_text(facts.now),
         "LoggingDriver": "json-file",
         "CgroupDriver": "cgroupfs",
-        "CgroupVersion": "2",
+        "CgroupVersion": facts.cgroup_version,
         "NEventsListener": 0,
         "KernelVersion": facts.kernel,
         "OperatingSystem": facts.operating_system,

@@ -1,12 +1,12 @@
-"""The supported API versions: from 1.41 (Docker 20.10) to the newest one tested with the CLI."""
+"""The supported API versions: from 1.24 (Docker 1.12, the first with swarm mode) to 1.52."""
 
 from __future__ import annotations
 
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.messages import ApiVersion
 
-MIN_VERSION: ApiVersion = (1, 41)
-MAX_VERSION: ApiVersion = (1, 50)
+MIN_VERSION: ApiVersion = (1, 24)
+MAX_VERSION: ApiVersion = (1, 52)
 
 RECORDED: ApiVersion = (1, 41)
 """Clients of this version and older ones get the messages and formats of Docker 20.10."""

@@ -15,6 +15,7 @@ from pyswarm.env import Clock
 from pyswarm.model import NodeDescription
 
 NANO = 1_000_000_000
+UNIFIED_CGROUPS = Path("/sys/fs/cgroup/cgroup.controllers")  # only cgroups v2 have this file
 
 
 def read_facts(
@@ -34,6 +35,7 @@ def read_facts(
         operating_system=release.get("PRETTY_NAME", system.sysname),
         os_version=release.get("VERSION_ID", ""),
         architecture=system.machine,
+        cgroup_version="2" if UNIFIED_CGROUPS.exists() else "1",
         root_dir=str(root_dir),
         generic_resources=description.resources.generic,
         plugins=description.plugins,

@@ -25,8 +25,9 @@ import trio
 
 from pyswarm.docker.api.errors import answer_to, failure
 from pyswarm.docker.api.messages import Response
-from pyswarm.docker.api.versions import MAX_VERSION, version_text
+from pyswarm.docker.api.versions import MAX_VERSION, MIN_VERSION, version_text
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal, fields, items
+from pyswarm.docker.server.translation import Translator
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.ioutil.errorgroups import beside
 from pyswarm.ioutil.httpserver import CHUNK_BYTES, Respond, Stream, Streaming
@@ -59,14 +60,13 @@ class EngineRelay:
         self._client = client
         self._respond = respond
         self._refuses = refuses
-
-    async def api_version(self) -> str:
-        """Return the newest API version that both sides know. Raises ``Unavailable``."""
-        theirs = (await self._client.version()).removeprefix("/v")
-        return min(theirs, version_text(MAX_VERSION), key=lambda one: tuple(_numbers(one)))
+        self.translator: Translator = Translator(client)
 
     def is_theirs(self, target: str) -> bool:
-        """Return whether a request is for the engine alone."""
+        """Return whether a request's connection is joined to the engine's."""
+        return self._is_for_engine(target) and not self.translator.needs_body(target)
+
+    def _is_for_engine(self, target: str) -> bool:
         kind = (subject(target) or [""])[0]
         if kind == "distribution" and self._client.is_podman:  # it cannot ask for a digest
             return False
@@ -81,10 +81,13 @@ class EngineRelay:
             await _refuse(stream, failure(403, "this may come from a web page"))
             return
         try:
+            target = await self.translator.target(request.target.decode())
             engine = await self._client.address.dial()
         except SwarmError as error:
+            self.translator.forget()
             await _refuse(stream, answer_to(error))
             return
+        request = h11.Request(method=request.method, target=target, headers=request.headers)
         async with engine, trio.open_nursery() as nursery:
             nursery.start_soon(_ask, request, client, stream, engine, nursery.cancel_scope)
             try:
@@ -109,10 +112,14 @@ class EngineRelay:
     async def respond(
         self, method: str, target: str, headers: Mapping[str, str], body: bytes
     ) -> Response | Streaming:
-        """Answer a request about the swarm, or about both."""
+        """Answer a request whose connection is not joined to the engine's."""
         kind, *rest = subject(target) or [""]
         try:
-            if kind == "networks" and _is_theirs(method, rest, body):
+            if self.translator.needs_body(target):
+                return await self.translator.respond(method, target, body)
+            if self._is_for_engine(target) or (
+                kind == "networks" and _is_theirs(method, rest, body)
+            ):
                 return await self._theirs(method, target, body)
             own = await self._respond(method, target, headers, body)
             if isinstance(own, Streaming):
@@ -131,8 +138,7 @@ class EngineRelay:
             case "info", "GET", [] if own.status == 200:
                 return _json(await self._info(json.loads(own.body)))
             case "version", "GET", []:
-                said = await self._client.ask("GET", "/version")
-                return _json({**said, "ApiVersion": await self.api_version()})
+                return _json(_with_own_versions(await self._client.ask("GET", "/version")))
             case "networks", "GET", [] if own.status == 200:
                 theirs = json.loads((await self._theirs(method, target, b"")).body)
                 swarm = [one for one in json.loads(own.body) if one.get("Scope") == "swarm"]
@@ -284,8 +290,13 @@ def _json(value: Any) -> Response:
     return Response(200, json.dumps(value).encode())
 
 
-def _numbers(version: str) -> list[int]:
-    return [int(part) for part in version.split(".")]
+def _with_own_versions(engine: dict[str, Any]) -> dict[str, Any]:
+    """Return the engine's answer to ``/version`` with the API versions that the daemon offers."""
+    own = {"ApiVersion": version_text(MAX_VERSION), "MinAPIVersion": version_text(MIN_VERSION)}
+    for component in items(engine.get("Components")):
+        if component.get("Name") == "Engine":  # the docker CLI shows these details
+            component["Details"] = {**fields(component, "Details"), **own}
+    return {**engine, **own}
 
 
 RETRY_S = 0.5

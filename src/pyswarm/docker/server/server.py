@@ -19,6 +19,7 @@ import trio
 from pyswarm import sdk
 from pyswarm.agent import Executor
 from pyswarm.daemon.listener import (
+    Address,
     SocketStream,
     accept_all,
     listening,
@@ -37,8 +38,10 @@ from pyswarm.docker.registry.resolver import ImageResolver, Registries
 from pyswarm.docker.server.feed import CommitFeed
 from pyswarm.docker.server.hostinfo import read_facts
 from pyswarm.docker.server.local import LocalNode
+from pyswarm.docker.server.read_only import read_only
 from pyswarm.env import Clock
 from pyswarm.errors import SwarmError, Unavailable
+from pyswarm.executors.api_socket import ApiSockets, offering
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.httpserver import CONNECTIONS_MAX, Headers, HttpServer, Respond, Streaming
 from pyswarm.model import NodeDescription, ServiceSpec
@@ -375,19 +378,23 @@ async def serve(
     *,
     images: ImageResolver | None = None,
     beside: str = "",
+    read_only_addresses: Sequence[str] = (),
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve the Engine API at ``addresses`` (``unix:///path.sock``, ``tcp://127.0.0.1:2375``) until
     cancelled; started once it listens everywhere. ``images`` resolves images' tags. The engine at
     the address ``beside`` answers requests that are not about swarm mode.
+    ``read_only_addresses`` serve only lists, inspection and events.
 
     Raises ``InvalidArgument``, ``AlreadyExists`` and ``Unavailable`` for bad addresses.
     """
     places = [parse_address(one) for one in addresses]
+    read_only_places = [parse_address(one) for one in read_only_addresses]
     engine = Engine(host, images=images)
     standing, clock = standing_headers(), engine.clock.realtime
     respond: Respond = engine.respond
     relay = remote_relay = None
+    is_local_engine = False
     if beside:
         from pyswarm.docker.client import EngineClient, find_engine
         from pyswarm.docker.server.relay import EngineRelay
@@ -396,15 +403,31 @@ async def serve(
         relay = EngineRelay(client, respond)
         remote_relay = EngineRelay(client, respond, refuses=may_be_from_browser)
         respond = relay.respond
-        standing = (("Api-Version", await relay.api_version()), *standing[1:])
-    local = HttpServer(respond, standing, clock=clock, relay=relay)
-    remote = HttpServer(without_browsers(respond), standing, clock=clock, relay=remote_relay)
-    limit = trio.CapacityLimiter(CONNECTIONS_MAX)
-    async with listening(places) as sockets, trio.open_nursery() as nursery:
-        for sock, place in zip(sockets, places, strict=True):
-            server = local if place.path else remote
-            nursery.start_soon(accept_all, sock, partial(_serve_client, server), limit)
-        task_status.started()
+        is_local_engine = bool(client.address.socket)
+        await relay.translator.refresh()
+        await remote_relay.translator.refresh()
+    new_server = partial(HttpServer, headers=standing, clock=clock)
+    local = new_server(respond, relay=relay)
+    remote = new_server(without_browsers(respond), relay=remote_relay)
+    # Each kind has its own limit, so that read-only clients cannot lock operators out.
+    limit, read_only_limit = (trio.CapacityLimiter(CONNECTIONS_MAX) for _ in range(2))
+    servers = [(local if place.path else remote, limit) for place in places]
+    for place in read_only_places:
+        guarded = read_only(respond if place.path else without_browsers(respond))
+        servers.append((new_server(guarded), read_only_limit))
+    for_tasks = ApiSockets(_first_path(places), _first_path(read_only_places), is_local_engine)
+    if beside and not is_local_engine:
+        for_tasks = ApiSockets()  # containers on another host cannot mount this host's sockets
+    async with listening([*places, *read_only_places]) as sockets:
+        with offering(for_tasks):
+            async with trio.open_nursery() as nursery:
+                for sock, (server, capacity) in zip(sockets, servers, strict=True):
+                    nursery.start_soon(accept_all, sock, partial(_serve_client, server), capacity)
+                task_status.started()
+
+
+def _first_path(places: Sequence[Address]) -> str:
+    return next((place.path for place in places if place.path), "")
 
 
 async def _serve_client(server: HttpServer, stream: SocketStream) -> None:

@@ -26,16 +26,16 @@ from pyswarm.errors import AlreadyExists, NotFound, OutOfSequence, SwarmError, U
         ("GET", "/v1.41/swarm/bogus", 404, "page not found"),
         (
             "GET",
-            "/v1.40/swarm",
+            "/v1.23/swarm",
             400,
-            "client version 1.40 is too old. Minimum supported API version is 1.41, please upgrade "
+            "client version 1.23 is too old. Minimum supported API version is 1.24, please upgrade "
             "your client to a newer version",
         ),
         (
             "GET",
-            "/v1.51/swarm",
+            "/v1.53/swarm",
             400,
-            "client version 1.51 is too new. Maximum supported API version is 1.50",
+            "client version 1.53 is too new. Maximum supported API version is 1.52",
         ),
         ("POST", "/v1.41/build", 501, None),
     ],
@@ -81,7 +81,7 @@ def test_a_request_is_taken_apart() -> None:
     request = request_of("GET", "/v1.44/x/a%2Fb?a=1&a=2&b=&c=%7B", {})
     assert (request.path, request.version) == ("/x/a/b", (1, 44))
     assert (request.query["a"], request.param("b"), request.param("c")) == (("1", "2"), "", "{")
-    assert request_of("GET", "/_ping", {}).version == (1, 50)
+    assert request_of("GET", "/_ping", {}).version == (1, 52)
     assert request_of("GET", "http://docker/v1.41/info?a=://", {}).path == "/info"
     assert request_of("GET", "/x/http://y", {}).path == "/x/http://y"
     with pytest.raises(Refused):

@@ -122,7 +122,7 @@ def test_version_has_the_recorded_shape() -> None:
     wanted = recorded("version")
     wanted["Components"] = wanted["Components"][:1]
     assert (status, shape(found)) == (200, shape(wanted))
-    assert (found["Arch"], found["ApiVersion"], found["MinAPIVersion"]) == ("amd64", "1.50", "1.41")
+    assert (found["Arch"], found["ApiVersion"], found["MinAPIVersion"]) == ("amd64", "1.52", "1.24")
 
 
 def info(status: HostStatus, answers: Any = None) -> Any:

@@ -1,0 +1,82 @@
+"""Gives tasks that mount ``/var/run/docker.sock`` the socket of this process's Engine API.
+
+Stack files mount that path to reach the swarm, but on the host it leads to the container engine,
+which knows no swarm, or to nothing. The sockets are registered for the process and not for a node,
+because a daemon's sockets outlive its nodes.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import attrs
+
+from pyswarm.agent import TaskContext
+from pyswarm.ioutil import private_paths
+from pyswarm.model.specs import Mount
+from pyswarm.model.states import MountType
+
+DOCKER_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
+
+
+@attrs.frozen
+class ApiSockets:
+    """The paths of a daemon's sockets; "" for one that it does not have."""
+
+    full: str = ""
+    read_only: str = ""
+    has_engine: bool = False
+    """Whether they relay to a container engine, and so can replace its socket."""
+
+    def source_for(self, mount: Mount) -> str:
+        """Return the path to mount in place of a mount's source."""
+        if mount.type is not MountType.BIND or os.path.normpath(mount.source) not in DOCKER_SOCKETS:
+            return mount.source
+        real = os.path.realpath(mount.source)
+        is_foreign = os.path.exists(real) and real not in private_paths.registered()
+        if is_foreign and not self.has_engine:
+            return mount.source  # the task may want to run containers, which this daemon cannot
+        return (self.read_only if mount.read_only else "") or self.full or mount.source
+
+
+_offered: list[ApiSockets] = []
+
+
+@contextmanager
+def offering(sockets: ApiSockets) -> Iterator[None]:
+    """Give these sockets to the tasks that are prepared during the block."""
+    _offered.append(sockets)
+    try:
+        yield
+    finally:
+        _offered.remove(sockets)
+
+
+async def with_api_socket(task: TaskContext) -> TaskContext:
+    """Return the task with its mounts of Docker's socket redirected to the daemon's."""
+    if not task.container.mounts:
+        return task
+    await private_paths.wait_complete()  # a restarted node prepares tasks before its daemon listens
+    if not _offered:
+        return task
+    sockets = _offered[-1]
+    mounts = [attrs.evolve(one, source=sockets.source_for(one)) for one in task.container.mounts]
+    return attrs.evolve(task, container=attrs.evolve(task.container, mounts=tuple(mounts)))
+
+
+async def has_own_socket(sources: Iterable[str]) -> bool:
+    """Return whether one of these mount sources is a socket at which this process listens.
+
+    A mount refers to the socket's inode. So a container that was started by an earlier process
+    keeps that process's dead socket, and can never reach the new one.
+    """
+    await private_paths.wait_complete()
+    return _has_own_socket(sources)
+
+
+def _has_own_socket(sources: Iterable[str]) -> bool:
+    own = private_paths.registered()
+    return any(os.path.realpath(one) in own and Path(one).is_socket() for one in sources)

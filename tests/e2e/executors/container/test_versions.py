@@ -1,0 +1,72 @@
+"""The daemon offers its own API versions in front of an older engine."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+import trio
+
+from e2e.executors.container.test_daemon import Daemon
+from engines import IMAGE, NAMES, engine
+from pyswarm.docker.client import EngineAddress, EngineClient
+from pyswarm.docker.client.engine import EngineRefusal
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture(scope="module", params=NAMES)
+def daemon(request: pytest.FixtureRequest) -> Iterator[Daemon]:
+    with engine(request.param, has_network=request.param == "docker") as one:
+        daemon = Daemon(one)
+        yield daemon
+        daemon.kill()
+
+
+def ask(daemon: Daemon, method: str, path: str, query=None, body=None, *, version=None):
+    client = EngineClient(EngineAddress(daemon.address), newest=version)
+    return trio.run(client.ask, method, path, query, body)
+
+
+def test_the_oldest_and_the_newest_version_reach_the_engine(daemon: Daemon) -> None:
+    shown = ask(daemon, "GET", "/version")
+    assert (shown["MinAPIVersion"], shown["ApiVersion"]) == ("1.24", "1.52")
+    for version in ((1, 24), (1, 52)):
+        [image] = ask(daemon, "GET", "/images/json", version=version)
+        assert image["RepoTags"] == [IMAGE]
+    usage = ask(daemon, "GET", "/system/df", {"verbose": 1})["ImageUsage"]
+    assert usage["TotalCount"] == len(usage["Items"]) == 1
+
+
+def test_pruning_keeps_named_volumes_unless_all_are_meant(daemon: Daemon) -> None:
+    for query, version in (({"filters": {"all": ["true"]}}, None), (None, (1, 41))):
+        ask(daemon, "POST", "/volumes/create", None, {"Name": "precious"})
+        assert not ask(daemon, "POST", "/volumes/prune")["VolumesDeleted"]
+        pruned = ask(daemon, "POST", "/volumes/prune", query, version=version)
+        assert pruned["VolumesDeleted"] == ["precious"]
+
+
+def test_a_new_container_gets_all_its_networks(daemon: Daemon) -> None:
+    def create(*networks: str) -> str:
+        endpoints = {"EndpointsConfig": {name: {"Aliases": ["db"]} for name in networks}}
+        body = {"Image": IMAGE, "Cmd": ["true"], "NetworkingConfig": endpoints}
+        body["HostConfig"] = {"NetworkMode": networks[0]}
+        return ask(daemon, "POST", "/containers/create", None, body)["Id"]
+
+    for name in ("front", "back"):
+        ask(daemon, "POST", "/networks/create", None, {"Name": name, "Driver": "bridge"})
+    shown = ask(daemon, "GET", f"/containers/{create('front', 'back')}/json")
+    assert shown["NetworkSettings"]["Networks"].keys() == {"front", "back"}
+    daemon.engine.clear()
+
+
+def test_an_option_that_the_engine_would_ignore_is_refused(daemon: Daemon) -> None:
+    if daemon.engine.ask("GET", "/version")["ApiVersion"] != "1.41":
+        pytest.skip("this engine knows the options")
+    mount = {"Type": "volume", "Source": "v", "Target": "/v", "VolumeOptions": {"Subpath": "a"}}
+    body = {"Image": IMAGE, "Cmd": ["true"], "HostConfig": {"Mounts": [mount]}}
+    with pytest.raises(EngineRefusal, match=r"Subpath requires API version 1\.45"):
+        ask(daemon, "POST", "/containers/create", None, body)
+    with pytest.raises(EngineRefusal, match=r"signal requires API version 1\.42"):
+        ask(daemon, "POST", "/containers/x/stop", {"signal": "HUP"})
+    assert not daemon.engine.containers()
