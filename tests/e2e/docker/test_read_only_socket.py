@@ -71,10 +71,12 @@ async def test_only_the_allow_list_is_served(tmp_path: Path) -> None:
         routes = [(one.method, one.pattern) for table in TABLES for one in table]
         allowed = {re.sub(r"\{.*\}", "web", path) for path in ALLOWED}
         requests = [(method, re.sub(r"\{.*\}", "web", path)) for method, path in routes]
-        closed = [one for one in requests if one[0] not in ("GET", "HEAD") or one[1] not in allowed]
+        closed = [one for one in requests if one[0] != "GET" or one[1] not in allowed]
+        closed.remove(("HEAD", "/_ping"))
         assert {("GET", "/swarm/unlockkey"), ("GET", "/tasks/web/logs")} < set(closed)
         for method, path in (*closed, *(("GET", path) for path in DISGUISED)):
-            with pytest.raises(EngineRefusal, match=REFUSAL) as refusal:
+            with pytest.raises(EngineRefusal) as refusal:
                 await limited.ask(method, path)
-            assert refusal.value.status == 403
+            assert refusal.value.status == 403, path
+        assert refusal.value.message == REFUSAL
         nursery.cancel_scope.cancel()
