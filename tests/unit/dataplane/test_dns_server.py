@@ -195,7 +195,7 @@ async def test_a_changed_name_is_answered_anew_at_once() -> None:
 async def test_an_answer_that_is_too_large_is_asked_for_again_by_tcp() -> None:
     async with served(known=names(500)) as at:
         short = await ask(at, "web")
-        assert (short.header.tc, said(short)) == (1, [])
+        assert (short.header.tc, len(set(said(short)))) == (1, (512 - 21) // 16)
         assert len(said(await ask(at, "web", tcp=True))) == 500
         question = DNSRecord.question("web")
         question.add_ar(EDNS0(udp_len=4096))

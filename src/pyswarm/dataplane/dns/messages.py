@@ -5,6 +5,7 @@ A malformed question is answered with FORMERR before any lookup.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterable
 
 import attrs
@@ -37,6 +38,7 @@ RECORDS_MAX = 2000
 
 TTL_S = 0  # clients must not cache answers: a task may be gone the next moment
 HEAD_BYTES = 12
+RECORD_BYTES_MIN = 14  # a compressed name, the fixed fields, and a compressed value
 _ANSWER_BIT, _QUERY, _INTERNET, _ANY = 0x80, 0, 1, 255
 
 
@@ -94,8 +96,8 @@ def refusal(question: bytes, code: str) -> bytes:
 
 
 def write(question: Question, answer: Answer, *, size: int, turn: int = 0) -> bytes:
-    """Return ``answer`` as a message. One that exceeds ``size`` bytes is sent without records and
-    marked as truncated, so that the client asks again over TCP. ``turn`` rotates the records."""
+    """Return ``answer`` as a message. One that exceeds ``size`` bytes keeps the records that fit,
+    for clients that never use TCP, and is marked as truncated. ``turn`` rotates the records."""
     asked = question.record
     reply = asked.reply()
     if not answer.exists:
@@ -112,10 +114,20 @@ def write(question: Question, answer: Answer, *, size: int, turn: int = 0) -> by
         reply.ar = [one for one in reply.ar if one.rtype == QTYPE.OPT]
         data = bytes(reply.pack())
     if len(data) > size:
-        reply.rr = []
         reply.header.tc = 1
-        data = bytes(reply.pack())
+        data = _truncated(reply, size)
     return data
+
+
+def _truncated(reply: DNSRecord, size: int) -> bytes:
+    """Return the message with as many of its first records as fit into ``size`` bytes."""
+    records = reply.rr[: size // RECORD_BYTES_MIN]
+
+    def pack(count: int) -> bytes:
+        reply.rr = records[:count]
+        return bytes(reply.pack())
+
+    return pack(bisect_right(range(1, len(records) + 1), size, key=lambda n: len(pack(n))))
 
 
 def _lines(records: Iterable[Record], question: Question) -> Iterable[RR]:
