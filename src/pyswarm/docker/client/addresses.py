@@ -138,6 +138,9 @@ class EngineAddress:
             return ssl.create_default_context() if self._parts().scheme == "https" else None
         authority = place / "ca.pem"
         context = ssl.create_default_context(cafile=authority if authority.exists() else None)
+        if authority.exists():
+            # Python 3.13 requires a key usage in a CA, which Docker's documented recipe omits.
+            context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         if not self.verify:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE

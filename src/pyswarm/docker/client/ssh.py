@@ -31,13 +31,15 @@ def ssh_command(parts: SplitResult) -> list[str]:
     if parts.query or parts.fragment:
         raise InvalidArgument("an ssh:// address ends with the host, or a socket's path there")
     assert parts.hostname is not None
+    # ``hostname`` is in lower case, but the patterns in ssh's configuration are case-sensitive.
+    host = parts.netloc.rpartition("@")[2].removeprefix("[")[: len(parts.hostname)]
     socket = unquote(parts.path) if parts.path != "/" else ""
     there = ["docker", *(("--host", f"unix://{socket}") if socket else ()), "system", "dial-stdio"]
     return [
         *("ssh", "-o", f"ConnectTimeout={CONNECT_TIMEOUT_S}", "-T"),
         *(("-l", unquote(parts.username)) if parts.username else ()),
         *(("-p", str(parts.port)) if parts.port else ()),
-        *("--", parts.hostname, shlex.join(there)),
+        *("--", host, shlex.join(there)),
     ]
 
 

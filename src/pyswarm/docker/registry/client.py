@@ -6,8 +6,8 @@ itself; the credentials go only to these two. A host to which the registry redir
 anonymously. A login is an empty request with the credentials.
 
 Docker Hub counts each manifest that is fetched as a pull, of which it allows few an hour, but not a
-HEAD (docs.docker.com/docker-hub/usage/pulls). So a manifest that is cached is fetched again only if
-its digest has changed.
+HEAD (docs.docker.com/docker-hub/usage/pulls). So the manifest of a known tag is fetched again only
+if its digest has changed.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import json
 import ssl
 from base64 import b64encode, urlsafe_b64decode
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from http import HTTPStatus
 from ipaddress import ip_address, ip_network
 from re import compile as pattern
@@ -27,6 +27,7 @@ from urllib.parse import urlencode, urlsplit
 import attrs
 import trio
 
+from pyswarm.docker.registry.certificates import registry_context
 from pyswarm.docker.registry.http import Answer, fetch
 from pyswarm.docker.registry.resolver import ResolvedImage
 from pyswarm.errors import (
@@ -62,9 +63,10 @@ MANIFESTS = (
 )
 DIGEST = "docker-content-digest"
 
-KNOWN_MAX, KNOWN_BYTES_MAX = 256, 64 * 1024
-"""How many manifests are cached, and up to which size; most have a few thousand bytes."""
+KNOWN_MAX = 256  # resolved images in the cache
+PLATFORM_SHARE = 0.3  # of the timeout, for an image's configuration: the digest matters more
 
+_BLOB_DIGEST = pattern(r"[a-z0-9]+:[0-9a-f]+")
 _PARAMETER = pattern(r'(\w+)="((?:[^"\\]|\\.)*)"')
 
 
@@ -106,7 +108,8 @@ class RegistryClient:
     """An :class:`~pyswarm.docker.registry.resolver.ImageResolver` that asks the registries.
 
     ``insecure`` are the hosts (names, addresses or networks) that may be asked over plain HTTP, or
-    over TLS that is not verified; ``tls`` replaces the system's trusted certificates.
+    over TLS that is not verified; ``tls`` replaces the system's trusted certificates and those in
+    ``/etc/docker/certs.d``. The client uses ``HTTPS_PROXY``, ``HTTP_PROXY`` and ``NO_PROXY``.
     """
 
     def __init__(
@@ -125,7 +128,7 @@ class RegistryClient:
         self._insecure = tuple(insecure)
         self._tls = tls
         self._timeout_s = timeout_s
-        self._known: dict[str, Answer] = {}  # by the tag's URL
+        self._known: dict[str, ResolvedImage] = {}  # by the tag's URL
 
     async def resolve(self, image: ImageReference, auth: str = "", /) -> ResolvedImage:
         """Return the current digest of ``image``, and its platforms, if the registry names them.
@@ -143,38 +146,44 @@ class RegistryClient:
         plain = self._is_insecure(host)
         path = f"/v2/{image.path}/manifests/{image.digest or image.tagged.tag}"
 
-        async def ask(url: str) -> Answer:
-            return await self._manifest(url, image, credentials, plain)
+        async def ask(url: str) -> ResolvedImage | SwarmError:
+            scope = f"repository:{image.path}:pull"
+            asking = _Asking(credentials, self._context(url, plain), plain, scope=scope)
+            with _about("Head", url):
+                return await self._manifest(asking, url)
 
-        answer = await _over_tls_first(ask, host + path, plain)
+        found = await _over_tls_first(ask, host + path, plain)
+        if isinstance(found, SwarmError):
+            raise found
+        return found
+
+    async def _manifest(self, asking: _Asking, url: str) -> ResolvedImage | SwarmError:
+        """Return the image at ``url``. The error for a bad answer is returned and not raised, since
+        it is no reason to ask again without TLS."""
+        headers, known = {"Accept": ", ".join(MANIFESTS)}, self._known.pop(url, None)
+        if known is not None:
+            now = await asking.ask(url, headers, method="HEAD")
+            if now.status == 200 and now.headers.get(DIGEST) == known.digest:
+                self._known[url] = known
+                return known
+        answer = await asking.ask(url, headers)
         if answer.status != 200:
-            raise _refusal(answer)
+            return _refusal(answer)
         digest = f"sha256:{hashlib.sha256(answer.body).hexdigest()}"
         said = answer.headers.get(DIGEST, digest)
         if said.startswith("sha256:") and said != digest:
-            raise Unavailable(f"the manifest does not match its digest {said}")
+            return Unavailable(f"the manifest does not match its digest {said}")
         media_type = answer.headers.get("content-type", "").partition(";")[0].strip()
-        return ResolvedImage(said, _platforms(answer), media_type, len(answer.body))
-
-    async def _manifest(
-        self, url: str, image: ImageReference, credentials: Credentials, plain: bool
-    ) -> Answer:
-        scope = f"repository:{image.path}:pull"
-        asking = _Asking(credentials, self._context(plain), plain, scope=scope)
-        headers, known = {"Accept": ", ".join(MANIFESTS)}, self._known.pop(url, None)
-        with _about("Head", url):
-            if known is not None:
-                now = await asking.ask(url, headers, method="HEAD")
-                if now.status == 200 and now.headers.get(DIGEST) == known.headers[DIGEST]:
-                    self._known[url] = known
-                    return known
-            answer = await asking.ask(url, headers)
-        if answer.status == 200 and DIGEST in answer.headers:
-            if len(answer.body) <= KNOWN_BYTES_MAX:
-                self._known[url] = answer
+        platforms = _platforms(answer)
+        if media_type not in LISTS:
+            with trio.move_on_after(self._timeout_s * PLATFORM_SHARE):
+                platforms = await _platform_in_config(asking, url, headers, answer)
+        found = ResolvedImage(said, platforms, media_type, len(answer.body))
+        if DIGEST in answer.headers:
+            self._known[url] = found
             if len(self._known) > KNOWN_MAX:
                 del self._known[next(iter(self._known))]
-        return answer
+        return found
 
     def _is_insecure(self, host: str) -> bool:
         name = urlsplit(f"//{host}").hostname or host
@@ -187,9 +196,9 @@ class RegistryClient:
         networks = [one for one in self._insecure if "/" in one]
         return any(address in ip_network(one, strict=False) for one in networks)
 
-    def _context(self, plain: bool) -> ssl.SSLContext | None:
+    def _context(self, url: str, plain: bool) -> ssl.SSLContext | None:
         if self._tls is not None or not plain:
-            return self._tls
+            return self._tls or registry_context(urlsplit(url).netloc)
         context = ssl.create_default_context()
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
@@ -214,7 +223,7 @@ class RegistryClient:
         raise Unavailable(f'Get "https://{host}/v2/": context deadline exceeded')
 
     async def _login(self, url: str, credentials: Credentials, plain: bool) -> str:
-        asking = _Asking(credentials, self._context(plain), plain, offline=True)
+        asking = _Asking(credentials, self._context(url, plain), plain, offline=True)
         with _about("Get", url):
             answer = await asking.ask(url, {})
         if answer.status != 200:
@@ -364,6 +373,20 @@ def _error_message(answer: Answer) -> str:
         return str(said.get("message") or said.get("code"))[:300]
     except (ValueError, LookupError, TypeError, AttributeError):
         return "authentication required" if answer.status == 401 else ""
+
+
+async def _platform_in_config(
+    asking: _Asking, url: str, headers: dict[str, str], manifest: Answer
+) -> tuple[Platform, ...]:
+    """Return the platform of a single-platform image, which only its configuration names."""
+    with suppress(SwarmError, ValueError, LookupError, TypeError):
+        digest = json.loads(manifest.body)["config"]["digest"]
+        if _BLOB_DIGEST.fullmatch(digest):
+            blob = await asking.ask(f"{url.rpartition('/manifests/')[0]}/blobs/{digest}", headers)
+            config = json.loads(blob.body)
+            if blob.status == 200 and config["os"] not in ("", "unknown"):
+                return (Platform(str(config["os"]), str(config["architecture"])),)
+    return ()
 
 
 def _platforms(answer: Answer) -> tuple[Platform, ...]:

@@ -1,4 +1,4 @@
-"""Fetches a URL from a registry, with redirects, all within limits.
+"""Fetches a URL from a registry, with redirects and through the environment's proxy, within limits.
 
 :mod:`pyswarm.ioutil.httpclient` is the client. Its h11 comes with the ``registry`` extra, so it is
 loaded with the first request.
@@ -10,11 +10,13 @@ import os
 import socket
 import ssl
 from collections.abc import Mapping
+from contextlib import AsyncExitStack
 from urllib.parse import SplitResult, urljoin, urlsplit
 
 import attrs
 import trio
 
+from pyswarm.docker.registry.proxies import authorization, port_of, proxy_for
 from pyswarm.errors import FailedPrecondition, Unavailable
 from pyswarm.ioutil.errorgroups import cause_of
 
@@ -82,37 +84,57 @@ async def _once(
         raise FailedPrecondition(f"{parts.netloc} would be asked without TLS")
     from pyswarm.ioutil.httpclient import exchange
 
-    async with await _connect(method, url, parts, tls) as stream:
-        target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-        sent = {"Host": parts.netloc, **headers}
-        try:
+    proxy = proxy_for(parts, os.environ)
+    target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+    sent = {"Host": parts.netloc, **headers}
+    try:
+        async with AsyncExitStack() as stack:
+            stream = await _connect(proxy or parts, None if proxy else tls, stack)
+            if proxy is not None and parts.scheme == "https":
+                await _open_tunnel(stream, proxy, parts)
+                stream = await _secure(stream, parts, tls)
+            elif proxy is not None:
+                target, sent = f"http://{parts.netloc}{target}", sent | authorization(proxy)
             reply = await exchange(stream, method, target, sent, body, peer=parts.netloc)
             return Answer(reply.status, reply.headers, await reply.read(BODY_BYTES_MAX))
-        except Unavailable as error:
-            raise _unavailable(method, url, error.message) from error
+    except Unavailable as error:
+        raise _unavailable(method, url, error.message) from error
 
 
 async def _connect(
-    method: str, url: str, parts: SplitResult, tls: ssl.SSLContext | None
+    parts: SplitResult, tls: ssl.SSLContext | None, stack: AsyncExitStack
 ) -> trio.abc.Stream:
+    """Open a connection, which ``stack`` closes."""
     assert parts.hostname is not None
     try:
-        port = parts.port or (443 if parts.scheme == "https" else 80)
-        plain = await trio.open_tcp_stream(parts.hostname, port)
+        plain = await trio.open_tcp_stream(parts.hostname, port_of(parts))
     except (OSError, ValueError) as error:
-        raise _unavailable(method, url, _why_not_reached(error, parts)) from error
-    if parts.scheme == "http":
-        return plain
+        raise Unavailable(_why_not_reached(error, parts)) from error
+    await stack.enter_async_context(plain)
+    return plain if parts.scheme == "http" else await _secure(plain, parts, tls)
+
+
+async def _secure(
+    plain: trio.abc.Stream, parts: SplitResult, tls: ssl.SSLContext | None
+) -> trio.abc.Stream:
     context = tls or ssl.create_default_context()
     stream = trio.SSLStream(plain, context, server_hostname=parts.hostname, https_compatible=True)
     try:
         await stream.do_handshake()
-    except BaseException as error:
-        await trio.aclose_forcefully(stream)
-        if isinstance(error, trio.BrokenResourceError):
-            raise _unavailable(method, url, _reason(error)) from error
-        raise
+    except trio.BrokenResourceError as error:
+        raise Unavailable(_reason(error)) from error
     return stream
+
+
+async def _open_tunnel(stream: trio.abc.Stream, proxy: SplitResult, parts: SplitResult) -> None:
+    """Ask a proxy to connect ``stream`` to the host of ``parts``."""
+    from pyswarm.ioutil.httpclient import exchange
+
+    place = parts.netloc if parts.port else f"{parts.netloc}:{port_of(parts)}"
+    headers = {"Host": place, "Connection": "keep-alive", **authorization(proxy)}
+    reply = await exchange(stream, "CONNECT", place, headers, peer=f"the proxy {proxy.hostname}")
+    if reply.status != 200:
+        raise Unavailable(f"the proxy {proxy.hostname} answered with status {reply.status}")
 
 
 def _unavailable(method: str, url: str, why: str) -> Unavailable:
@@ -125,8 +147,8 @@ def _why_not_reached(error: BaseException, parts: SplitResult) -> str:
     if isinstance(cause, socket.gaierror):
         return f"dial tcp: lookup {parts.hostname}: no such host"
     if isinstance(cause, OSError) and cause.errno:
-        port = parts.port or (443 if parts.scheme == "https" else 80)
-        return f"dial tcp {parts.hostname}:{port}: connect: {os.strerror(cause.errno).lower()}"
+        reason = os.strerror(cause.errno).lower()
+        return f"dial tcp {parts.hostname}:{port_of(parts)}: connect: {reason}"
     return _reason(error)
 
 

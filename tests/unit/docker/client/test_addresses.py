@@ -72,7 +72,9 @@ def test_a_context_that_does_not_exist(env):
                 "docker --host 'unix:///run/my docker.sock' system dial-stdio",
             ],
         ),
-        ("ssh://-oProxyCommand=x", ["--", "-oproxycommand=x", "docker system dial-stdio"]),
+        ("ssh://-oProxyCommand=x", ["--", "-oProxyCommand=x", "docker system dial-stdio"]),
+        ("ssh://Me@Prod-1", ["-l", "Me", "--", "Prod-1", "docker system dial-stdio"]),
+        ("ssh://[FD00::1]:22", ["-p", "22", "--", "FD00::1", "docker system dial-stdio"]),
     ],
 )
 def test_the_command_for_ssh(address, command):

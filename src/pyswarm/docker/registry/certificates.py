@@ -1,0 +1,46 @@
+"""Reads the certificates that Docker keeps for a registry, in ``certs.d/HOST[:PORT]``."""
+
+from __future__ import annotations
+
+import os
+import ssl
+from pathlib import Path
+
+from pyswarm.errors import FailedPrecondition
+
+SYSTEM_DIRECTORY = Path("/etc/docker/certs.d")
+
+
+def registry_context(host: str) -> ssl.SSLContext | None:
+    """Return a context that also trusts the registry's ``*.crt`` files, and presents its ``*.cert``
+    with the ``*.key`` of the same name. Return None if the registry has no such files.
+
+    Raises ``FailedPrecondition`` for a file that cannot be used.
+    """
+    config = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))
+    directories = (SYSTEM_DIRECTORY / host, config / "docker/certs.d" / host)  # rootless Docker's
+    files = [file for one in directories for file in _certificates_in(one)]
+    if not files:
+        return None
+    context = ssl.create_default_context()
+    # Python 3.13 requires a CA to state its key usage, which Docker's documented recipe omits.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    for file in files:
+        try:
+            if file.suffix == ".crt":
+                context.load_verify_locations(file)
+            else:
+                context.load_cert_chain(file, file.with_suffix(".key"), password="")
+        except OSError as error:
+            raise FailedPrecondition(
+                f"cannot use the certificate {file}: {error.strerror or error}",
+                hint="it must be a PEM file, and a .cert needs an unencrypted .key beside it",
+            ) from None
+    return context
+
+
+def _certificates_in(directory: Path) -> list[Path]:
+    try:
+        return sorted(one for one in directory.iterdir() if one.suffix in (".crt", ".cert"))
+    except OSError:  # it is missing, or belongs to another user
+        return []
