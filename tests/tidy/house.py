@@ -60,7 +60,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "ca": VOCABULARY | {"model", "cryptography"},
     "secretstore": VOCABULARY | {"model", "cryptography"},
     "templating": VOCABULARY | {"model", "jinja2"},
-    "dispatch": VOCABULARY | {"model", "store"},
+    "dispatch": VOCABULARY | {"model", "store", "templating"},
     "agent": VOCABULARY | {"model"},
     "network": VOCABULARY | {"model"},
     "docker.api": VOCABULARY | {"model", "store"},

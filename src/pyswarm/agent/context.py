@@ -10,7 +10,7 @@ The swarm sets these variables in the environment of each task:
 ``PYSWARM_SERVICE_NAME``  the service's name
 ``PYSWARM_NODE_ID``       the node's id
 ``PYSWARM_NODE_HOSTNAME`` the node's host name
-``PYSWARM_TASK_ADDR``     the task's first address, without prefix length; only with a network
+``PYSWARM_TASK_ADDR``     the task's first address on its service's networks, without prefix length
 ``PYSWARM_TASK_ADDRS``    all its addresses, with commas between
 ``PYSWARM_TASK_PORTS``    published ports as ``published:target/protocol@mode``, with commas between
 ``PYSWARM_PORT_80_TCP``   the published port of target port 80/tcp; one variable for each port
@@ -46,7 +46,7 @@ def swarm_environment(task: Task, node_id: str, hostname: str) -> dict[str, str]
     addresses = [address for network in task.networks for address in network.addresses]
     if addresses:
         plain = [address.partition("/")[0] for address in addresses]
-        env["PYSWARM_TASK_ADDR"] = plain[0]
+        env["PYSWARM_TASK_ADDR"] = own_addresses(task)[0]
         env["PYSWARM_TASK_ADDRS"] = ",".join(plain)
     ports = task.endpoint.ports if task.endpoint else ()
     if ports:
@@ -57,6 +57,14 @@ def swarm_environment(task: Task, node_id: str, hostname: str) -> dict[str, str]
             name = f"PYSWARM_PORT_{port.target_port}_{str(port.protocol).upper()}"
             env[name] = str(port.published_port)
     return env
+
+
+def own_addresses(task: Task) -> list[str]:
+    """Return the addresses at which a task's peers reach it, without prefix lengths. Its address on
+    the ingress network, which no peer can reach, counts only if it has no other."""
+    ids = [one.target for one in task.spec.networks]
+    own = [one for one in task.networks if one.addresses and one.network_id in ids]
+    return [address.partition("/")[0] for one in own or task.networks for address in one.addresses]
 
 
 def parse_environment(entries: Iterable[str]) -> dict[str, str]:

@@ -26,7 +26,7 @@ import attrs
 from pyswarm.errors import FailedPrecondition, NotFound, Unavailable
 from pyswarm.exports import exported_by
 from pyswarm.model.engine import TaskFile as TaskFile
-from pyswarm.model.objects import NodeDescription, Task
+from pyswarm.model.objects import Network, NodeDescription, Task
 from pyswarm.model.resources import Platform
 from pyswarm.model.specs import ContainerSpec, PortConfig
 
@@ -133,6 +133,8 @@ class TaskContext:
     wait_stop: Callable[[float | None], bool] = attrs.field(default=_never, repr=False, eq=False)
     """For a task that is a plain function: blocks for that many seconds (None: without limit) or
     until the task is asked to stop, and returns whether it was. ``while not task.wait_stop(1):``"""
+    local_networks: tuple[Network, ...] = ()
+    """The task's networks that each node provides itself, such as bridges, except ``host``."""
 
     def on_host(self) -> TaskContext:
         """Return the same task for an executor without networks: its environment names an address

@@ -101,6 +101,7 @@ class Dispatcher:
         self._trust = trust_of(view)
         self._traffic = TrafficTable(view)
         self._networks = NetworkTable(view)
+        self._local_networks = _node_local(view)
         for node in view.nodes():
             if node.state is not NodeState.DOWN:
                 self._set_deadline(node.id, now + TAKEOVER_PERIODS * period)
@@ -144,7 +145,7 @@ class Dispatcher:
             self._reports.pop(node.id, None)
         self._sessions[node.id] = session
         self._set_deadline(node.id, session.deadline)
-        known, networks = tuple(managers), networks_of(view, node)
+        known, networks = tuple(managers), self._networks_of(view, node)
         opened = SessionOpened(session.id, period, node, known, self._current_trust(view), networks)
         self._send(session, opened)
         told = (
@@ -246,6 +247,9 @@ class Dispatcher:
                 self._task_changed(change, touched)
             elif change.kind == "node":
                 self._node_changed(change, view, known, now)
+            elif change.kind == "network" and (change.new or change.old).is_node_local:
+                self._local_networks = _node_local(view)
+                self.managers_changed(view, known)
             self._traffic.note(change, view)
             self._networks.note(change, view)
         networks = self._networks.news(view)
@@ -267,7 +271,7 @@ class Dispatcher:
                 self._send_assignments(session)
 
     def managers_changed(self, view: Reader, managers: Iterable[ManagerAddress]) -> None:
-        """Send all agents the new list of managers, and the roots they may trust."""
+        """Send all agents the managers, the roots that they may trust, and their networks."""
         known = tuple(managers)
         for session in self._sessions.values():
             node = view.node(session.node_id)
@@ -358,11 +362,16 @@ class Dispatcher:
         self, session: Session, node: Node, view: Reader, managers: tuple[ManagerAddress, ...]
     ) -> None:
         session.changes += 1
-        networks = networks_of(view, node)
+        networks = self._networks_of(view, node)
         news = SessionChanged(
             session.id, node, managers, session.changes, self._current_trust(view), networks
         )
         self._send(session, news)
+
+    def _networks_of(self, view: Reader, node: Node) -> tuple[Network, ...]:
+        """Return the networks of a node: those of its tasks, ingress, and the node-local ones."""
+        found = [view.network(one.network_id) for one in node.attachments]
+        return (*[one for one in found if one is not None], *self._local_networks)
 
     def _current_trust(self, view: Reader) -> Trust:
         return attrs.evolve(self._trust, as_of=view.as_of)
@@ -404,12 +413,9 @@ def trust_of(view: Reader) -> Trust:
     return Trust(*view.swarm.root_ca.trusted, removed)
 
 
-def networks_of(view: Reader, node: Node) -> tuple[Network, ...]:
-    """Return the networks of a node: those of its tasks, ingress, and ``host``, by whose id the
-    node recognises tasks that ask for the host's network."""
-    found = [view.network(one.network_id) for one in node.attachments]
-    found.append(view.by_name("network", "host"))
-    return tuple([one for one in found if one is not None])
+def _node_local(view: Reader) -> tuple[Network, ...]:
+    """Return the networks that each node provides itself, such as ``host`` and bridges."""
+    return tuple([one for one in view.networks() if one.is_node_local])
 
 
 def _down_message(node: Node) -> str:

@@ -9,7 +9,9 @@ published ports are forwarded by :mod:`pyswarm.dispatch.traffic`.
 from __future__ import annotations
 
 import hmac
+import re
 from collections.abc import Iterable
+from contextlib import suppress
 from zlib import crc32
 
 import attrs
@@ -24,6 +26,7 @@ from pyswarm.model.session import (
     NetworkService,
 )
 from pyswarm.store import Change, Reader
+from pyswarm.templating import TemplateError, expand, task_context
 
 Key = tuple[str, str]  # (kind, id) of an object that changed on a network
 
@@ -33,6 +36,11 @@ LOCAL_PORTS = range(10_000, 30_000, 2)
 port, and the next one for encrypted networks."""
 
 Place = tuple[str, int]  # a host and a UDP port
+
+HOST_NAME = re.compile(r"(?!localhost$)[\w.-]{1,253}", re.ASCII | re.IGNORECASE)
+"""The host names that become DNS names. A template can expand to any string."""
+
+CONTAINER_ID_DIGITS, SHORT_ID_DIGITS = 64, 12
 
 
 def place_of(node: Node | None, view: Reader) -> Place:
@@ -80,13 +88,23 @@ def task_on(network_id: str, task: Task | None, view: Reader) -> NetworkMember |
                 tuple(map(plain, one.addresses)),
                 task.name,
                 task.service_id,
-                one.aliases,
+                (*one.aliases, *own_names(task, node)) if task.takes_traffic else one.aliases,
                 task.takes_traffic,
                 ports,
                 traffic_addr(node) if ports and node is not None else "",
                 vxlan_port,
             )
     return None
+
+
+def own_names(task: Task, node: Node | None) -> list[str]:
+    """Return a task's host name, and the short id of its container, which is the default one."""
+    names = [task.container_id[:SHORT_ID_DIGITS]] * (len(task.container_id) == CONTAINER_ID_DIGITS)
+    hostname = task.spec.container.hostname if task.spec.container is not None else ""
+    if "{{" in hostname and node is not None and node.description is not None:
+        with suppress(TemplateError):  # its node rejects the task
+            hostname = expand(hostname, task_context(task, node.description))
+    return [*names, hostname] if HOST_NAME.fullmatch(hostname) else names
 
 
 def node_on(network_id: str, node: Node | None, view: Reader) -> NetworkMember | None:

@@ -260,7 +260,7 @@ def _no_task_on_lost_nodes(view: Reader) -> Iterator[Violation]:
                 beside = view.tasks_of_slot(task.service_id, task.slot) if task.slot else []
                 may_stay = node.state is not NodeState.DOWN and task.state is TaskState.RUNNING
                 stays = may_stay and any(map(is_unplaceable, beside))
-                if task.desired_state <= TaskState.RUNNING and not stays:
+                if task.service_id and task.desired_state <= TaskState.RUNNING and not stays:
                     yield Violation("lost nodes", f"task {task.name} stays on {node.hostname}")
 
 

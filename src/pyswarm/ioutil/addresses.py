@@ -8,6 +8,7 @@ address of this system; with several, the user must choose. The error messages a
 from __future__ import annotations
 
 import ipaddress
+import re
 import socket
 
 import attrs
@@ -27,6 +28,11 @@ BAD_DATA_PATH = (
     "data path address must be a non-zero IP address or network interface (without a port number)"
 )
 NO_ADDRESS = "could not find the system's IP address"
+
+CONTAINER_INTERFACES = re.compile(
+    r"docker\d+|docker_gwbridge|br-[0-9a-f]{12}|(cni-)?podman\d+|pyswarm_[0-9a-f]{6}"
+)
+"""The names that Docker, Podman and pyswarm give to their interfaces."""
 
 
 @attrs.frozen
@@ -169,10 +175,15 @@ def system_addresses(version: int = 4) -> list[tuple[str, str]]:
 
     As in Docker, hardware devices come before software devices (above all bridges to containers),
     which count only if no device has an address: a container's own interface is a software device.
+    The bridges of container engines and the gateways of nodes come last: they lead to no other
+    host.
     """
     up = [one for one in interfaces() if one.is_up and not one.is_loopback]
-    devices = [one for one in up if not one.kind and one.usable(version)]
-    return [(one.name, address) for one in devices or up for address in one.usable(version)]
+    up = [one for one in up if one.usable(version)]
+    devices = [one for one in up if not one.kind]
+    others = [one for one in up if not CONTAINER_INTERFACES.fullmatch(one.name)]
+    chosen = devices or others or up
+    return [(one.name, address) for one in chosen for address in one.usable(version)]
 
 
 def _version(host: str) -> int:

@@ -211,7 +211,10 @@ class Task(Serializable):
 
     @property
     def name(self) -> str:
-        """``service.slot.id``, or ``service.node.id`` for a global service."""
+        """``service.slot.id``, or ``service.node.id`` for a global service. The network attachment
+        of a stand-alone container has the container's name."""
+        if self.spec.attachment is not None:
+            return next((name for one in self.spec.networks for name in one.aliases), self.id)
         return f"{self.service_name}.{self.slot or self.node_id}.{self.id}"
 
     @property
@@ -330,6 +333,8 @@ class Node(Serializable):
 VXLAN_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
 """Driver option, and key of the driver state: an overlay's VXLAN ids, one for each subnet."""
 
+LOCAL_DRIVERS = ("bridge", "host", "macvlan", "ipvlan", "null", "none")  # see Network.is_node_local
+
 PREDEFINED_LABEL = "com.docker.swarm.predefined"
 """Marks the node-local networks ``bridge`` and ``host`` that every swarm has."""
 
@@ -354,6 +359,11 @@ class Network(Serializable):
     """The id of the object whose controller created this one, and with which it is removed."""
     ipam_error: str = attrs.field(default="", metadata=since(3))
     """Why a custom IPAM driver has not leased subnets yet; "" unless its last call failed."""
+
+    @property
+    def is_node_local(self) -> bool:
+        """Whether each node has its own network of this name, whose addresses it chooses itself."""
+        return self.spec.driver in LOCAL_DRIVERS or bool(self.spec.config_from)
 
     @property
     def is_encrypted(self) -> bool:

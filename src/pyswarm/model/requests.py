@@ -26,6 +26,7 @@ from pyswarm.model.specs import (
     SecretSpec,
     ServiceSpec,
     SwarmSpec,
+    TaskSpec,
     VolumeSpec,
 )
 from pyswarm.model.states import Availability, NodeState
@@ -424,6 +425,16 @@ class SubnetsReleased:
     network_id: str = attrs.field(default="", metadata=since(3))
 
 
+@value
+@attrs.frozen(weakref_slot=False)
+class SetAttachments:
+    """Attach the stand-alone container in ``spec.attachment`` to ``spec.networks``, and detach it
+    from all others. Every node, even a worker, may request this for its own containers."""
+
+    node_id: str = attrs.field(default="", metadata=since(3))
+    spec: TaskSpec = attrs.field(default=TaskSpec(), metadata=since(3))
+
+
 UserBody = (
     CreateService
     | UpdateService
@@ -461,7 +472,9 @@ UserBody = (
     | RenewLock
     | ReleaseLock
 )
-InternalBody = RegisterNode | RecordStatuses | SetNodeStates | AssignSubnets | SubnetsReleased
+InternalBody = (
+    RegisterNode | RecordStatuses | SetNodeStates | AssignSubnets | SubnetsReleased | SetAttachments
+)
 Body = UserBody | InternalBody
 
 

@@ -1,4 +1,4 @@
-"""The requests that a follower has forwarded, and the calls that are not requests."""
+"""The requests that a node has sent to the leader, and the calls that are not requests."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ import attrs
 from pyswarm.env import Rng
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.model import Request
+from pyswarm.model.requests import SetAttachments
 from pyswarm.model.session import ManagerAddress
 from pyswarm.node.config import FORWARD_TIMEOUT_S, FORWARDED_MAX
-from pyswarm.node.messages import ForwardRequest
+from pyswarm.node.messages import AttachmentRequest, ForwardReply, ForwardRequest
 from pyswarm.node.outbox import Outbox
 
 Done = Callable[[Any, SwarmError | None], None]  # called exactly once, with the value or the error
@@ -54,13 +55,16 @@ class Calls:
 
     def forward(
         self,
-        leader: ManagerAddress,
-        request: Request,
+        leader: ManagerAddress | None,
+        request: Request | SetAttachments,
         done: Done,
         now: float,
         deadline: float | None,
     ) -> None:
         """Forward ``request``; without an answer in time its outcome is unknown."""
+        if leader is None:
+            done(None, Unavailable("this node has no connection to the swarm's leader"))
+            return
         if len(self.forwarded) >= FORWARDED_MAX:
             done(
                 None,
@@ -72,7 +76,18 @@ class Calls:
         if deadline is not None:
             limit = min(limit, deadline)
         self.forwarded[self._next] = _Forwarded(leader.node_id, leader.addr, done, limit)
-        self._out.send(leader.node_id, leader.addr, ForwardRequest(self._next, request))
+        message = (
+            ForwardRequest(self._next, request)
+            if isinstance(request, Request)
+            else AttachmentRequest(self._next, request)
+        )
+        self._out.send(leader.node_id, leader.addr, message)
+
+    def replier(self, node_id: str, addr: str, number: int) -> Done:
+        """Return the function that answers the request ``number`` of another node."""
+        return lambda value, error: self._out.send(
+            node_id, addr, ForwardReply(number, value, error)
+        )
 
     def answered(self, node_id: str, number: int, value: Any, error: SwarmError | None) -> None:
         """Take an answer of ``node_id``. A second answer, or one from another node, is ignored."""

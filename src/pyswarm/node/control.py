@@ -17,6 +17,7 @@ from pyswarm.model import Identity, Request, Role, replace, requests
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.limits import REQUEST_BYTES, STEPS, check_spec, size_of
 from pyswarm.node import (
+    attachments,
     extensions,
     locks,
     networks,
@@ -122,6 +123,7 @@ CONTROL: dict[type, Callable[[Transaction, Any, Context], Any]] = {
     requests.RecordStatuses: nodes.record_statuses,
     requests.AssignSubnets: networks.assign_subnets,
     requests.SubnetsReleased: networks.subnets_released,
+    requests.SetAttachments: attachments.set_attachments,
     requests.Together: together,
 }
 """The function for each request class. The leader's own dispatcher sends ``RegisterNode`` and the
@@ -187,13 +189,14 @@ def _check_limits(tx: Transaction, body: Any) -> None:
 
 def check_caller(identity: Identity | None, body: Any) -> None:
     """Check that a caller may make a request: managers and this process itself (None) may make any,
-    a worker may only leave.
+    a worker may only leave, and attach its own containers to networks.
 
     Raises ``PermissionDenied``. A join is authorised by its token.
     """
     if identity is None or identity.role is Role.MANAGER:
         return
-    if isinstance(body, requests.LeaveNode) and body.node_id == identity.node_id:
+    is_about_node = isinstance(body, requests.LeaveNode | requests.SetAttachments)
+    if is_about_node and body.node_id == identity.node_id:
         return
     raise PermissionDenied("Permission denied: only a manager may do this")
 

@@ -97,10 +97,17 @@ def _candidates(
         return reader.tasks_of_service(service.id)
     if kind == "task" and len(wanted.get("node", ())) == 1:
         node = find(reader, "node", str(wanted["node"][0]), self_id=self_id)
-        return reader.tasks_of_node(node.id)
+        return _of_services(reader.tasks_of_node(node.id))
+    if kind == "task":
+        return _of_services(reader.tasks())
     if kind == "secret":
         return [secret for secret in reader.all(kind) if not secret.internal]
     return reader.all(kind)
+
+
+def _of_services(tasks: Iterable[Any]) -> list[Any]:
+    """Leave out the network attachments of stand-alone containers, as Docker's lists do."""
+    return [task for task in tasks if task.spec.attachment is None]
 
 
 def _name(item: Any) -> str:

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 
 import attrs
 
@@ -37,7 +37,7 @@ from pyswarm.errors import FailedPrecondition, PermissionDenied, SwarmError, Una
 from pyswarm.ids import new_id
 from pyswarm.machine import Effect
 from pyswarm.model import Identity, ManagerStatus, Node, Request, Role
-from pyswarm.model.requests import LeaveNode, RegisterNode
+from pyswarm.model.requests import LeaveNode, RegisterNode, SetAttachments
 from pyswarm.model.session import (
     Heartbeat,
     ManagerAddress,
@@ -70,6 +70,7 @@ from pyswarm.node.inputs import (
 from pyswarm.node.join import JOINED_AND_REMOVED, Removal, join_request
 from pyswarm.node.manager import Manager
 from pyswarm.node.messages import (
+    AttachmentRequest,
     ForwardReply,
     ForwardRequest,
     JoinReply,
@@ -255,6 +256,10 @@ class NodeMachine:
                 self._from_agent(identity, addr, message)
             case ForwardRequest(number, request):
                 self._serve_forwarded(identity, addr, number, request)
+            case AttachmentRequest(number, wanted):
+                answer = self._calls.replier(identity.node_id, addr, number)
+                as_worker = attrs.evolve(identity, role=Role.WORKER)  # only for its own containers
+                self._submit(Request("", wanted, as_worker), answer, None)
             case ForwardReply(number, value, error):
                 self._calls.answered(identity.node_id, number, value, error)
             case LeaveNotice(request_id, force):
@@ -352,7 +357,12 @@ class NodeMachine:
             self._hand_over()
             self._out.reply(token)
         elif self.manager is None:
-            self._out.reply(token, error=FailedPrecondition(NOT_A_MANAGER))
+            if isinstance(call.body, Request) and isinstance(call.body.body, SetAttachments):
+                leader = self.agent.manager if self.agent.session_id else None
+                done = partial(self._out.reply, token)
+                self._calls.forward(leader, call.body.body, done, self._now, call.deadline)
+            else:
+                self._out.reply(token, error=FailedPrecondition(NOT_A_MANAGER))
         elif isinstance(call.body, Barrier):
             self.manager.read(lambda error: self._out.reply(token, None, error), self._now)
         elif isinstance(call.body, Request):
@@ -388,10 +398,7 @@ class NodeMachine:
         self, identity: Identity, addr: str, number: int, request: Request
     ) -> None:
         """Serve a request that a follower forwards. Only managers may forward, and only once."""
-
-        def answer(value: object, error: SwarmError | None) -> None:
-            self._out.send(identity.node_id, addr, ForwardReply(number, value, error))
-
+        answer = self._calls.replier(identity.node_id, addr, number)
         leadership = self.manager.leadership if self.manager is not None else None
         if identity.role is not Role.MANAGER:
             self._out.observe("peer.refused", "warning", addr=addr, node=identity.node_id)

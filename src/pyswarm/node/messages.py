@@ -14,6 +14,7 @@ from pyswarm.errors import SwarmError
 from pyswarm.machine import frozen
 from pyswarm.model import Request
 from pyswarm.model.objects import NodeDescription
+from pyswarm.model.requests import SetAttachments
 from pyswarm.model.session import ManagerAddress
 from pyswarm.model.states import Availability, Role
 from pyswarm.model.value import value
@@ -35,9 +36,18 @@ class ForwardRequest:
     request: Request
 
 
+@value
+@frozen(weakref_slot=False)
+class AttachmentRequest:
+    """A worker's request about one of its containers. It needs no id, because it is idempotent."""
+
+    number: int
+    body: SetAttachments
+
+
 @frozen
 class ForwardReply:
-    """The leader's answer to :class:`ForwardRequest`."""
+    """The leader's answer to a :class:`ForwardRequest` or an :class:`AttachmentRequest`."""
 
     number: int
     value: Any = attrs.field(default=None, repr=False)

@@ -17,7 +17,6 @@ from pyswarm.model.objects import VXLAN_OPTION as VXLAN_OPTION, Network
 from pyswarm.model.specs import NetworkAttachmentConfig, NetworkSpec
 from pyswarm.orchestrator.recent import Age, Recent
 
-LOCAL_DRIVERS = ("bridge", "host", "macvlan", "ipvlan", "null", "none")
 """Drivers of node-local networks: the managers allocate no addresses there."""
 
 
@@ -26,7 +25,7 @@ DEFAULT_IPAM = "default"
 
 def is_managed(network: Network) -> bool:
     """Return whether the managers allocate this network's addresses."""
-    return network.spec.driver not in LOCAL_DRIVERS and not network.spec.config_from
+    return not network.is_node_local
 
 
 def has_custom_ipam(spec: NetworkSpec) -> bool:

@@ -232,7 +232,7 @@ class DrainWatcher:
             raise FailedPrecondition(f"node {self._name} is {node.spec.availability}, not drained")
         is_down = node.state is NodeState.DOWN
         tasks = [task for task in view.tasks_of_node(self._id) if may_hold_node(task)]
-        tasks = [task for task in tasks if is_wanted(task) or not is_down]
+        tasks = [task for task in tasks if task.service_id and (is_wanted(task) or not is_down)]
         if not tasks:
             return True
         stuck = _obstacles(view, node, tasks, self._make_scheduler)

@@ -78,6 +78,8 @@ class Overview:
         return found
 
     def _put_task(self, task: Task) -> None:
+        if task.spec.attachment is not None:
+            return  # it belongs to no service
         self._note_trouble(task)
         # Only the current task of each slot is shown.
         self._set("task", task.id, task_row(task) if is_current(task) else None)

@@ -94,7 +94,7 @@ class LocalNode:
         if member is None:
             return local.AttachedNetworks()
         agent = member.node.machine.agent
-        attached = [one for one in agent.networks if one.spec.driver != "host"]
+        attached = [one for one in agent.networks if not one.is_node_local]
         return local.AttachedNetworks(agent.node, tuple(attached))
 
     # -- containers

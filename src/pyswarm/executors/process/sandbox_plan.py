@@ -16,6 +16,7 @@ from typing import TypeAlias
 
 import attrs
 
+from pyswarm.agent.context import own_addresses
 from pyswarm.agent.executor import TaskContext, TaskRejected
 from pyswarm.executors.directories import native_path
 from pyswarm.executors.field_support import NEEDS_ROOT, UNKNOWN_MOUNTS
@@ -317,8 +318,8 @@ def hosts_file(task: TaskContext, *, with_hostname: bool = True) -> str:
             raise TaskRejected(f"invalid hosts entry: {entry!r} is not: IP NAME …")
         lines.append(f"{words[0]}\t{' '.join(words[1:])}")
     if with_hostname and task.container.hostname:
-        address = task.env.get("PYSWARM_TASK_ADDR", "127.0.1.1")
-        lines.append(f"{address}\t{task.container.hostname}")
+        addresses = own_addresses(task.task) or ["127.0.1.1"]
+        lines += [f"{address}\t{task.container.hostname}" for address in addresses]
     return "\n".join(lines) + "\n"
 
 

@@ -23,7 +23,13 @@ from pyswarm.errors import Internal, InvalidArgument, SwarmError, decode_error, 
 from pyswarm.model import session, wire
 from pyswarm.model.objects import KINDS as OBJECTS
 from pyswarm.model.requests import Request
-from pyswarm.node.messages import ForwardReply, ForwardRequest, LeaveNotice, RaftPacket
+from pyswarm.node.messages import (
+    AttachmentRequest,
+    ForwardReply,
+    ForwardRequest,
+    LeaveNotice,
+    RaftPacket,
+)
 from pyswarm.raft import message, wire as raft_wire
 
 WIRE_VERSION = 1  # the first element of every message; other versions are refused
@@ -265,6 +271,7 @@ register(
 register(11, ForwardRequest, Sender.MANAGER, encode=_encode_request, decode=_decode_request)
 register(12, ForwardReply, Sender.MANAGER, encode=_encode_reply, decode=_decode_reply)
 register(13, LeaveNotice, Sender.MEMBER)
+register(14, AttachmentRequest, Sender.MEMBER)
 register(20, session.OpenSession, Sender.MEMBER)
 register(21, session.Heartbeat, Sender.MEMBER)
 register(22, session.ReportStatus, Sender.MEMBER)

@@ -12,7 +12,7 @@ import pyswarm.sdk  # noqa: F401 - registers the messages about logs
 from pyswarm.errors import Unavailable
 from pyswarm.ioutil.channel import Channel
 from pyswarm.model import Identity, Node, NodeDescription, Request, Role, service_spec
-from pyswarm.model.requests import CreateService
+from pyswarm.model.requests import CreateService, SetAttachments
 from pyswarm.model.session import (
     Assignments,
     Heartbeat,
@@ -25,6 +25,7 @@ from pyswarm.model.session import (
     StatusRecorded,
 )
 from pyswarm.node.messages import (
+    AttachmentRequest,
     ForwardReply,
     ForwardRequest,
     JoinReply,
@@ -73,6 +74,7 @@ ANYONE: list[Any] = [
 MEMBERS: list[Any] = [
     CertificateRequest(1, b"csr"),
     LeaveNotice("id"),
+    AttachmentRequest(1, SetAttachments("node")),
     OpenSession("s", DESCRIPTION),
     Heartbeat("s"),
     ReportStatus("s", 1, ()),

@@ -1,0 +1,113 @@
+"""The request that attaches a stand-alone container to networks.
+
+As in SwarmKit, each attachment is a task without a service, which is bound to the container's node.
+It gets its address, its node's load balancer and its names like any other task, and keeps its
+network from being removed.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from ipaddress import ip_address, ip_network
+
+from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, PermissionDenied
+from pyswarm.machine import Reason
+from pyswarm.model import Availability, Network, Node, Task, TaskSpec, TaskState, replace
+from pyswarm.model.requests import SetAttachments
+from pyswarm.model.specs import AttachmentSpec, NetworkAttachmentConfig
+from pyswarm.node.context import Context
+from pyswarm.node.lookup import find
+from pyswarm.orchestrator.task import free_task_id
+from pyswarm.store import Reader, Transaction
+
+ALIAS = re.compile(r"[^\s#]{1,253}")  # aliases become words of hosts files
+
+
+def set_attachments(tx: Transaction, request: SetAttachments, context: Context) -> None:
+    """Create, update and delete the container's tasks, so that it has one on each network."""
+    node: Node = tx.need("node", request.node_id)
+    runtime = request.spec.attachment
+    if runtime is None or not runtime.container_id:
+        raise InvalidArgument("an attachment needs the id of its container")
+    wanted = {one.target: one for one in (_checked(tx, one) for one in request.spec.networks)}
+    for task in tx.tasks_of_node(node.id):
+        if task.spec.attachment != runtime:
+            continue
+        [had] = task.spec.networks
+        config = wanted.get(had.target)
+        if config is None or config.addresses != had.addresses or task.state > TaskState.RUNNING:
+            tx.delete("task", task.id, Reason("remove-task"))
+        elif wanted.pop(had.target) != had:  # the container was renamed
+            networks = tuple([replace(one, aliases=config.aliases) for one in task.networks])
+            spec = replace(task.spec, networks=(config,))
+            tx.update(replace(task, spec=spec, networks=networks), Reason("attach-container"))
+    for config in wanted.values():
+        _create(tx, node, runtime, config, context)
+
+
+def _checked(view: Reader, config: NetworkAttachmentConfig) -> NetworkAttachmentConfig:
+    """Return ``config`` with the id of its network. Raises the error of a rule that it breaks."""
+    network: Network = find(view, "network", config.target)
+    if not network.spec.attachable:
+        raise PermissionDenied(
+            f"network {config.target} not manually attachable", details={"network": config.target}
+        )
+    if network.is_node_local:
+        raise InvalidArgument(f"network {config.target} is local to each node, not an overlay")
+    for alias in config.aliases:
+        if not ALIAS.fullmatch(alias):
+            raise InvalidArgument(f"invalid alias {alias!r}: expected a host name")
+    return replace(config, target=network.id)
+
+
+def _create(
+    tx: Transaction,
+    node: Node,
+    runtime: AttachmentSpec,
+    config: NetworkAttachmentConfig,
+    context: Context,
+) -> None:
+    if node.spec.availability is not Availability.ACTIVE:
+        raise FailedPrecondition(
+            f"the availability of node {node.hostname} is {node.spec.availability}",
+            hint="only active nodes can attach containers to the swarm's networks",
+        )
+    for address in config.addresses:
+        _check_address(tx, tx.need("network", config.target), address)
+    task = Task(
+        id=free_task_id(tx, context.rng),
+        service_id="",
+        spec=TaskSpec(attachment=runtime, networks=(config,)),
+        node_id=node.id,
+        message="created",
+        status_at=tx.now,
+    )
+    tx.create(task, Reason("attach-container"))
+
+
+def _check_address(view: Reader, network: Network, text: str) -> None:
+    """Refuse a fixed address for which the allocator would wait without end."""
+    try:
+        address = ip_address(text)
+    except ValueError:
+        raise InvalidArgument(f"invalid address {text!r}: expected an IP address") from None
+    if not any(address in ip_network(one.subnet) for one in network.ipam):
+        subnets = ", ".join(one.subnet for one in network.ipam)
+        raise InvalidArgument(
+            f"address {text} is not in a subnet of network {network.spec.name} ({subnets})"
+        )
+    if any(one.partition("/")[0] == str(address) for one in _used(view, network)):
+        raise AlreadyExists(f"address {text} is already in use on network {network.spec.name}")
+
+
+def _used(view: Reader, network: Network) -> Iterator[str]:
+    yield from (one.gateway for one in network.ipam)
+    for service in view.services_using("network", network.id):
+        vips = service.endpoint.virtual_ips if service.endpoint is not None else ()
+        yield from (one.address for one in vips if one.network_id == network.id)
+    tasks = [one for one in view.tasks_using_network(network.id) if one.state <= TaskState.RUNNING]
+    for attachments in (*(one.networks for one in tasks), *(n.attachments for n in view.nodes())):
+        for one in attachments:
+            if one.network_id == network.id:
+                yield from one.addresses

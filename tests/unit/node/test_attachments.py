@@ -1,0 +1,106 @@
+"""The request that attaches stand-alone containers to networks."""
+
+from __future__ import annotations
+
+import pytest
+
+from pyswarm.errors import (
+    AlreadyExists,
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    PermissionDenied,
+)
+from pyswarm.model import Availability, Identity, NetworkSpec, NodeSpec, Role, TaskSpec, replace
+from pyswarm.model.formats import check_within
+from pyswarm.model.requests import CreateNetwork, RemoveNetwork, SetAttachments
+from pyswarm.model.specs import AttachmentSpec, NetworkAttachmentConfig
+from pyswarm.node import control
+from pyswarm.node.lookup import list_objects
+from unit.node.desk import Desk
+
+
+def attach(*networks, container="c1", node="w"):
+    configs = [NetworkAttachmentConfig(one) if isinstance(one, str) else one for one in networks]
+    return SetAttachments(node, TaskSpec(attachment=AttachmentSpec(container), networks=configs))
+
+
+@pytest.fixture
+def desk():
+    desk = Desk()
+    desk.node("w")
+    for name in ("front", "back"):
+        desk.ask(CreateNetwork(NetworkSpec(name=name, attachable=True)))
+    desk.ask(CreateNetwork(NetworkSpec(name="closed")))
+    desk.ask(CreateNetwork(NetworkSpec(name="local", driver="bridge", attachable=True)))
+    return desk
+
+
+def attached(desk):
+    return {
+        (task.spec.attachment.container_id, desk.store.network(one.target).spec.name): task.id
+        for task in desk.store.tasks()
+        for one in task.spec.networks
+    }
+
+
+def test_a_container_has_one_task_for_each_network_and_keeps_those_that_stay(desk):
+    desk.ask(attach("front", "back"))
+    desk.ask(attach("front", container="c2"))
+    before = attached(desk)
+    assert sorted(before) == [("c1", "back"), ("c1", "front"), ("c2", "front")]
+    desk.ask(attach("front", "back"))
+    assert attached(desk) == before
+    desk.ask(attach(NetworkAttachmentConfig("back", aliases=["renamed"])))
+    del before["c1", "front"]
+    assert attached(desk) == before
+    assert desk.store.task(before["c1", "back"]).name == "renamed"
+    assert list_objects(desk.store, "task") == []
+
+
+def test_an_attachment_keeps_its_network_from_being_removed(desk):
+    network = desk.store.by_name("network", "front")
+    desk.ask(attach("front"))
+    with pytest.raises(FailedPrecondition, match="in use by task"):
+        desk.ask(RemoveNetwork(network.id))
+    desk.ask(attach())
+    desk.ask(RemoveNetwork(network.id))
+
+
+@pytest.mark.parametrize(
+    ("network", "error", "text"),
+    [
+        ("closed", PermissionDenied, "network closed not manually attachable"),
+        ("ingress", PermissionDenied, "not manually attachable"),
+        ("missing", NotFound, "network missing not found"),
+        ("local", InvalidArgument, "local to each node"),
+        (NetworkAttachmentConfig("front", ["a\n10.0.0.1 db"]), InvalidArgument, "invalid alias"),
+        (NetworkAttachmentConfig("front", (), ["nonsense"]), InvalidArgument, "invalid address"),
+        (NetworkAttachmentConfig("front", (), ["192.0.2.1"]), InvalidArgument, "not in a subnet"),
+        (NetworkAttachmentConfig("front", (), ["10.0.0.1"]), AlreadyExists, "already in use"),
+    ],
+)
+def test_a_refused_network_leaves_the_container_without_any(desk, network, error, text):
+    with pytest.raises(error, match=text):
+        desk.ask(attach("back", network))
+    assert attached(desk) == {}
+
+
+def test_a_drained_node_keeps_its_attachments_but_gets_no_new_ones(desk):
+    desk.ask(attach("front"))
+    desk.put(replace(desk.store.node("w"), spec=NodeSpec(availability=Availability.DRAIN)))
+    desk.ask(attach("front"))
+    with pytest.raises(FailedPrecondition, match="availability"):
+        desk.ask(attach("front", "back"))
+
+
+def test_a_worker_attaches_only_its_own_containers():
+    worker = Identity("w", Role.WORKER, "swarm")
+    control.check_caller(worker, attach("front"))
+    with pytest.raises(PermissionDenied):
+        control.check_caller(worker, attach("front", node="other"))
+
+
+def test_a_swarm_with_older_managers_refuses_attachments():
+    with pytest.raises(FailedPrecondition, match="not known to all managers"):
+        check_within(attach("front"), 2)
