@@ -14,7 +14,7 @@ import attrs
 EVERYWHERE: Mapping[str, str] = {
     "ids, times, tokens, keys, digests, certificates": "they are drawn anew in every swarm",
     "addresses": (
-        "`ingress` takes the last subnet of the last pool, so that a user's networks count from "
+        "`ingress` takes the end of the last pool, so that a user's networks count from "
         "the start of the first pool; in Docker it takes the first one (the recorded subnets are "
         "compared on their own)"
     ),

@@ -3,7 +3,7 @@
 A swarm has pools that are divided into blocks of one size. A network without a subnet of its own
 gets the lowest free block of the first pool that has one; a released block is free at once. Users
 may request any subnet of any length, inside the pools or outside, unless it overlaps a lease. The
-network ``ingress`` gets the *last* block of the last pool, so that users' networks start at the
+network ``ingress`` gets the *end* of the last pool, so that users' networks start at the
 beginning of the first.
 
 Implementation: the whole address space is divided into numbered blocks, block = address >> (bits -
@@ -30,6 +30,12 @@ DEFAULT_POOLS = ("10.0.0.0/8",)
 DEFAULT_SUBNET_SIZE = 24
 SUBNET_SIZE_MAX = 29
 """The longest prefix that ``swarm init`` accepts, as in Docker: six usable addresses a network."""
+
+INGRESS_PREFIX = 20
+"""The size of ``ingress``: 4,093 addresses, which is enough to update 1,000 services at once."""
+
+INGRESS_POOL_PREFIX = 12
+"""A smaller pool keeps its subnets for users' networks, and gives ``ingress`` only one of them."""
 
 
 def check_pools(pools: Iterable[str], subnet_size: int = 0) -> None:
@@ -190,7 +196,7 @@ class AddressPool:
         raise PoolExhausted(self.pools, self.subnet_size)
 
     def allocate_last(self) -> str:
-        """Lease the highest free subnet of the last pool that has one, for ``ingress``.
+        """Lease the highest free subnet of the last pool that has one.
 
         Raises:
             PoolExhausted: no pool has a free subnet.
@@ -200,6 +206,21 @@ class AddressPool:
             if first is not None:
                 return self._take(space, first, self.subnet_size)
         raise PoolExhausted(self.pools, self.subnet_size)
+
+    def allocate_ingress(self) -> str:
+        """Lease the subnet for ``ingress``, on which every service with a published port and each
+        of its tasks takes an address.
+
+        This is the last /20 of the last pool if that is a /12 or larger. Otherwise, or if it is not
+        free, it is the result of :meth:`allocate_last`.
+        """
+        bits, first, prefix = self._parse(self.pools[-1])
+        is_large = bits == IPV4_BITS and prefix <= INGRESS_POOL_PREFIX
+        if is_large and self.subnet_size > INGRESS_PREFIX:
+            start = first + (1 << (bits - prefix)) - (1 << (bits - INGRESS_PREFIX))
+            if self._spaces[bits].overlapping(start, INGRESS_PREFIX) is None:
+                return self._take(self._spaces[bits], start, INGRESS_PREFIX)
+        return self.allocate_last()
 
     def release(self, subnet: str) -> None:
         """Release a subnet, which is then free at once.

@@ -254,7 +254,7 @@ def _allocate_config(pool: AddressPool, config: IPAMConfig, ingress: bool) -> IP
     if config.subnet:
         cidr = pool.allocate(config.subnet)
     else:
-        cidr = pool.allocate_last() if ingress else pool.allocate()
+        cidr = pool.allocate_ingress() if ingress else pool.allocate()
     subnet = Subnet(cidr, config.gateway or None, config.range or None)
     return attrs.evolve(config, subnet=cidr, gateway=subnet.gateway)
 

@@ -213,3 +213,20 @@ def test_all_networks_of_the_default_pool() -> None:
     for subnet in list(pool):
         pool.release(subnet)
     assert (len(pool), pool.free_count()) == (0, 65536)
+
+
+@pytest.mark.parametrize(
+    ("pools", "size", "taken", "expected"),
+    [
+        ((), 24, (), "10.255.240.0/20"),
+        (("172.16.0.0/12",), 26, (), "172.31.240.0/20"),
+        ((), 16, (), "10.255.0.0/16"),
+        ((), 24, ("10.255.241.0/24",), "10.255.255.0/24"),
+        (("10.0.0.0/8", "192.168.0.0/16"), 24, (), "192.168.255.0/24"),
+    ],
+)
+def test_ingress_gets_a_larger_subnet_from_a_large_pool(pools, size, taken, expected) -> None:
+    pool = AddressPool(pools, size)
+    for subnet in taken:
+        pool.allocate(subnet)
+    assert pool.allocate_ingress() == expected and expected in pool
