@@ -83,7 +83,8 @@ class TaskHandle(Handle[Task], target="task"):
     def is_running(self) -> bool:
         """Whether the task was last seen running and should run."""
         task = self.value
-        return task.state is TaskState.RUNNING and task.desired_state is TaskState.RUNNING
+        wanted = (TaskState.RUNNING, TaskState.COMPLETE)  # the task of a job runs to completion
+        return task.state is TaskState.RUNNING and task.desired_state in wanted
 
     @reads
     async def explain(self) -> Explanation:

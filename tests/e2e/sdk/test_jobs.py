@@ -65,7 +65,7 @@ def test_cancelling_a_run_ends_its_process() -> None:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(cluster.run, ["sleep", "1000"])
                 await until(runs)
-                (task,) = await cluster.tasks.list()
+                (task,) = await cluster.tasks.running()
                 nursery.cancel_scope.cancel()
             assert await cluster.services.list() == []
             await until(lambda: not os.path.exists(f"/proc/{task.pid}"))
