@@ -137,6 +137,8 @@ class ExecutorBridge:
         """Waits for a task's connections to end, up to the given number of seconds."""
         self.make_way: Callable[[Task], Awaitable[None]] | None = None
         """Frees the ports that a task needs, before the task is started."""
+        self.open_ports: Callable[[Task], Awaitable[None]] | None = None
+        """Opens the published ports that waited for a task to start."""
         self.publish: Callable[[Task], tuple[PortConfig, ...]] | None = None
         self.withdraw: Callable[[str], None] | None = None
         """These two open and close the ports that a task with a namespace publishes on this node
@@ -209,6 +211,8 @@ class ExecutorBridge:
                     self.names.begun(task_id, executor, partial(self._listens, task_id))
                 if isinstance(started, Started) and (ports := self._published(effect.task)):
                     started = attrs.evolve(started, ports=(*started.ports, *ports))
+                if self.open_ports is not None:
+                    await self.open_ports(effect.task)
                 return started
             case Operation.WAIT:
                 async with beside(partial(self._rejoin, effect)):

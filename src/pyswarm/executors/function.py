@@ -45,7 +45,7 @@ from pyswarm.agent.executor import (
     Usage,
 )
 from pyswarm.agent.health import healthcheck_of
-from pyswarm.dataplane.host_ports import reached_at
+from pyswarm.dataplane.host_ports import chosen_ports, on_host, reached_at
 from pyswarm.errors import Unimplemented
 from pyswarm.executors.field_support import FUNCTIONS, Support, refuse
 from pyswarm.executors.images import find_image
@@ -204,7 +204,7 @@ class CallableExecutor:
             self._check(task)
             log, stopping = TaskLog(), threading.Event()
             wait_stop = stopping.wait if simulated_clock() is None else _refuse_to_block
-            context = attrs.evolve(task.on_host(), log=log.write, wait_stop=wait_stop)
+            context = attrs.evolve(on_host(task), log=log.write, wait_stop=wait_stop)
             self._runs[task.id] = _Run(context, function, log, trio.Event(), trio.Event(), stopping)
 
     async def start(self, task_id: str, /) -> Started:
@@ -220,7 +220,7 @@ class CallableExecutor:
             run.began.set()
             self._runner.start(run)
         await trio.lowlevel.checkpoint()
-        return Started(task_id)
+        return Started(task_id, ports=chosen_ports(run.context))
 
     async def wait(self, task_id: str, /) -> Exited:
         run = self._get(task_id)

@@ -25,7 +25,7 @@ def ignored_in_service(spec: ServiceSpec, *, has_mesh: bool) -> Iterator[str]:
             number = port.published_port or f"for {port.target_port}"
             yield (
                 f"service {spec.name}: the published port {number}/{port.protocol} is not opened, "
-                "because this node does not listen on a network; start the node with listen_addr"
+                "because this node's network has no sockets; start the node with listen_addr"
             )
     for preference in spec.task.placement.preferences:
         if level_of(preference) is None:

@@ -56,7 +56,7 @@ from pyswarm.runtime.location import (
     join_by_certificate,
     preferred_address,
 )
-from pyswarm.runtime.network import MemoryNetwork, Network
+from pyswarm.runtime.network import DefaultNetwork, Network
 from pyswarm.runtime.node_disk import Disk, RecoveredState, open_disk
 from pyswarm.runtime.node_options import JoinOptions, StateDir as StateDir
 from pyswarm.runtime.recovery import Resuming, check_not_backup, make_new_cluster
@@ -87,16 +87,12 @@ def _resolved(state_dir: StateDir | None) -> StateDir | None:
     return checked_path(state_dir, "state_dir")
 
 
-class _DefaultNetwork(MemoryNetwork):
-    """The network of a node that was given none. A restart may replace it by the former one."""
-
-
 @attrs.frozen(kw_only=True)
 class Settings:
     """The settings of every node, checked before anything runs."""
 
     state_dir: StateDir | None = attrs.field(default=None, converter=_resolved)
-    network: Network = attrs.field(factory=_DefaultNetwork)
+    network: Network = attrs.field(factory=DefaultNetwork)
     executor: Executor | None = None
     make_executor: Callable[[], Executor] | None = None
     """Makes the executor once the node is sure to start; an alternative to ``executor``."""
@@ -525,7 +521,7 @@ def _with_former_addresses(settings: Settings, disk: Disk, record: NodeRecord) -
     """Return the settings of a restart. Without ``listen_addr``, a node that used TLS does so
     again, and addresses that were not given are those of its last run."""
     network = settings.network
-    if isinstance(network, _DefaultNetwork) and disk.certificates.load() is not None:
+    if isinstance(network, DefaultNetwork) and disk.certificates.load() is not None:
         network = TlsNetwork()
     if not isinstance(network, TlsNetwork) or settings.listen_addr is not None:
         return settings

@@ -137,6 +137,11 @@ class MemoryNetwork:
         return f"<MemoryNetwork nodes={len(self._endpoints)}>"
 
 
+class DefaultNetwork(MemoryNetwork):
+    """The network of a node that was given none, which therefore has no peers. A restart may
+    replace it by the former one."""
+
+
 class MemoryEndpoint:
     """A node's endpoint in a :class:`MemoryNetwork`."""
 

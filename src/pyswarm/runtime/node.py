@@ -38,7 +38,7 @@ from pyswarm.env import Clock, Entropy, Rng, system_entropy
 from pyswarm.errors import Cancelled, Compacted, DeadlineExceeded, Unavailable
 from pyswarm.executors.bridge import ExecutorBridge, open_bridge
 from pyswarm.ids import new_id
-from pyswarm.ioutil.clock import LagMonitor, SystemClock
+from pyswarm.ioutil.clock import LagMonitor, SystemClock, simulated_clock
 from pyswarm.ioutil.concurrency import ConcurrencyHint
 from pyswarm.ioutil.observe import Counters, Observer, SafeObserver, log_event
 from pyswarm.ioutil.waiter import RepeatingEvent, Waiter
@@ -78,7 +78,7 @@ from pyswarm.raft import RaftConfig, Snapshot
 from pyswarm.runtime.callers import current_caller
 from pyswarm.runtime.disk_lock import KeyWrapper
 from pyswarm.runtime.driver import INBOX_MAX, Driver, driver_class
-from pyswarm.runtime.network import Endpoint, MemoryNetwork, Network
+from pyswarm.runtime.network import DefaultNetwork, Endpoint, MemoryNetwork, Network
 from pyswarm.runtime.node_disk import Disk
 from pyswarm.runtime.request_ids import repeatable_id
 from pyswarm.runtime.secret_drivers import Drivers
@@ -170,13 +170,17 @@ class RunningNode:
         )
         self.endpoint: Endpoint = network.attach(addr, lambda: machine.identity, self._receive)
         self._is_over_sockets = not isinstance(network, MemoryNetwork)
-        self._create_data_plane()
+        self._create_data_plane(network)
 
-    def _create_data_plane(self) -> None:
+    def _create_data_plane(self, network: Network) -> None:
         self.networks: NetworksView = NetworksView()  # this node's view of its tasks' networks
         self.names: TaskNames = TaskNames(self.networks)
         self.overlay: NodeNetworks = NodeNetworks(self.machine.agent, self.networks, self._observe)
-        self.mesh: Mesh = Mesh(self.machine.agent, self.endpoint, self._observe, self.overlay)
+        # Real sockets cannot be served while a test's clock jumps.
+        alone = isinstance(network, DefaultNetwork) and simulated_clock() is None
+        self.mesh: Mesh = Mesh(
+            self.machine.agent, self.endpoint, self._observe, self.overlay, is_standalone=alone
+        )
         self.overlay.followers = self.names.update, self.mesh.follow
 
     # -- for callers ------------------------------------------------------------------------
@@ -487,13 +491,13 @@ class RunningNode:
                     self.endpoint.serving(self.driver.post),
                     self.mesh.running(executor),
                     self.names.running(),
-                    self.overlay.running(executor if self.mesh.is_on else None),
+                    self.overlay.running(executor if self.mesh.has_tunnels else None),
                 ):
                     self._bridge = bridge
                     bridge.names, bridge.networks = self.names, self.overlay
                     if self.mesh.is_on:
                         bridge.host_ports, bridge.drain = HostPorts(), self.mesh.drain
-                        bridge.make_way = self.mesh.make_way
+                        bridge.make_way, bridge.open_ports = self.mesh.make_way, self.mesh.open_for
                         bridge.publish, bridge.withdraw = self.mesh.publish, self.mesh.withdraw
                     await self._take_up(executor, is_lasting=self._disk.is_lasting)
                     for note in self._disk.notes:

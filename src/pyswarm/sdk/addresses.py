@@ -9,6 +9,8 @@ from pyswarm.model import PublishMode, Replicated, Task, TaskState
 from pyswarm.sdk.member import Member
 from pyswarm.store import Store
 
+LOOPBACK = "127.0.0.1"
+
 
 async def address(member: Member, reference: object, port: int, protocol: str) -> tuple[str, int]:
     """Return the host and port at which a task serves its target ``port``."""
@@ -18,12 +20,15 @@ async def address(member: Member, reference: object, port: int, protocol: str) -
             f"task {task.name} has no address, because its state is {task.state}",
             hint="use a task of `await service.wait_converged()`",
         )
-    has_network = not member.tells_all or member.node.mesh.is_on
+    has_network = not member.tells_all or member.node.mesh.has_tunnels
     is_here = member.tells_all and task.node_id == member.node_id
     published = _published(member.store, task, port, protocol)
+    is_direct = any(one.published_port == published for one in task.port_status)
     node = member.store.node(task.node_id)
     if published and has_network and node is not None:
         return split(node.addr).host, published
+    if published and is_here and member.node.mesh.is_on and not is_direct:
+        return LOOPBACK, published
     if is_here and isinstance(executor := member.node.bridge.executor, ReachesTasks):
         if found := await executor.reach(task.id, port, protocol):
             return found
@@ -32,7 +37,7 @@ async def address(member: Member, reference: object, port: int, protocol: str) -
             hint=f'with ready="tcp:{port}", wait_converged() waits until it does',
         )
     if published:
-        return "127.0.0.1", published  # nodes without a network share one process
+        return LOOPBACK, published  # nodes without a network share one process
     raise FailedPrecondition(
         f"no published port leads to port {port}/{protocol} of task {task.name} alone",
         hint=f'publish it in host mode: ports=["{port}/{protocol}@host"]',

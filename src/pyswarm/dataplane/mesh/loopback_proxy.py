@@ -11,7 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from pyswarm.dataplane.mesh.loop import PollLoop
-from pyswarm.dataplane.mesh.tcp_proxy import ProxyCallbacks, TcpProxy
+from pyswarm.dataplane.mesh.proxy import Proxy, ProxyCallbacks
+from pyswarm.dataplane.mesh.tcp_proxy import TcpProxy
 from pyswarm.dataplane.mesh.udp_proxy import UdpProxy
 from pyswarm.model.session import WIDE
 from pyswarm.network import Forward, LoopbackListener, NetworksView, Port, listener_rules
@@ -34,9 +35,7 @@ class LoopbackProxies:
         self._place = place
         self._wide: dict[str, dict[Port, None]] = {}
         """Service → the ports at which its programs listen at all addresses."""
-        self._proxies: dict[
-            LoopbackListener, TcpProxy | UdpProxy
-        ] = {}  # used only in the mesh's thread
+        self._proxies: dict[LoopbackListener, Proxy] = {}  # used only in the mesh's thread
 
     def follow(self, touched: Iterable[Subject], post: Callable[..., None], zone: str = "") -> None:
         """Apply the changes of these subjects; ``post`` calls a function in the mesh's thread. For

@@ -7,6 +7,9 @@ it concerns, and the differences from the current rules are applied.
 The tasks of an executor that cannot report where they listen (it lacks
 :class:`~pyswarm.agent.ReachesTasks`) bind the published ports themselves. Such a node leaves these
 ports to its tasks.
+
+A *standalone* node was given no network, so it has no peers. It opens published ports as any other
+node does, but it has no tunnels, overlay networks or loopback proxies.
 """
 
 from __future__ import annotations
@@ -27,12 +30,14 @@ from pyswarm.dataplane.host_ports import HAS_LOOPBACK_NETWORK, connectable, free
 from pyswarm.dataplane.mesh.drain import drain
 from pyswarm.dataplane.mesh.loop import PollLoop
 from pyswarm.dataplane.mesh.loopback_proxy import LoopbackProxies
+from pyswarm.dataplane.mesh.proxy import OTHERS, Found, Proxy, ProxyCallbacks, occupies
 from pyswarm.dataplane.mesh.relay import Relay
 from pyswarm.dataplane.mesh.sockets import Place
-from pyswarm.dataplane.mesh.tcp_proxy import OTHERS, Found, ProxyCallbacks, TcpProxy
+from pyswarm.dataplane.mesh.tcp_proxy import TcpProxy
 from pyswarm.dataplane.mesh.tunnel import Answered, StreamRequest
 from pyswarm.dataplane.mesh.tunnels import Tunnels
 from pyswarm.dataplane.mesh.udp_proxy import UdpProxy
+from pyswarm.dataplane.port_discovery import EVERYWHERE
 from pyswarm.dataplane.rootless import NodeNetworks, obstacle
 from pyswarm.dataplane.rootless.node_networks import ROUTER_ZONE
 from pyswarm.errors import SwarmError
@@ -74,19 +79,36 @@ def published_at(host: str) -> tuple[str, ...]:
     Docker does, or only its own if that is a loopback address, since such nodes share a host."""
     if ip_address(host.partition("%")[0]).is_loopback:
         return (host,)
-    return ("0.0.0.0", "::")
+    return EVERYWHERE
+
+
+def _same_number_ports(task: Task) -> list[Port]:
+    """Return the ingress ports of a task that are published under their target port's number."""
+    return [
+        Port(str(one.protocol), one.published_port)
+        for one in (task.endpoint.ports if task.endpoint is not None else ())
+        if one.publish_mode is PublishMode.INGRESS and one.target_port == one.published_port
+    ]
 
 
 class Mesh:
     """Forwards connections to published ports while :meth:`running`."""
 
     def __init__(
-        self, agent: Agent, endpoint: object, observe: Observe, networks: NodeNetworks
+        self,
+        agent: Agent,
+        endpoint: object,
+        observe: Observe,
+        networks: NodeNetworks,
+        *,
+        is_standalone: bool = False,
     ) -> None:
-        self.is_on: bool = isinstance(endpoint, CarriesTraffic)
+        self.has_tunnels: bool = isinstance(endpoint, CarriesTraffic)
+        self.is_standalone: bool = is_standalone
+        self.is_on: bool = self.has_tunnels or is_standalone
         self.view: TrafficView = TrafficView()
         self.rules: dict[Port, Forward] = {}  # the rules in force
-        self._hosts: Sequence[str] = ()
+        self._hosts: Sequence[str] = EVERYWHERE if is_standalone else ()
         self._own_host = ""
         self.shares_host: bool = True
         self._endpoint: CarriesTraffic | None = None
@@ -100,7 +122,7 @@ class Mesh:
         self._on_host: dict[Port, Forward] = {}
         """The rules for ports that tasks publish on this node alone."""
         self._of_service: dict[str, tuple[Port, ...]] = {}
-        self._proxies: dict[Port, TcpProxy | UdpProxy] = {}
+        self._proxies: dict[Port, Proxy] = {}
         """Used only in the loop's thread."""
         self._networks = networks
         self._loopback_proxies = LoopbackProxies(networks.view, lambda: agent.node_id, self._place)
@@ -139,7 +161,7 @@ class Mesh:
 
     def follow(self, touched: Iterable[Subject]) -> None:
         """Apply the changes of these subjects in the networks of this node's tasks."""
-        if self.is_on and HAS_LOOPBACK_NETWORK:
+        if self.has_tunnels and HAS_LOOPBACK_NETWORK:
             zone = ROUTER_ZONE if self._networks.space is not None else ""
             self._loopback_proxies.follow(touched, self._post, zone)
 
@@ -183,10 +205,27 @@ class Mesh:
         own = self._own_ports(task)
         if not (ports or own) or self._loop is None:
             return
-        over = trio.Event()
         self._loop.post(self._loopback_proxies.make_way_in_loop, ports)
         self._loop.post(self._make_way, own)
-        self._loop.post(self._in_node, over.set)
+        await self._flush(self._loop)
+
+    async def open_for(self, task: Task) -> None:
+        """Open the ports that were held back for a task that has started, if it listens elsewhere.
+        So they accept clients by the time that the task is reported as running."""
+        executor = self._executor
+        if self.shares_host and isinstance(executor, ReachesTasks):
+            for port in _same_number_ports(task):
+                with suppress(SwarmError):
+                    place = await executor.reach(task.id, port.number, port.protocol)
+                    if place is not None and not occupies(place, port):
+                        self._post(self._open, port)
+        if self._loop is not None and task.endpoint is not None and task.endpoint.ports:
+            await self._flush(self._loop)
+
+    async def _flush(self, loop: PollLoop) -> None:
+        """Wait until the loop's thread has run everything that was posted to it."""
+        over = trio.Event()
+        loop.post(self._in_node, over.set)
         await over.wait()
 
     async def drain(self, task_id: str, limit: float) -> None:
@@ -206,11 +245,7 @@ class Mesh:
     def _own_ports(self, task: Task) -> list[Port]:
         """Return the ports published by their own number, if a task of the service has failed
         here: perhaps because this node had bound them."""
-        ports = [
-            Port(str(one.protocol), one.published_port)
-            for one in (task.endpoint.ports if task.endpoint is not None else ())
-            if one.publish_mode is PublishMode.INGRESS and one.target_port == one.published_port
-        ]
+        ports = _same_number_ports(task)
         return ports if ports and TaskState.FAILED in self._agent.states_of(task.service_id) else []
 
     def _expects_task(self, service_id: str) -> bool:
@@ -220,11 +255,13 @@ class Mesh:
     @asynccontextmanager
     async def running(self, executor: object) -> AsyncIterator[None]:
         """Forward connections to the tasks of ``executor`` for the duration of the block."""
+        if self.is_standalone and not isinstance(executor, ReachesTasks):
+            self.is_on = False  # its tasks bind the published ports, and no peer asks for them
         if not self.is_on:
             yield
             return
         self._executor = executor
-        self.shares_host = bool(obstacle(executor))
+        self.shares_host = self.is_standalone or bool(obstacle(executor))
         if not isinstance(executor, ReachesTasks):
             self._hosts = ()
         self._token = trio.lowlevel.current_trio_token()
@@ -281,6 +318,10 @@ class Mesh:
             proxy = self._proxies[port] = make(self._loop, self, self._hosts, port)
         proxy.use(forward, expects_task=expects_task)
 
+    def _open(self, port: Port) -> None:
+        if proxy := self._proxies.get(port):
+            proxy.open()
+
     def _close(self, port: Port) -> None:
         proxy = self._proxies.pop(port, None)
         if proxy is not None:
@@ -322,7 +363,7 @@ class Mesh:
         if self._tunnels is not None:
             self._tunnels.end()
 
-    # -- what gates ask for, in the loop's thread
+    # -- what proxies ask for, in the loop's thread
 
     def is_here(self, target: Target) -> bool:
         """Return whether the task runs on this node."""

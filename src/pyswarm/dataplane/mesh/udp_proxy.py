@@ -13,11 +13,10 @@ from contextlib import suppress
 from functools import partial
 
 from pyswarm.dataplane.mesh.loop import IN, PollLoop
-from pyswarm.dataplane.mesh.sockets import Place, open_port, open_socket
-from pyswarm.dataplane.mesh.tcp_proxy import FIRST_S, TAKEN_S, UNREACHED_S, ProxyCallbacks
+from pyswarm.dataplane.mesh.proxy import UNREACHED_S, Proxy, ProxyCallbacks
+from pyswarm.dataplane.mesh.sockets import Place, open_socket
 from pyswarm.dataplane.mesh.tunnel import Stream, StreamRequest
-from pyswarm.env import Rng, system_entropy
-from pyswarm.network import Balancer, Forward, Port, Target
+from pyswarm.network import Port, Target
 from pyswarm.network.proxy_protocol import Address, proxy_header
 
 FLOW_S = 60.0
@@ -61,8 +60,10 @@ class Flow:
             send(data)
 
 
-class UdpProxy:
-    """Forwards the datagrams of one port. Runs in the loop's thread."""
+class UdpProxy(Proxy):
+    """Forwards the datagrams of one port."""
+
+    KIND = socket.SOCK_DGRAM
 
     def __init__(
         self,
@@ -73,62 +74,23 @@ class UdpProxy:
         *,
         is_published: bool = True,
     ) -> None:
-        self.loop = loop
-        self.around = around
-        self.port = port
-        self.balancer: Balancer = Balancer(rng=Rng(int.from_bytes(system_entropy(8), "big")))
-        self.forward: Forward = Forward("", "")
+        super().__init__(loop, around, hosts, port, is_published=is_published)
         self.flows: dict[tuple[socket.socket, Address], Flow] = {}
-        self.is_closed: bool = False
-        self._hosts = hosts
-        self._is_published = is_published
-        self._sockets: list[socket.socket] = []
         loop.later(SWEEP_S, self._sweep)
-
-    def use(self, forward: Forward, *, expects_task: bool = False) -> None:
-        """Apply a new rule. Flows to tasks that are no longer targets end."""
-        self.forward = forward
-        self.balancer.use(forward.targets)
-        known = {one.task_id for one in forward.targets}
-        for key in [key for key, flow in self.flows.items() if flow.target.task_id not in known]:
-            self._drop(key)
-        self._open()
 
     def close(self) -> None:
         """Close the port and end all flows at once, since UDP has no end of a connection."""
-        self.is_closed = True
-        for key in list(self.flows):
-            self._drop(key)
-        self._stop_listening()
+        self._keep_only(set())
+        super().close()
 
     end = close
 
-    # -- the port
+    def _keep_only(self, task_ids: set[str]) -> None:
+        for key in [key for key, flow in self.flows.items() if flow.target.task_id not in task_ids]:
+            self._drop(key)
 
-    def make_way(self) -> None:
-        """Close the port for a moment, so that a program of this host that is about to start can
-        bind it."""
-        if self._sockets:
-            self._stop_listening()
-            self.loop.later(FIRST_S, self._open)
-
-    def _open(self) -> None:
-        if self.is_closed or self._sockets:
-            return
-        try:
-            self._sockets = open_port(self.loop, self._hosts, self.port.number, socket.SOCK_DGRAM)
-        except OSError as error:
-            if self._is_published:
-                self.around.taken(self.port, error.strerror or str(error))
-            self.loop.later(TAKEN_S, self._open)
-        for sock in self._sockets:
-            self.loop.watch(sock.fileno(), IN, partial(self._take, sock))
-
-    def _stop_listening(self) -> None:
-        for sock in self._sockets:
-            self.loop.forget(sock.fileno())
-            sock.close()
-        self._sockets = []
+    def _serve(self, listener: socket.socket) -> None:
+        self.loop.watch(listener.fileno(), IN, partial(self._take, listener))
 
     # -- datagrams
 

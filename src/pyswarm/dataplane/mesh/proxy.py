@@ -1,0 +1,197 @@
+"""What the proxies of TCP and UDP ports share: the decision when to open the port.
+
+A port is open as long as its service exists. If another program has it, the node reports that and
+tries again; the other nodes serve meanwhile. A task whose target port equals the published port
+(``8080:8080``) may bind it itself. So if such a task shares the host's network, the proxy waits to
+see where the task listens, and then opens the port or leaves it to the task.
+"""
+
+from __future__ import annotations
+
+import socket
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from typing import ClassVar, Protocol
+
+from pyswarm.dataplane.host_ports import is_own_address
+from pyswarm.dataplane.mesh.loop import PollLoop
+from pyswarm.dataplane.mesh.sockets import Place, open_port
+from pyswarm.dataplane.mesh.tunnel import Answered, StreamRequest
+from pyswarm.env import Rng, system_entropy
+from pyswarm.ioutil.addresses import is_here
+from pyswarm.network import Balancer, Forward, Port, Target
+
+REFUSED_S, UNREACHED_S = 1.0, 10.0
+"""How long other tasks are preferred to one that refuses, or whose node does not answer."""
+
+RETRY_S = 0.05  # the pause before tasks that do not listen yet are tried again
+FIRST_S = 3.0  # how long a task of this node may take to listen before its published port is opened
+TAKEN_S = 5.0  # the pause before a port that another program has is tried again
+
+OTHERS = "other nodes serve the port; stop what has it here, or publish another one"
+
+Found = Callable[[Place | None], None]
+
+
+class ProxyCallbacks(Protocol):
+    """The functions of the node that a proxy calls, in the loop's thread."""
+
+    @property
+    def shares_host(self) -> bool:
+        """Whether this node's tasks share the host's network with the proxy."""
+        ...
+
+    @property
+    def is_standalone(self) -> bool:
+        """Whether no other node can ever have a task."""
+        ...
+
+    def locate(self, wanted: StreamRequest, found: Found, /) -> None:
+        """Find the address at which a task of this node listens, and call ``found`` with it in the
+        loop's thread."""
+        ...
+
+    def ask(self, target: Target, question: StreamRequest, answered: Answered, /) -> None:
+        """Ask the task's node for a stream to the task."""
+        ...
+
+    def is_here(self, target: Target, /) -> bool:
+        """Return whether this node runs the task."""
+        ...
+
+    def taken(self, port: Port, error: str, hint: str = OTHERS, /) -> None:
+        """Report that the port cannot be opened here, or accepts no more clients."""
+        ...
+
+
+def occupies(place: Place, port: Port) -> bool:
+    """Return whether a task that listens at ``place`` has bound the host's published port."""
+    host, number = place
+    return number == port.number and not is_own_address(host) and is_here(host)
+
+
+class Proxy(ABC):
+    """One port of this node. Runs in the loop's thread."""
+
+    KIND: ClassVar[int]  # the type of its sockets
+
+    def __init__(
+        self,
+        loop: PollLoop,
+        around: ProxyCallbacks,
+        hosts: Sequence[str],
+        port: Port,
+        *,
+        is_published: bool = True,
+    ) -> None:
+        self.loop = loop
+        self.around = around
+        self.port = port
+        self.balancer: Balancer = Balancer(rng=Rng(int.from_bytes(system_entropy(8), "big")))
+        self.forward: Forward = Forward("", "")
+        self.is_closed: bool = False
+        self._hosts = hosts
+        self._is_published = is_published
+        """If not, a program of this host may have the port, and this is not reported."""
+        self._listeners: list[socket.socket] = []
+        self._is_opening = False
+        self._expects_task = False
+
+    @property
+    def is_open(self) -> bool:
+        """Whether clients are accepted here."""
+        return bool(self._listeners)
+
+    def use(self, forward: Forward, *, expects_task: bool = False) -> None:
+        """Forward new clients by this rule. ``expects_task``: a task of the service is about to
+        start on this node."""
+        self._expects_task = expects_task
+        self.forward = forward
+        self.balancer.use(forward.targets)
+        self._keep_only({one.task_id for one in forward.targets})
+        self._open_soon()
+
+    def close(self) -> None:
+        """Accept no more clients."""
+        self.is_closed = True
+        self._stop_listening()
+
+    def make_way(self) -> None:
+        """Close the port for a moment, so that a program of this host that is about to start can
+        bind it at all addresses."""
+        if not self._listeners:
+            return
+        self._stop_listening()
+        self._is_opening = True
+
+        def open_again() -> None:
+            self._is_opening = False
+            self._open_soon()
+
+        self.loop.later(FIRST_S, open_again)
+
+    def open(self) -> None:
+        """Open the port now, and keep trying if it is taken."""
+        self._is_opening = False
+        if self.is_closed or self._listeners:
+            return
+        try:
+            self._listeners = open_port(self.loop, self._hosts, self.port.number, self.KIND)
+        except OSError as error:
+            if self._is_published:
+                self.around.taken(self.port, error.strerror or str(error))
+            self.loop.later(TAKEN_S, self._open_soon)
+        for listener in self._listeners:
+            self._serve(listener)
+
+    @abstractmethod
+    def end(self) -> None:
+        """Close the port, and disconnect all clients at once."""
+
+    @abstractmethod
+    def _serve(self, listener: socket.socket) -> None:
+        """Take clients from a socket of the port."""
+
+    @abstractmethod
+    def _keep_only(self, task_ids: set[str]) -> None:
+        """Forget the tasks that are no longer targets."""
+
+    def _open_soon(self) -> None:
+        """Open now, unless a task of this host may need the published port for itself."""
+        if self._listeners or self._is_opening or self.is_closed:
+            return
+        if self.forward.target_port != self.port.number or not self.around.shares_host:
+            self.open()
+        elif self.forward.targets or not self._expects_task:  # otherwise a new rule follows
+            self._is_opening = True
+            self._find_first(self.loop.now)
+
+    def _find_first(self, began: float) -> None:
+        """Open the port when a task of this node listens elsewhere. Without other nodes there is
+        nobody else to forward to, so the task may take as long as it needs."""
+        here = [one for one in self.forward.targets if self.around.is_here(one)]
+        waited = self.loop.now - began
+        if self._listeners or self.is_closed or (self.around.is_standalone and not here):
+            self._is_opening = False
+            return
+        if not here or (waited >= FIRST_S and not self.around.is_standalone):
+            self.open()
+            return
+
+        def found(place: Place | None) -> None:
+            if place is None:
+                pause = min(max(RETRY_S, waited / 20), TAKEN_S)
+                self.loop.later(pause, lambda: self._find_first(began))
+            elif occupies(place, self.port):
+                self._is_opening = False  # the task answers clients itself
+                self.loop.later(TAKEN_S, self._open_soon)
+            else:
+                self.open()
+
+        self.around.locate(StreamRequest(here[0].task_id, here[0].port, self.port.protocol), found)
+
+    def _stop_listening(self) -> None:
+        for listener in self._listeners:
+            self.loop.forget(listener.fileno())
+            listener.close()
+        self._listeners = []

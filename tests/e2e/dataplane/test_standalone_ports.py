@@ -1,0 +1,111 @@
+"""Published ports on a node that was given no network: a plain ``Cluster.init()``."""
+
+from __future__ import annotations
+
+import socket
+import sys
+
+import pytest
+import trio
+
+from pyswarm import CallableExecutor, Cluster, Converged, TaskContext, blocking
+from pyswarm.dataplane.mesh import proxy
+from swarms import WAIT_S, free_ports, until
+
+SERVER = """
+import os, socket, sys, time
+time.sleep(float(sys.argv[2]))
+server = socket.create_server(("127.0.0.1", int(os.environ.get(sys.argv[1], sys.argv[1]))))
+while True:
+    with server.accept()[0] as client:
+        client.sendall(os.environ["PYSWARM_TASK_ID"].encode())
+"""
+
+
+def server(port: object, delay: float = 0) -> list[str]:
+    return [sys.executable, "-S", "-c", SERVER, str(port), str(delay)]
+
+
+def greeting(port: int) -> str:
+    try:
+        with socket.create_connection(("127.0.0.1", port), WAIT_S) as client:
+            return client.recv(100).decode()
+    except ConnectionRefusedError:
+        return ""
+
+
+@pytest.mark.parametrize("is_same_number", [False, True])
+def test_a_published_port_leads_to_every_replica(is_same_number: bool) -> None:
+    (port,) = free_ports(1)
+    target = port if is_same_number else 80
+    with blocking.Cluster.init() as cluster:
+        web = cluster.services.create(
+            "web",
+            command=server(f"PYSWARM_PORT_{target}_TCP"),
+            ports=[f"{port}:{target}"],
+            ready=f"tcp:{target}",
+            replicas=2,
+        )
+        assert web.warnings == ()
+        tasks = web.wait_converged(timeout=WAIT_S).tasks
+        assert greeting(port)
+        seen: set[str] = set()
+        trio.run(until, lambda: seen.add(greeting(port)) or seen == {one.id for one in tasks})
+
+
+def test_a_slow_program_may_bind_its_published_port_itself(monkeypatch) -> None:
+    monkeypatch.setattr(proxy, "FIRST_S", 0.01)
+    (port,) = free_ports(1)
+    with blocking.Cluster.init() as cluster:
+        web = cluster.services.create("web", command=server(port, 0.3), ports=[f"{port}:{port}"])
+        (task,) = web.wait_converged(timeout=WAIT_S).tasks
+        trio.run(until, lambda: greeting(port) == task.id)
+
+
+async def echo(task: TaskContext) -> None:
+    with trio.socket.socket(type=socket.SOCK_DGRAM) as sock:
+        (port,) = (value for name, value in task.env.items() if name.startswith("PYSWARM_PORT_"))
+        await sock.bind(("127.0.0.1", int(port)))
+        while True:
+            await sock.sendto(*await sock.recvfrom(100))
+
+
+@pytest.mark.parametrize("port", ["53/udp", "53/udp@host", "{0}:{0}/udp"])
+async def test_a_function_answers_datagrams_at_its_address(port: str) -> None:
+    port = port.format(*free_ports(1))
+    async with Cluster.init(executor=CallableExecutor({"echo": echo})) as cluster:
+        service = await cluster.services.create("echo", image="echo", ports=[port])
+        (task,) = (await service.wait_converged(timeout=WAIT_S)).tasks
+        (published,) = task.port_status or task.endpoint.ports
+        assert published.published_port
+
+        async def answers() -> bool:
+            with trio.socket.socket(type=socket.SOCK_DGRAM) as client, trio.move_on_after(0.1):
+                await client.sendto(b"ping", ("127.0.0.1", published.published_port))
+                return await client.recv(100) == b"ping"
+            return False
+
+        await until(answers)
+        address = await cluster.address(task, published.target_port, protocol="udp")
+        assert address == ("127.0.0.1", published.published_port)
+
+
+async def greet(task: TaskContext) -> None:
+    async def serve(stream: trio.SocketStream) -> None:
+        await stream.send_all(task.id.encode())
+
+    await trio.serve_tcp(serve, int(task.env["PYSWARM_PORT_80_TCP"]), host="127.0.0.1")
+
+
+@pytest.mark.long
+async def test_a_thousand_services_have_a_port_each() -> None:
+    async with Cluster.init(executor=CallableExecutor({"greet": greet})) as cluster:
+        services = [
+            await cluster.services.create(f"s{n}", image="greet", ports=[80]) for n in range(1000)
+        ]
+        outcomes = [await service.wait_converged(timeout=WAIT_S) for service in services]
+        assert all(isinstance(outcome, Converged) for outcome in outcomes)
+        for outcome in outcomes[::111]:
+            (task,) = outcome.tasks
+            _, port = await cluster.address(task, 80)
+            assert await trio.to_thread.run_sync(greeting, port) == task.id
