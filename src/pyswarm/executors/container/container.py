@@ -15,6 +15,7 @@ from pyswarm.agent.executor import drop_line
 from pyswarm.agent.progress import exit_error
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, fields, items
 from pyswarm.errors import Unavailable
+from pyswarm.executors.container.execs import CANNOT_RUN, NOT_FOUND
 from pyswarm.executors.container.field_support import lost_limits
 from pyswarm.executors.container.healthchecks import (
     health_of,
@@ -36,6 +37,9 @@ from pyswarm.executors.container.watch import EngineWatch
 from pyswarm.ioutil.errorgroups import beside
 
 LOOK_S = 1.0  # the delay before retrying an engine that did not answer
+
+START_ERRORS = {"a command that was not found": NOT_FOUND, "OCI permission denied": CANNOT_RUN}
+"""Podman records no exit code for a program that could not start, but ends its error with this."""
 
 
 @attrs.define(eq=False)
@@ -82,7 +86,9 @@ class Container:
             state = fields(await self.inspect(), "State")
             self.is_over = True
             self.began.set()
-            raise TaskFailed(refusal.message, exit_code=int(state.get("ExitCode") or 0)) from None
+            implied = (code for end, code in START_ERRORS.items() if refusal.message.endswith(end))
+            code = int(state.get("ExitCode") or next(implied, 0))
+            raise TaskFailed(refusal.message, exit_code=code) from None
         mounted()
         found = await self.inspect()
         self.started = start_status(found)

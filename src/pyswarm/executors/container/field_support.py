@@ -9,9 +9,12 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
+import attrs
+
 from pyswarm.agent import TaskRejected
 from pyswarm.docker.client.engine import fields
 from pyswarm.executors.field_support import Support, names, refuse
+from pyswarm.model.probes import is_probe
 from pyswarm.model.specs import ContainerSpec
 
 SINCE: Mapping[str, tuple[int, int]] = {
@@ -77,6 +80,8 @@ def check(container: ContainerSpec, api: Sequence[int]) -> None:
     """Raise :class:`TaskRejected`, with the field's name, for the first field that is set and that
     an engine with this API version does not know."""
     refuse(container, FIELD_SUPPORT)
+    if is_probe(container.healthcheck):  # the node runs it, and the engine never sees it
+        container = attrs.evolve(container, healthcheck=None)
     for name, since in SINCE.items():
         if tuple(api) < since and _has(container, name.split(".")):
             raise TaskRejected(

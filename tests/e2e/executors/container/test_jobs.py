@@ -1,0 +1,93 @@
+"""``cluster.run``, ``cluster.call`` and published ports, with the containers of a real engine."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import trio
+
+import pyswarm
+import remote_functions as remote
+from engines import IMAGE, NAMES, EngineProcess, engine
+from pyswarm import ContainerExecutor, DeadlineExceeded, FailedPrecondition, RemoteError, blocking
+from swarms import WAIT_S, until
+
+pytestmark = pytest.mark.long
+
+IMPORTED = [str(Path(pyswarm.__file__).parents[1]), str(Path(remote.__file__).parent)]
+SHARED = dict.fromkeys(["/usr", "/lib", "/lib64", sys.base_prefix, sys.prefix, *IMPORTED])
+WITH_PYTHON = {
+    "image": IMAGE,
+    "mounts": [f"{one}:{one}:ro" for one in SHARED if os.path.exists(one)],
+    "env": {"PATH": os.path.dirname(sys.executable), "PYTHONPATH": ":".join(IMPORTED)},
+}
+"""No image can be pulled, so containers borrow this interpreter and its packages."""
+
+
+@pytest.fixture(scope="module", params=NAMES)
+def an_engine(request: pytest.FixtureRequest) -> Iterator[EngineProcess]:
+    with engine(request.param, has_network=request.param == "docker") as one:
+        yield one
+
+
+@pytest.fixture
+def cluster(an_engine: EngineProcess) -> Iterator[blocking.Cluster]:
+    with blocking.Cluster.init(executor=ContainerExecutor(an_engine.address)) as cluster:
+        yield cluster
+        assert cluster.services.list() == cluster.secrets.list() == cluster.locks.list() == []
+        trio.run(until, lambda: not an_engine.containers())
+
+
+def test_run_returns_the_exit_code_and_output(cluster) -> None:
+    script = "echo $WORD; echo oops >&2; exit 3"
+    options = {"image": IMAGE, "networks": ["host"]}
+    done = cluster.run(["sh", "-c", script], env={"WORD": "grüß"}, **options)
+    assert (done.exit_code, done.stdout, done.stderr) == (3, "grüß\n", "oops\n")
+    missing = cluster.run(["no-such-program"], **options)
+    assert missing.exit_code == 127 and "no-such-program" in missing.error
+    assert cluster.run(["/etc/passwd"], **options).exit_code == 126
+    with pytest.raises(FailedPrecondition, match="localhost/unknown"):
+        cluster.run(["true"], image="localhost/unknown")
+    with pytest.raises(DeadlineExceeded):
+        cluster.run(["sleep", "1000"], timeout=1, stop_grace_period=0, **options)
+
+
+def test_call_returns_a_large_result_or_the_exception(cluster) -> None:
+    call = cluster.call.options(networks=["host"], timeout=WAIT_S, **WITH_PYTHON)
+    assert call(remote.zeros, 1_000_000) == bytes(1_000_000)
+    with pytest.raises(RemoteError, match="raised KeyError: 'key'"):
+        call(remote.fail, "key")
+    with pytest.raises(RemoteError, match="python3"):
+        call.options(mounts=[])(remote.zeros, 1)
+
+
+TWO_REPLICAS = """
+import sys
+from urllib.request import urlopen
+from pyswarm import ContainerExecutor, blocking
+
+with blocking.Cluster.init(executor=ContainerExecutor(sys.argv[1])) as cluster:
+    web = cluster.services.create(
+        "web", image=sys.argv[2], ports=["80:80", "80@host"], replicas=2, stop_grace_period=0,
+        command=["sh", "-c", "echo $PYSWARM_TASK_ID > /tmp/index.html; exec httpd -f -h /tmp"],
+        ready="http:80/",
+    )
+    tasks = web.wait_converged(timeout=60).tasks
+    ask = lambda *address: urlopen("http://%s:%d" % address, timeout=60).read().decode().strip()
+    assert [ask(*cluster.address(task, 80)) for task in tasks] == [task.id for task in tasks]
+    seen = set()
+    while seen != {task.id for task in tasks}:
+        seen.add(ask("127.0.0.1", 80))
+"""
+
+
+def test_a_node_without_a_network_publishes_the_ports_of_containers(an_engine) -> None:
+    if not an_engine.has_network:
+        pytest.skip("this engine has no bridge")
+    program = [sys.executable, "-c", TWO_REPLICAS, an_engine.address, IMAGE]
+    subprocess.run([*an_engine.beside, *program], check=True, timeout=100)
