@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import urlopen
@@ -61,6 +62,17 @@ def test_each_session_gets_a_server_of_its_own() -> None:
     ada, grace = (line.split() for line in told.splitlines())
     assert (code, ada[3], grace[3]) == (0, "ada,", "grace,")
     assert ada[0] != grace[0] and ada[-1] != grace[-1]  # addresses and processes
+
+
+@pytest.mark.long
+def test_dask_finishes_on_autoscaled_workers_although_one_is_killed() -> None:
+    if find_spec("distributed") is None:
+        pytest.skip("distributed is not installed")
+    code, told = _run("dask_cluster.py")
+    scaled, total, emptied = told.splitlines()
+    assert (code, scaled) == (0, "scaled to 3 workers, and killed one")
+    assert total == f"the sum of the squares is {sum(n * n for n in range(60))}"
+    assert emptied == "scaled to 0 workers"
 
 
 def test_a_web_application_survives_its_broken_workers() -> None:
