@@ -118,6 +118,16 @@ DIFFERENCES: tuple[Difference, ...] = (
         "the exit code of one",
         (954, 1129, 1130, 1143, 1287, 1295, 1361, 1362, 1380),
     ),
+    Difference(
+        "ports in host mode are shown; the recorded engines had no bridge and showed none, but "
+        "a dockerd with one does",
+        (312, 313, 316, 317, 1001),
+    ),
+    Difference(
+        "on a full subnet, the tasks that have an address run; in Docker they stay `Preparing`",
+        (136,),
+    ),
+    Difference("a task that waits after repeated failures shows when it will start", (396,)),
     Difference("the error of a task that ran out of memory says so", (1268,)),
     Difference("a node that leaves is down at once; in Docker after missed heartbeats", (1229,)),
     Difference(
