@@ -92,6 +92,8 @@ class EngineClient:
         self.is_podman: bool = False
         self.lacks: tuple[str, ...] = ()
         """The limits that the engine cannot set; known with its description."""
+        self.has_selinux: bool = False
+        """Whether the engine confines containers with SELinux; known with its description."""
         self.api: tuple[int, ...] = ()
         """The API version as numbers; like ``is_podman``, it is known after the first answer."""
 

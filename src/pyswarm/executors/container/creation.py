@@ -26,6 +26,8 @@ from pyswarm.model.specs import Healthcheck, LogDriver, Mount, Privileges, Ulimi
 
 NANO = 1_000_000_000
 
+UNLIMITED_SWAP_BYTES = 2**62  # for Podman, which ignores Docker's -1
+
 PID_MAX = Path("/proc/sys/kernel/pid_max")
 
 
@@ -52,6 +54,7 @@ def creation(
     is_podman: bool = False,
     seccomp: str = "",
     network: str = "",
+    has_selinux: bool = False,
 ) -> dict[str, Any]:
     """Return the body that creates the task's container from ``image``; ``files`` maps the paths of
     its secrets and configs to those on the engine's host. ``seccomp`` is the service's own profile:
@@ -75,8 +78,9 @@ def creation(
         "StopSignal": container.stop_signal or None,
         "StopTimeout": math.ceil(task.stop_grace_seconds),  # for other clients that stop it
         "ExposedPorts": {name: {} for name in ports},
-        "HostConfig": _host(task, files, is_podman, seccomp) | {"PortBindings": ports},
+        "HostConfig": _host(task, is_podman, seccomp) | {"PortBindings": ports},
     }
+    body["HostConfig"] |= _storage(container.mounts, files, is_podman, has_selinux)
     if container.command:
         body["Entrypoint"] = list(container.command)
     if container.args:
@@ -105,13 +109,10 @@ def _environment(task: TaskContext) -> dict[str, str]:
     return {**places, **task.env}
 
 
-def _host(
-    task: TaskContext, files: Mapping[str, str], is_podman: bool, seccomp: str
-) -> dict[str, Any]:
+def _host(task: TaskContext, is_podman: bool, seccomp: str) -> dict[str, Any]:
     container, resources = task.container, task.task.spec.resources
     dns = container.dns
     host: dict[str, Any] = {
-        "Mounts": [*map(_mount, container.mounts), *_files(files)],
         "GroupAdd": list(container.groups),
         "ReadonlyRootfs": container.read_only,
         "Init": container.init,
@@ -133,7 +134,8 @@ def _host(
     }
     if resources.swap_bytes is not None:
         swap = resources.swap_bytes
-        host["MemorySwap"] = swap if swap < 0 else swap + resources.limits.memory_bytes
+        unlimited = UNLIMITED_SWAP_BYTES if is_podman else -1
+        host["MemorySwap"] = unlimited if swap < 0 else swap + resources.limits.memory_bytes
     if dns is not None:
         host |= {"Dns": list(dns.nameservers), "DnsSearch": list(dns.search)}
         host["DnsOptions"] = list(dns.options)
@@ -166,10 +168,30 @@ def _mount(mount: Mount) -> dict[str, Any]:
     return show_mount(mount)
 
 
-def _files(files: Mapping[str, str]) -> Iterator[dict[str, Any]]:
+def _storage(
+    mounts: Sequence[Mount], files: Mapping[str, str], is_podman: bool, has_selinux: bool
+) -> dict[str, list[Any]]:
+    """Return ``Mounts`` and ``Binds``. Only the older ``Binds`` can ask for an SELinux label, and
+    Podman reads a volume's ``nocopy`` only there. Their syntax allows no colon in a path."""
+    found: dict[str, list[Any]] = {"Mounts": [], "Binds": []}
+    for mount in mounts:
+        if not (is_podman and mount.volume is not None and mount.volume.no_copy):
+            found["Mounts"].append(_mount(mount))
+        elif mount.source and ":" not in mount.target:
+            mode = "ro" if mount.read_only else "rw"
+            found["Binds"].append(f"{mount.source}:{mount.target}:{mode},nocopy")
+        else:
+            raise TaskRejected(
+                "on Podman, mounts.volume.no_copy needs a named volume and a target without a colon"
+            )
     for target, source in files.items():
         is_fixed = target not in ("/etc/hosts", "/etc/resolv.conf")  # which are the container's own
-        yield {"Type": "bind", "Source": source, "Target": target, "ReadOnly": is_fixed}
+        if has_selinux and ":" not in source + target:
+            found["Binds"].append(f"{source}:{target}:{'ro' if is_fixed else 'rw'},Z")
+        else:
+            bind = {"Type": "bind", "Source": source, "Target": target, "ReadOnly": is_fixed}
+            found["Mounts"].append(bind)
+    return {name: listed for name, listed in found.items() if listed}
 
 
 def _hosts(entries: Sequence[str]) -> Iterator[str]:

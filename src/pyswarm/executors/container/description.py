@@ -62,6 +62,7 @@ def describe_engine(client: EngineClient, overrides: Overrides) -> NodeDescripti
             else Unavailable(f"the engine at {client.address} does not answer")
         )
     client.lacks = tuple(name for name, has in response[0].items() if has is False)
+    client.has_selinux = "name=selinux" in items(response[0].get("SecurityOptions"))
     return from_info(response[0], overrides)
 
 

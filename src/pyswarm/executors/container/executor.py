@@ -110,7 +110,7 @@ class ContainerExecutor:
     def honours(self) -> Mapping[str, Support]:
         """How the engine treats each field of a service's spec."""
         self.describe()
-        return honours(self.client.api)
+        return honours(self.client.api, is_podman=self.client.is_podman)
 
     @property
     def joins_networks(self) -> bool:
@@ -149,7 +149,7 @@ class ContainerExecutor:
             name, image = await self._images.provide(task.container.image, auth, task.progress)
             command_line(image, task)
             await self.client.version()
-            check(task.container, self.client.api)
+            check(task.container, self.client.api, is_podman=self.client.is_podman)
             own = {} if self._is_lasting else {PROCESS_LABEL: this_process()}
             network, address = "host" if task.wants_host_network else "", ""
             try:
@@ -177,7 +177,13 @@ class ContainerExecutor:
             is_podman = self.client.is_podman
             seccomp = self._files.seccomp(task, is_path=is_podman)
             body = creation(
-                task, name, files, is_podman=is_podman, seccomp=seccomp, network=network
+                task,
+                name,
+                files,
+                is_podman=is_podman,
+                seccomp=seccomp,
+                network=network,
+                has_selinux=self.client.has_selinux,
             )
             body["Labels"].update(labels)
             made = await create(self.client, task.name, body, TASK_LABEL)

@@ -28,7 +28,14 @@ SINCE: Mapping[str, tuple[int, int]] = {
 """The API version that introduced a field; an older engine silently drops the field."""
 
 RELEASES = {(1, 42): "23.0", (1, 44): "25.0", (1, 45): "26.0", (1, 46): "27.0"}
-"""Docker's release for each API version. Podman 4 and 5 stay at 1.41."""
+"""Docker's release for each API version."""
+
+IGNORED_BY_PODMAN = (
+    "mounts.bind.read_only_non_recursive",
+    "mounts.bind.read_only_force_recursive",
+    "healthcheck.start_interval",
+)
+"""Fields that Podman drops even where it reports their API version, as 5.8 does."""
 
 WITHOUT_EFFECT = ("isolation", "mounts.consistency")
 """Fields that have no effect on Linux. Docker for Windows and for the Mac use them."""
@@ -70,15 +77,18 @@ def lost_limits(
     return lost
 
 
-def honours(api: Sequence[int]) -> Mapping[str, Support]:
+def honours(api: Sequence[int], *, is_podman: bool = False) -> Mapping[str, Support]:
     """Return the table for an engine with version ``api``."""
-    late = [name for name, since in SINCE.items() if tuple(api) < since and name in FIELD_SUPPORT]
+    late = [name for name, since in SINCE.items() if tuple(api) < since]
+    late = [
+        name for name in (*late, *(IGNORED_BY_PODMAN if is_podman else ())) if name in FIELD_SUPPORT
+    ]
     return {**FIELD_SUPPORT, **dict.fromkeys(late, Support.REFUSED)}
 
 
-def check(container: ContainerSpec, api: Sequence[int]) -> None:
+def check(container: ContainerSpec, api: Sequence[int], *, is_podman: bool = False) -> None:
     """Raise :class:`TaskRejected`, with the field's name, for the first field that is set and that
-    an engine with this API version does not know."""
+    this kind of engine, at this API version, would drop."""
     refuse(container, FIELD_SUPPORT)
     if is_probe(container.healthcheck):  # the node runs it, and the engine never sees it
         container = attrs.evolve(container, healthcheck=None)
@@ -88,6 +98,9 @@ def check(container: ContainerSpec, api: Sequence[int]) -> None:
                 f"{name} is not supported by this node's engine: its API is "
                 f"{'.'.join(map(str, api))}, and the field was added in {since[0]}.{since[1]}"
             )
+    for name in IGNORED_BY_PODMAN if is_podman else ():
+        if _has(container, name.split(".")):
+            raise TaskRejected(f"{name} is not supported by this node's engine, which is Podman")
 
 
 def _has(value: Any, path: Sequence[str]) -> bool:

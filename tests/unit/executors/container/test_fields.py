@@ -19,7 +19,14 @@ from pyswarm.executors.container.field_support import (
 )
 from pyswarm.executors.field_support import Support, names
 from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
-from pyswarm.model.specs import BindOptions, CredentialSpec, Healthcheck, Privileges, TmpfsOptions
+from pyswarm.model.specs import (
+    BindOptions,
+    CredentialSpec,
+    Healthcheck,
+    Privileges,
+    TmpfsOptions,
+    VolumeOptions,
+)
 from pyswarm.model.states import MountType
 
 PAGE = Path(__file__).parents[4] / "docs" / "containers.md"
@@ -105,3 +112,23 @@ def test_ports_that_an_engine_without_a_network_does_not_publish_are_named() -> 
     for nothing in ({}, {"80/tcp": None}, None):
         lost = {"NetworkSettings": {"Ports": nothing}}
         assert lost_limits(asked, lost, ()) == ["published ports"]
+
+
+def test_podman_is_not_judged_by_its_api_version_alone() -> None:
+    container = ContainerSpec("x", healthcheck=Healthcheck(("CMD", "x"), start_interval=1.0))
+    check(container, (1, 44))
+    with pytest.raises(TaskRejected, match=r"^healthcheck\.start_interval .* Podman"):
+        check(container, (1, 44), is_podman=True)
+    table = honours((1, 44), is_podman=True)
+    assert table["mounts.bind.read_only_force_recursive"] is Support.REFUSED
+
+
+def test_options_that_engines_read_only_in_binds() -> None:
+    volume = Mount("/v", "data", type=MountType.VOLUME, volume=VolumeOptions(no_copy=True))
+    container = ContainerSpec("x", mounts=(volume,))
+    task = TaskContext(Task("t", "s", TaskSpec(container)), "n", "host", container, {})
+    files = {"/run/secrets/key": "/dev/shm/key"}
+    assert "Binds" not in creation(task, "x", files)["HostConfig"]
+    host = creation(task, "x", files, is_podman=True, has_selinux=True)["HostConfig"]
+    assert host["Binds"] == ["data:/v:rw,nocopy", "/dev/shm/key:/run/secrets/key:ro,Z"]
+    assert "Mounts" not in host
