@@ -26,7 +26,10 @@ pytestmark = pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)
 class Daemon:
     """``pyswarm daemon --engine`` in front of an engine."""
 
-    def __init__(self, one: EngineProcess, *, carries_networks: bool = True) -> None:
+    def __init__(
+        self, one: EngineProcess, *, carries_networks: bool = True, options: tuple[str, ...] = ()
+    ) -> None:
+        self.options = options
         self.engine = one
         self.env = {**os.environ, "PYSWARM_HOST_NETWORK": "" if carries_networks else "1"}
         self.folder = one.directory / "swarm"
@@ -36,7 +39,7 @@ class Daemon:
 
     def start(self) -> None:
         command = [*self.engine.beside, sys.executable, "-m", "pyswarm", "daemon"]
-        command += ["--engine", self.engine.address]
+        command += ["--engine", self.engine.address, *self.options]
         command += ["--state-dir", str(self.folder / "state"), "-H", self.address]
         with (self.folder / "log").open("ab") as log:
             self.process = subprocess.Popen(command, stdout=log, stderr=log, env=self.env)
@@ -101,7 +104,7 @@ class Daemon:
 
 
 @contextmanager
-def swarm(one: EngineProcess, **options: bool) -> Iterator[Daemon]:
+def swarm(one: EngineProcess, **options) -> Iterator[Daemon]:
     daemon = Daemon(one, **options)
     try:
         port = free_ports(1)[0]
