@@ -50,7 +50,8 @@ class Caller:
     node_name: str = ""
     via: str = "unknown"
     """The entry point: ``"python"`` (the program that runs the manager), ``"control-socket"`` or
-    ``"engine-api"``. A forwarded request has none while some managers run an older version."""
+    ``"engine-api"``; ``"swarm"`` for an automatic rollback, which has no other fields. A forwarded
+    request has none while some managers run an older version."""
     user: str = ""
     """The name of the user who connected to the Unix socket, if the system reports it."""
     uid: int | None = None

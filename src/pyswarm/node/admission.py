@@ -66,7 +66,7 @@ class AdmissionRequest:
     """The spec that would be replaced; None for a new service."""
     view: SwarmView = attrs.field(repr=False)
     is_rollback: bool = False
-    """Whether the spec is the service's previous one, to which the caller wants to return."""
+    """Whether the spec is the service's previous one, in a manual or automatic rollback."""
     is_dry_run: bool = False
     """Whether this is a what-if or a stack diff, which stores nothing."""
 
@@ -93,7 +93,7 @@ def admission_functions(given: Iterable[AdmissionFunction]) -> tuple[AdmissionFu
 
 @attrs.frozen
 class Admission:
-    """The admission functions of one manager, and the caller of a what-if."""
+    """The admission functions of one manager, and the caller if there is no request."""
 
     functions: tuple[AdmissionFunction, ...] = ()
     caller: Caller | None = None

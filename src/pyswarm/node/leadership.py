@@ -23,7 +23,17 @@ from pyswarm.dispatch import Dispatcher
 from pyswarm.env import Rng
 from pyswarm.errors import Internal, SwarmError, Unavailable
 from pyswarm.machine import Reason
-from pyswarm.model import Identity, ManagerStatus, Node, NodeSpec, NodeState, Request, Role, replace
+from pyswarm.model import (
+    Identity,
+    ManagerStatus,
+    Node,
+    NodeSpec,
+    NodeState,
+    Request,
+    Role,
+    Service,
+    replace,
+)
 from pyswarm.model.defaults import heartbeat_period
 from pyswarm.model.formats import check_within
 from pyswarm.model.requests import (
@@ -44,6 +54,7 @@ from pyswarm.node.networks import create_predefined
 from pyswarm.node.outbox import Outbox
 from pyswarm.node.plugins import scheduler_for
 from pyswarm.node.reconcilers import Reconciling, concerns_reconcilers
+from pyswarm.node.services import admit_automatic_rollback
 from pyswarm.node.succession import Succession
 from pyswarm.node.supervisor import Supervisor
 from pyswarm.node.turn import TURN_BYTES_MAX, Turn, Work, internal, kind_of, run_requests
@@ -115,7 +126,9 @@ class Leadership:
         self._deciding: _Deciding | None = None
         self._turn: Turn | None = None
         self._membership: int | None = None
-        self._supervisor = Supervisor(store, RECONCILERS, self._make_scheduler, rng, out)
+        self._supervisor = Supervisor(
+            store, RECONCILERS, self._make_scheduler, self._admit_rollback, rng, out
+        )
         self._managers = replica.configuration, manager_addresses(replica.configuration)
         self._quiet_until = float("-inf")
         self._now = now
@@ -134,6 +147,9 @@ class Leadership:
 
     def _make_scheduler(self) -> Scheduler:
         return scheduler_for(self._store, self._config.plugins, self._config.make_scheduler)()
+
+    def _admit_rollback(self, tx: Transaction, service: Service) -> Service:
+        return admit_automatic_rollback(tx, service, self._context)
 
     def _furnish(self, now: float) -> None:
         """Start rebuilding the reconcilers from the committed store; sessions may open at once."""

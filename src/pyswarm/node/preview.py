@@ -20,6 +20,7 @@ from pyswarm.node.admission import Admission
 from pyswarm.node.context import Context
 from pyswarm.node.nodes import record_status
 from pyswarm.node.reconcilers import Reconcilers
+from pyswarm.node.services import admit_automatic_rollback
 from pyswarm.orchestrator.allocate import Allocator
 from pyswarm.orchestrator.certificates import Certificates
 from pyswarm.orchestrator.key_manager import KeyManager
@@ -64,7 +65,7 @@ class Preview:
         for cls in RECONCILERS:
             if cls is not Certificates and cls is not KeyManager:  # these never affect a task
                 view = reconcilers.view_for(cls, self.store, self._now)
-                made = rebuild(cls, view, self._now, make_scheduler)
+                made = rebuild(cls, view, self._now, make_scheduler, self._admit_rollback)
                 reconcilers.add(made, rng.child(cls.__name__))
         admission = attrs.evolve(admission, is_dry_run=True)
         self._context = attrs.evolve(Context.beside(reconcilers, rng), admission=admission)
@@ -75,6 +76,9 @@ class Preview:
         self.decisions: dict[tuple[str, str], Change] = {}
         """The net change of each object by kind and id, as of the last write by a request or a
         reconciler. So a new task appears as assigned, although it runs by now."""
+
+    def _admit_rollback(self, tx: Transaction, service: Service) -> Service:
+        return admit_automatic_rollback(tx, service, self._context)
 
     def turn(self, action: Action | None = None) -> None:
         """Run one turn with ``action`` as its request; without one, with the nodes' reports.

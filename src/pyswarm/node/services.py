@@ -16,9 +16,10 @@ from pyswarm.errors import (
     InvalidArgument,
     NotFound,
     OutOfSequence,
+    SwarmError,
     Unimplemented,
 )
-from pyswarm.machine import Reason
+from pyswarm.machine import Caller, Reason
 from pyswarm.model import (
     GlobalJob,
     JobStatus,
@@ -275,6 +276,35 @@ def _rolled_back(tx: Transaction, service: Service, version: int, context: Conte
     because = Reason("roll-back-service", (service.spec.name,))
     before = service.previous_spec_version if previous == wanted else tx.version
     return _with_spec(tx, service, previous, before, status, because, version, context)
+
+
+def admit_automatic_rollback(tx: Transaction, service: Service, context: Context) -> Service:
+    """Return the service with the previous spec that admission allows its failed update to restore.
+
+    This runs inside a reconciler, where an unexpected exception would set the service aside. It
+    therefore raises nothing but a ``SwarmError``, whatever a function returns.
+    """
+    previous = service.previous_spec
+    assert previous is not None
+    admission = attrs.evolve(context.admission, caller=Caller(via="swarm"))
+    context = attrs.evolve(context, admission=admission)
+    try:
+        spec = _admitted(tx, previous, service.spec, context, is_rollback=True)
+        if spec == previous:
+            return service
+        _check_same_mode(spec, service.spec)
+        if spec.endpoint != previous.endpoint:
+            context.check_ports(tx, spec, service.id)
+    except SwarmError:
+        raise
+    except Exception as error:
+        raise FailedPrecondition(f"the changed spec is malformed: {error!r}") from error
+    return replace(
+        service,
+        previous_spec=spec,
+        previous_spec_version=tx.version,
+        placement_format=placement_format(spec),
+    )
 
 
 def _with_present_names(

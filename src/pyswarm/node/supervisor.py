@@ -31,6 +31,7 @@ from pyswarm.node.reconcilers import SLICE_CHANGES, Reconcilers
 from pyswarm.node.turn import reserve_for_reconcilers
 from pyswarm.orchestrator.order import StoreReconciler, rebuild
 from pyswarm.orchestrator.reasons import because
+from pyswarm.orchestrator.update import AdmitRollback
 from pyswarm.raft.config import ENTRY_BYTES_MAX
 from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.store import Change, Store, Transaction, expire_requests
@@ -65,12 +66,14 @@ class Supervisor:
         store: Store,
         classes: Sequence[type[StoreReconciler]],
         make_scheduler: MakeScheduler,
+        admit_rollback: AdmitRollback,
         rng: Rng,
         out: Outbox,
     ) -> None:
         self._store = store
         self._rngs = {cls: rng.child(cls.__name__) for cls in classes}
         self._make_scheduler = make_scheduler
+        self._admit_rollback = admit_rollback
         self._out = out
         self.reconcilers: Reconcilers = Reconcilers()
         self.unbuilt: deque[type[StoreReconciler]] = deque()
@@ -123,7 +126,8 @@ class Supervisor:
 
     def _add(self, reconcilers: Reconcilers, cls: type[StoreReconciler], now: float) -> None:
         view = reconcilers.view_for(cls, self._store, now)
-        reconcilers.add(rebuild(cls, view, now, self._make_scheduler), self._rngs[cls])
+        made = rebuild(cls, view, now, self._make_scheduler, self._admit_rollback)
+        reconcilers.add(made, self._rngs[cls])
 
     def _run(self, tx: Transaction, reconcilers: Reconcilers) -> Generator[None, None, Decided]:
         reserve_for_reconcilers(tx)

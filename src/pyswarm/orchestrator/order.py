@@ -23,7 +23,7 @@ from pyswarm.orchestrator.place import Placer
 from pyswarm.orchestrator.reaper import Reaper
 from pyswarm.orchestrator.replicated import Replicated
 from pyswarm.orchestrator.restart import Restarts
-from pyswarm.orchestrator.update import Updates
+from pyswarm.orchestrator.update import AdmitRollback, Updates
 from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.store import Change, Reader, Transaction
 
@@ -56,9 +56,15 @@ RECONCILERS: tuple[type[StoreReconciler], ...] = (
 
 
 def rebuild(
-    cls: type[StoreReconciler], view: Reader, now: float, make_scheduler: MakeScheduler
+    cls: type[StoreReconciler],
+    view: Reader,
+    now: float,
+    make_scheduler: MakeScheduler,
+    admit_rollback: AdmitRollback,
 ) -> StoreReconciler:
-    """Rebuild a reconciler from the store; the placer gets a scheduler from ``make_scheduler``."""
+    """Rebuild a reconciler from the store, with the application's plug-ins if it uses any."""
+    if issubclass(cls, Updates):
+        return cls.rebuild(view, now, admit_rollback)
     if issubclass(cls, Placer):
         return cls.rebuild(view, now, make_scheduler)
     return cls.rebuild(view, now)

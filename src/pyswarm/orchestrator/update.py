@@ -13,13 +13,20 @@ others.
 A paused update stays paused until it is resumed or the service is updated again; slots already
 taken are finished. ``approval`` has the rules for updates that pause for approval. A new update of
 a service replaces the one in progress and begins with the slots that are then dirty.
+
+An automatic rollback passes through admission like a manual one. If that refuses the previous spec,
+the update pauses with the reason.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import attrs
 
 from pyswarm.env import Rng
+from pyswarm.errors import SwarmError
+from pyswarm.model.limits import truncated
 from pyswarm.model.objects import Node, Service, Task, UpdateStatus
 from pyswarm.model.replace import replace
 from pyswarm.model.states import FailureAction, TaskOrigin, TaskState, UpdateOrder, UpdateState
@@ -41,14 +48,25 @@ from pyswarm.orchestrator.task import (
 )
 from pyswarm.store import Change, Changes, Reader, Transaction
 
+REFUSAL_CHARACTERS_MAX = 500  # of the reason for a refused rollback, in the update's status
+
+AdmitRollback = Callable[[Transaction, Service], Service]
+"""Returns the service with its previous spec as admission wants it, or raises a ``SwarmError``."""
+
+
+def admit_unchanged(tx: Transaction, service: Service) -> Service:
+    """Admit every rollback, as a swarm without admission functions does."""
+    return service
+
 
 class Updates:
     """Replaces outdated tasks by tasks of their service's current spec."""
 
-    __slots__ = ("_deadlines", "_due", "_unread", "_rollouts", "_touched")
+    __slots__ = ("_admit", "_deadlines", "_due", "_unread", "_rollouts", "_touched")
     watches: frozenset[str] = frozenset({"service", "node", "task"})
 
-    def __init__(self) -> None:
+    def __init__(self, admit: AdmitRollback = admit_unchanged) -> None:
+        self._admit = admit
         self._rollouts: dict[str, Rollout] = {}  # by service, while an update is in progress
         self._unread: dict[str, None] = {}  # services to read as a whole
         self._touched: dict[str, dict[Key, None]] = {}  # by service: slots to read again
@@ -56,9 +74,9 @@ class Updates:
         self._deadlines: Deadlines[str] = Deadlines()
 
     @classmethod
-    def rebuild(cls, view: Reader, now: float) -> Updates:
+    def rebuild(cls, view: Reader, now: float, admit: AdmitRollback = admit_unchanged) -> Updates:
         """Start with every service due, to be read as a whole."""
-        self = cls()
+        self = cls(admit)
         for service in view.services():
             if not is_job(service):
                 self._unread[service.id] = self._due[service.id] = None
@@ -174,7 +192,7 @@ class Updates:
             self._rollouts.pop(service_id, None)
             self._deadlines.discard(service_id)
             return True
-        if not _count_failures(tx, rollout, touched):
+        if not _count_failures(tx, rollout, touched, self._admit):
             return True  # paused or rolling back: the service changed, so it is due again
         taken: dict[Key, None] = {}
         while (key := rollout.next_slot(now)) is not None and key not in taken:
@@ -439,7 +457,9 @@ def _stop(tx: Transaction, tasks: list[Task], successor: Task) -> None:
             tx.update(with_desired(task, TaskState.SHUTDOWN), reason)
 
 
-def _count_failures(tx: Transaction, rollout: Rollout, keys: dict[Key, None]) -> bool:
+def _count_failures(
+    tx: Transaction, rollout: Rollout, keys: dict[Key, None], admit: AdmitRollback
+) -> bool:
     """Record new failures and act on them; False if the update does not continue."""
     service = rollout.service
     status = service.update_status
@@ -458,7 +478,7 @@ def _count_failures(tx: Transaction, rollout: Rollout, keys: dict[Key, None]) ->
         counted[task.id] = None
         if len(counted) / max(status.slots_total, 1) > rollout.settings.max_failure_ratio:
             status = attrs.evolve(status, failed=tuple(counted), slots_done=len(rollout.up))
-            _pause_or_roll_back(tx, service, status, task.id, action)
+            _pause_or_roll_back(tx, service, status, task.id, action, admit)
             return False
     if failed:
         status = attrs.evolve(status, failed=tuple(counted), slots_done=len(rollout.up))
@@ -468,33 +488,23 @@ def _count_failures(tx: Transaction, rollout: Rollout, keys: dict[Key, None]) ->
 
 
 def _pause_or_roll_back(
-    tx: Transaction, service: Service, status: UpdateStatus, task_id: str, action: FailureAction
+    tx: Transaction,
+    service: Service,
+    status: UpdateStatus,
+    task_id: str,
+    action: FailureAction,
+    admit: AdmitRollback,
 ) -> None:
-    """Pause the update or roll it back, after too many failures.
-
-    There is no rollback to a spec whose secret or config was removed: its tasks could not start,
-    and those that still run would be stopped for nothing.
-    """
+    """Pause the update or roll it back, after too many failures."""
     why = f"due to failure or early termination of task {task_id}"
     back = is_rollback(service)
-    wants_back = action is FailureAction.ROLLBACK and not back
-    missing = wants_back and service.previous_spec and missing_file(tx, service.previous_spec.task)
-    if missing:
-        why += f", and not rolled back: {missing}"
-    elif wants_back and service.previous_spec is not None:
-        rolled_back = replace(
-            service,
-            spec=service.previous_spec,
-            spec_version=service.previous_spec_version,
-            spec_written=tx.version,
-            previous_spec=None,
-            previous_spec_version=0,
-            update_status=UpdateStatus(
-                UpdateState.ROLLBACK_STARTED, f"update rolled back {why}", status.started_at
-            ),
+    if action is FailureAction.ROLLBACK and not back and service.previous_spec is not None:
+        started = UpdateStatus(
+            UpdateState.ROLLBACK_STARTED, f"update rolled back {why}", status.started_at
         )
-        tx.update(rolled_back, because("update-rolled-back", task_id))
-        return
+        if not (obstacle := _roll_back(tx, service, started, task_id, admit)):
+            return
+        why += f", and not rolled back: {obstacle}"
     word = "rollback" if back and action is FailureAction.ROLLBACK else "update"
     paused = attrs.evolve(
         status,
@@ -502,3 +512,31 @@ def _pause_or_roll_back(
         message=f"{word} paused {why}",
     )
     tx.update(replace(service, update_status=paused), because("update-paused", task_id))
+
+
+def _roll_back(
+    tx: Transaction, service: Service, status: UpdateStatus, task_id: str, admit: AdmitRollback
+) -> str:
+    """Restore the previous spec; return the reason if that is not possible.
+
+    There is no rollback to a spec whose secret or config was removed: its tasks could not start,
+    and those that still run would be stopped for nothing.
+    """
+    assert service.previous_spec is not None
+    if missing := missing_file(tx, service.previous_spec.task):
+        return missing
+    try:
+        service = admit(tx, service)
+    except SwarmError as error:
+        return truncated(f"refused by admission: {error.message}", REFUSAL_CHARACTERS_MAX)
+    rolled_back = replace(
+        service,
+        spec=service.previous_spec,
+        spec_version=service.previous_spec_version,
+        spec_written=tx.version,
+        previous_spec=None,
+        previous_spec_version=0,
+        update_status=status,
+    )
+    tx.update(rolled_back, because("update-rolled-back", task_id))
+    return ""

@@ -103,6 +103,52 @@ async def test_a_function_sees_the_old_spec_and_the_kind_of_request():
     assert seen == [(None, 1, no, no), (1, 2, no, no), (2, 1, yes, no), (1, 5, no, yes)]
 
 
+def refuse(spec):
+    raise InvalidArgument("that image is banned \udcff" + "!" * 10_000)
+
+
+@pytest.mark.parametrize(
+    ("decide", "state", "text"),
+    [
+        (lambda spec: attrs.evolve(spec, labels={"a": "b"}), "rollback_completed", "completed"),
+        (refuse, "paused", "not rolled back: refused by admission: that image is banned"),
+        (lambda spec: 1 / 0, "paused", "ZeroDivisionError"),
+        (
+            lambda spec: service_spec("web", image="x", networks=["gone"]),
+            "paused",
+            "gone not found",
+        ),
+    ],
+)
+async def test_an_automatic_rollback_is_admitted(decide, state, text):
+    callers = []
+
+    def on_rollback(spec, request):
+        if not request.is_rollback:
+            return spec
+        callers.append((request.caller.via, request.old.task.container.image))
+        return decide(spec)
+
+    async with one_node(admission=[on_rollback]) as cluster:
+        web = await cluster.services.create(
+            "web", image="sleeper", update_failure_action="rollback", rollback_monitor="10ms"
+        )
+        await web.update(image="failer")
+
+        async def has_ended():
+            await web.refresh()
+            status = web.value.update_status
+            return status is not None and not status.state.is_under_way
+
+        await until(has_ended)
+        assert web.value.update_status.state.value == state
+        assert text in web.value.update_status.message
+        assert callers == [("swarm", "failer")]
+        expected = ("failer", {}) if state == "paused" else ("sleeper", {"a": "b"})
+        assert (web.spec.task.container.image, web.spec.labels) == expected
+        assert await cluster.check() == []
+
+
 @pytest.mark.parametrize(
     ("broken", "error", "text"),
     [
