@@ -503,8 +503,9 @@ class Objects(SyncProxy, Generic[S]):
     def watch(self) -> Stream[ObjectChange[S]]:
         """Return a stream with a ``create`` for each present object, followed by every change.
 
-        The stream continues across elections and never repeats a change. A reader that falls behind
-        the store's history gets one change for each object that differs from what it has seen.
+        The present is the start of an ``async with`` block, or else the first read. The stream
+        continues across elections, log compaction and restarts of a daemon, and never repeats a
+        change. If changes are no longer available, it resynchronizes and sets ``after_gap``.
         """
 
 class ObjectWrites(SyncProxy, Generic[S]):
@@ -1059,6 +1060,7 @@ class Nodes(Collection[NodeHandle]):
 class ObjectChange(ObjectHandle[S]):
     """An object as it was after a change, or just before its removal."""
     action: Literal['create', 'update', 'remove']
+    after_gap: bool
 
 class SecretHandle(Handle[Secret]):
     """One secret, without its payload."""

@@ -3,6 +3,9 @@
 A :class:`Connection` takes the place of the node behind ``Cluster``, its collections and handles.
 Their declared methods (:mod:`pyswarm.ioutil.operations`) pass each call to it, and the daemon runs
 the same method there. No method is written twice, so local and remote objects behave alike.
+
+A connection outlives its socket. :func:`open_connection` dials again when the next call is made,
+and :mod:`pyswarm.daemon.shared` as soon as another process has taken over the node.
 """
 
 from __future__ import annotations
@@ -12,7 +15,7 @@ import inspect
 import os
 import secrets
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from typing import Any, cast
 
 import msgpack
@@ -32,7 +35,7 @@ from pyswarm.daemon.frames import (
 from pyswarm.daemon.wire import Wire, peer_format
 from pyswarm.errors import InvalidArgument, PermissionDenied, SwarmError, Unavailable, decode_error
 from pyswarm.ioutil import fork
-from pyswarm.ioutil.errorgroups import plain_errors
+from pyswarm.ioutil.errorgroups import beside
 from pyswarm.ioutil.loops import TrioLoop, trio_loop
 from pyswarm.ioutil.operations import TARGETS, ApiObject, Operation, has_state
 from pyswarm.model import Node
@@ -56,26 +59,35 @@ class _Question:
     def __init__(self, op: Op, data: bytes) -> None:
         self.op = op
         self.data = data
+        self.is_sent = False
         self.answered = trio.Event()
         self.answer: list[Any] | None = None
 
 
 class Connection:
-    """One connection to a daemon, created by :func:`open_connection`.
+    """A client of a daemon, over one socket after another.
 
     Handles use it as they use a ``Member`` in the node's own process. Its attributes are those that
     the daemon last reported for its node.
+
+    Calls wait for the next socket while there is none. When a socket closes, open streams raise
+    ``Unavailable``. So do the calls without an answer, unless ``repeats_calls`` is set.
     """
 
     scope: RequestScope | None = None
 
-    def __init__(self, frames: Frames) -> None:
-        self._frames = frames
+    def __init__(self, *, repeats_calls: bool = False) -> None:
+        self._repeats_calls = repeats_calls
         self._questions: dict[int, _Question] = {}
+        self._streams: set[int] = set()  # that the present or the next daemon knows
         self._next = 0
-        self._out, self._waiting = trio.open_memory_channel[bytes](float("inf"))
-        self._is_broken = False
+        self._out: trio.MemorySendChannel[bytes] | None = None  # to the present socket
+        self._needs_socket = trio.Event()
+        self._is_closed = False
         self._greeting: list[Any] = [MAGIC, VERSION, FORMAT]
+        if repeats_calls:
+            self._greeting.append(secrets.token_hex(16))  # the daemon derives request ids from it
+        self.established: trio.Event = trio.Event()
         self._about: list[Any] | None = None
         self.may_write = True  # whether methods that change something are sent
         self.loop: TrioLoop = trio_loop()
@@ -117,7 +129,7 @@ class Connection:
     @property
     def has_stopped(self) -> bool:
         """Whether the connection has ended, so that no further call can succeed."""
-        return self._is_broken
+        return self._is_closed
 
     def scoped(self, scope: RequestScope | None) -> ScopedConnection:
         """Return a view of this connection whose requests carry ``scope``."""
@@ -176,8 +188,10 @@ class Connection:
 
         Raises ``InvalidArgument`` for a call that cannot be sent; the connection stays usable.
         """
-        if self._is_broken:
+        if self._is_closed:
             raise Unavailable(BROKEN, hint="connect again")
+        if op == Op.TAKE and number not in self._streams:
+            raise Unavailable(BROKEN, hint="open the stream again")
         if not number:
             self._next += 1
             number = self._next
@@ -186,9 +200,18 @@ class Connection:
         except UnicodeEncodeError as error:
             raise invalid_string(error) from None
         CALL_BYTES.check(len(data))
-        self._questions[number] = _Question(op, data)
-        self._out.send_nowait(data)
+        question = self._questions[number] = _Question(op, data)
+        if op == Op.OPEN:
+            self._streams.add(number)
+        self._post(question)
         return number
+
+    def _post(self, question: _Question) -> None:
+        if self._out is None:
+            self._needs_socket.set()
+        else:
+            question.is_sent = True
+            self._out.send_nowait(question.data)
 
     async def answer(self, number: int, *, takes_back: bool = True) -> list[Any]:
         """Wait for the outcome. Cancelling the wait cancels the call, unless ``takes_back`` is
@@ -202,26 +225,63 @@ class Connection:
             raise
         self._questions.pop(number, None)
         if question.answer is None:
-            raise Unavailable(BROKEN, outcome="unknown", hint="connect again")
+            raise Unavailable(
+                BROKEN,
+                outcome="unknown" if question.is_sent else "not_applied",
+                hint="connect again" if self._is_closed else "retry when the daemon runs again",
+            )
         op, _, *content = question.answer
         if op == Op.FAIL:
             raise decode_error(content[0])
         return content
 
     def tell(self, op: Op, number: int) -> None:
-        """Notify the daemon that a call was cancelled."""
+        """Notify the daemon that a call was cancelled, or that a stream was closed."""
         self._questions.pop(number, None)
-        if not self._is_broken:
+        self._streams.discard(number)
+        if self._out is not None:
             self._out.send_nowait(msgpack.packb([op, number]))
 
-    # -- the connection
+    # -- the socket
 
-    async def run(self) -> None:
-        """Read answers and send calls until the connection ends."""
+    async def run_at(self, path: str) -> None:
+        """Connect, and run until the socket closes. Raises ``Unavailable`` if nothing answers."""
+        frames = await _dial(path)
+        try:
+            await self._handshake(frames)
+            await self._exchange(frames)
+        finally:
+            await frames.aclose()
+
+    async def run_on_demand(self, path: str) -> None:
+        """Connect, and connect again for the first call after each loss of the socket.
+
+        Raises ``Unavailable`` if nothing answers the first time. Later, only the calls do.
+        """
+        await self.run_at(path)
+        while True:
+            await self._needs_socket.wait()
+            try:
+                await self.run_at(path)
+            except Unavailable:
+                self.fail_calls()
+
+    async def _exchange(self, frames: Frames) -> None:
+        """Send calls and read answers until the socket closes."""
+        self._out, waiting = trio.open_memory_channel[bytes](float("inf"))
+        for question in self._questions.values():
+            if not question.answered.is_set():
+                self._post(question)
+        self.established.set()
+
+        async def send() -> None:
+            async for data in waiting:
+                await frames.write_packed(data)
+
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._send)
-                while (frame := await self._frames.read()) is not None:
+                nursery.start_soon(send)
+                while (frame := await frames.read()) is not None:
                     self._take(frame)
                 nursery.cancel_scope.cancel()
         except* (BadFrame, trio.BrokenResourceError, trio.ClosedResourceError):
@@ -230,13 +290,26 @@ class Connection:
             self._disconnected()
 
     def _disconnected(self) -> None:
-        self._is_broken = True
-        self.fail_calls()
+        self._out = None
+        self._streams.clear()
+        if not self._repeats_calls:
+            self.fail_calls()
+        for number, question in self._questions.items():
+            if question.op == Op.TAKE:
+                question.answered.set()
+            elif question.op == Op.OPEN and not question.answered.is_set():
+                self._streams.add(number)
 
     def fail_calls(self) -> None:
         """Make the calls that are waiting raise ``Unavailable``."""
+        self._needs_socket = trio.Event()
         for question in self._questions.values():
             question.answered.set()
+
+    def close(self) -> None:
+        """End the connection for good."""
+        self._is_closed = True
+        self.fail_calls()
 
     def _take(self, frame: list[Any]) -> None:
         op, number, *content = frame
@@ -247,16 +320,12 @@ class Connection:
             question.answer = frame
             question.answered.set()
 
-    async def _send(self) -> None:
-        async for data in self._waiting:
-            await self._frames.write_packed(data)
-
-    async def handshake(self) -> None:
+    async def _handshake(self, frames: Frames) -> None:
         """Exchange versions. Raises ``Unavailable`` unless the peer is a daemon of this version."""
         try:
             with trio.fail_after(HANDSHAKE_S):
-                await self._frames.write(self._greeting)
-                handshake = await self._frames.read()
+                await frames.write(self._greeting)
+                handshake = await frames.read()
         except (BadFrame, trio.BrokenResourceError, trio.TooSlowError) as problem:
             raise Unavailable(f"no pyswarm daemon answers there: {problem}") from None
         if handshake is None or handshake[0] != MAGIC:
@@ -281,57 +350,6 @@ class ScopedConnection:
         return getattr(self._connection, name)
 
 
-class ResumingConnection(Connection):
-    """A connection that outlives its socket. Calls wait for the next :meth:`run_at`, which repeats
-    those without an answer. Streams that were open raise ``Unavailable``."""
-
-    def __init__(self) -> None:
-        super().__init__(cast("Frames", None))  # `run_at` opens the socket
-        self._greeting.append(secrets.token_hex(16))
-        self._streams: set[int] = set()  # that the present or the next daemon knows
-        self.established: trio.Event = trio.Event()
-
-    async def run_at(self, path: str) -> None:
-        """Connect, and run until the socket closes. Raises ``Unavailable`` if nothing answers."""
-        self._frames = await _dial(path)
-        try:
-            await self.handshake()
-            self._out, self._waiting = trio.open_memory_channel[bytes](float("inf"))
-            for question in self._questions.values():
-                if not question.answered.is_set():
-                    self._out.send_nowait(question.data)
-            self.established.set()
-            await self.run()
-        finally:
-            await self._frames.aclose()
-
-    def close(self) -> None:
-        """End the connection for good."""
-        super()._disconnected()
-
-    def ask(self, op: Op, *content: Any, number: int = 0) -> int:
-        """Send a call now, or on the next socket."""
-        if op == Op.TAKE and number not in self._streams:
-            raise Unavailable(BROKEN, hint="open the stream again")
-        number = super().ask(op, *content, number=number)
-        if op == Op.OPEN:
-            self._streams.add(number)
-        return number
-
-    def tell(self, op: Op, number: int) -> None:
-        """Tell the daemon that a call was cancelled, or that a stream was closed."""
-        self._streams.discard(number)
-        super().tell(op, number)
-
-    def _disconnected(self) -> None:
-        self._streams.clear()
-        for number, question in self._questions.items():
-            if question.op == Op.TAKE:
-                question.answered.set()
-            elif question.op == Op.OPEN and not question.answered.is_set():
-                self._streams.add(number)
-
-
 @asynccontextmanager
 async def open_connection(
     url: str | os.PathLike[str], *, write: bool = True
@@ -340,20 +358,12 @@ async def open_connection(
 
     Raises ``InvalidArgument`` for another address, ``Unavailable`` if no daemon answers.
     """
-    frames = await _dial(socket_path(url))
-    connection = Connection(frames)
+    connection = Connection()
     connection.may_write = write
-    try:
-        await connection.handshake()
-        with plain_errors():
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(connection.run)
-                try:
-                    yield connection
-                finally:
-                    nursery.cancel_scope.cancel()
-    finally:
-        await frames.aclose()
+    with closing(connection):
+        async with beside(functools.partial(connection.run_on_demand, socket_path(url))):
+            await connection.established.wait()
+            yield connection
 
 
 async def _dial(path: str) -> Frames:
@@ -418,7 +428,12 @@ class _RemoteSource:
     async def open(self) -> None:
         if not self._number:
             self._request()
-        await self._connection.answer(self._number, takes_back=False)
+        try:
+            await self._connection.answer(self._number, takes_back=False)
+        except SwarmError:
+            self._connection.tell(Op.CLOSE, self._number)
+            self._number = 0  # the next read asks again
+            raise
 
     async def take(self) -> list[Any] | None:
         """Return the next items. The request stays open for a cancelled reader."""

@@ -21,7 +21,7 @@ import trio
 from pyswarm import sdk
 from pyswarm.daemon.control import Control, MakeCluster
 from pyswarm.daemon.listener import Address, accept_all, listening
-from pyswarm.daemon.remote import ResumingConnection
+from pyswarm.daemon.remote import Connection
 from pyswarm.errors import AlreadyExists, InvalidArgument, Unavailable
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.errorgroups import beside
@@ -70,14 +70,14 @@ class SharedNode:
         """
         with disk_errors(f"the state directory {self.directory}"):
             SystemFiles().make_directory(self.directory)
-        connection = ResumingConnection()
+        connection = Connection(repeats_calls=True)
         with _socket_path(self.directory) as path:
             async with beside(partial(self._keep_connected, connection, path, timeout)):
                 await connection.established.wait()
                 yield connection.as_member()
 
     async def _keep_connected(
-        self, connection: ResumingConnection, path: str, timeout: float | None
+        self, connection: Connection, path: str, timeout: float | None
     ) -> None:
         deadline = math.inf if timeout is None else trio.current_time() + timeout
         is_owner = False

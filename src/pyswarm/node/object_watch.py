@@ -1,77 +1,121 @@
 """The two halves of a watch on the objects of one kind.
 
 An :class:`ObjectCursor` runs next to a store. It turns the store's history into *updates*, and
-starts again with a complete list whenever that history has a gap. An :class:`ObjectMirror` runs
-next to the application, possibly in another process. It remembers what the application has seen,
-and turns updates into changes, so that a new list repeats nothing and omits no removal.
+reports its position, from which another cursor can continue after a reconnect or a restart. If the
+history no longer reaches back so far, it lists the objects as they were at the start of the
+history, and continues from there.
+
+An :class:`ObjectMirror` runs next to the application, possibly in another process. It remembers
+what the application has seen, and turns updates into changes, so that a new list repeats nothing
+and omits no removal.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any, Literal
 
 from pyswarm.errors import Compacted
 from pyswarm.model import Resource
 from pyswarm.node.objects import objects_of
-from pyswarm.store import Change, Store, Watch
+from pyswarm.store import Change, Commit, Store, Watch
 from pyswarm.store.indexes import OWNABLE_KINDS
 
 Action = Literal["create", "update", "remove"]
 
+Bookmark = tuple[str, int]
+"""A position in a log: the swarm's id and epoch, which identify the log, and a version."""
+
 Update = tuple[str, Any]
 """One of these pairs, which are plain data so that they can cross the control socket:
 
-- ``("list", ids)``: exactly these objects exist; a ``put`` follows for each.
+- ``("list", ids)``: exactly these objects exist; a ``put`` follows for each, and then an ``at``.
 - ``("put", resource)``: an object was created or changed.
 - ``("remove", resource)``: an object was removed.
 - ``("owned", id)``: something that belongs to the object with this id has changed.
+- ``("at", bookmark)``: the updates so far are complete up to this position. It ends every batch.
 """
+
+BOOKMARK_EVERY = 100
+"""A cursor reports its position after this many log entries about other things. Otherwise the
+position of an idle watch would drop out of the history, although it has missed nothing."""
 
 
 class ObjectCursor:
     """A position in the history of one kind. With ``owned``, it also follows what objects own."""
 
-    def __init__(self, kind: str, *, owned: bool = False) -> None:
+    def __init__(self, kind: str, *, owned: bool = False, after: Bookmark | None = None) -> None:
         self._kind = kind
         self._owned = owned
+        self._log, self._reported = after or ("", 0)
         self._store: Store | None = None
         self._watch: Watch | None = None
 
-    def take(self, store: Store) -> list[Update]:
-        """Return the next updates, or none if there are none yet. ``store`` may be another one than
-        before, as after a snapshot."""
+    def take(self, store: Store, epoch: int = 0) -> list[Update]:
+        """Return the next updates, or none if there are none yet.
+
+        The first ``store`` must be up to date. A later one may be another, as after a snapshot.
+        """
         if self._watch is None:
-            return self._list(store)
-        try:
-            if store is not self._store:
-                if store.version < self._watch.version:
-                    return []
-                self._open(store, self._watch.version)
-            updates: list[Update] = []
-            reached = None
-            while not updates and reached != self._watch.version:
-                reached = self._watch.version
-                for commit in self._watch.take():
-                    updates += (one for it in commit.changes for one in self._updates(store, it))
-            return updates
-        except Compacted:
-            return self._list(store)
+            return self._start(store, epoch) if store.has_swarm else []
+        with suppress(Compacted):  # a store that was replaced still has the changes before that
+            if (updates := self._follow(store)) or store is self._store:
+                return updates
+        return self._resume(store, self._watch.version)
 
     def close(self) -> None:
         """Release the position in the store."""
         if self._watch is not None:
             self._watch.close()
 
-    def _open(self, store: Store, after: int) -> None:
+    def _start(self, store: Store, epoch: int) -> list[Update]:
+        log = f"{store.swarm.id}/{epoch:x}"
+        if log == self._log and self._reported <= store.version:
+            return self._resume(store, self._reported)
+        self._log = log
+        return self._list(store, store.version)
+
+    def _resume(self, store: Store, after: int) -> list[Update]:
+        if store.version < after:
+            return []
+        if after < store.compacted:
+            return self._list(store, store.compacted)
+        self._open(store, after)
+        return self._follow(store)
+
+    def _open(self, store: Store, after: int) -> Watch:
         self.close()
         kinds = (*OWNABLE_KINDS, "task") if self._owned else ("resource",)
         self._store, self._watch = store, store.watch(after, kinds)
+        return self._watch
 
-    def _list(self, store: Store) -> list[Update]:
-        self._open(store, store.version)
-        present = objects_of(store, self._kind)
-        return [("list", tuple([one.id for one in present])), *[("put", one) for one in present]]
+    def _follow(self, store: Store) -> list[Update]:
+        watch = self._watch
+        assert watch is not None
+        changes = (change for commit in _drain(watch) for change in commit.changes)
+        updates = [update for change in changes for update in self._updates(store, change)]
+        if updates or watch.version >= self._reported + BOOKMARK_EVERY:
+            updates.append(self._bookmark(watch.version))
+        return updates
+
+    def _list(self, store: Store, version: int) -> list[Update]:
+        """Return the objects as they were at ``version``, followed by the changes since."""
+        watch = self._open(store, version)
+        changes = [change for commit in _drain(watch) for change in commit.changes]
+        objects = {one.id: one for one in objects_of(store, self._kind)}
+        for change in reversed(changes):
+            if change.kind == "resource" and change.old is None:
+                objects.pop(change.id, None)
+            elif change.kind == "resource" and change.old.spec.kind == self._kind:
+                objects[change.id] = change.old
+        listed = [("list", tuple(objects)), *[("put", one) for one in objects.values()]]
+        since = [update for change in changes for update in self._updates(store, change)]
+        return [*listed, self._bookmark(version), *since, self._bookmark(watch.version)]
+
+    def _bookmark(self, version: int) -> Update:
+        self._reported = version
+        return "at", (self._log, version)
 
     def _updates(self, store: Store, change: Change) -> Iterator[Update]:
         subject = change.old if change.new is None else change.new
@@ -82,6 +126,14 @@ class ObjectCursor:
                 subject = store.service(subject.service_id)
             if subject is not None and subject.owner:
                 yield "owned", subject.owner
+
+
+def _drain(watch: Watch) -> Iterator[Commit]:
+    """Yield all commits that the watch has not taken yet. Raises ``Compacted``."""
+    reached = None
+    while reached != watch.version:
+        reached = watch.version
+        yield from watch.take()
 
 
 class ObjectMirror:

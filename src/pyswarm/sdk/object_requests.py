@@ -13,7 +13,16 @@ from typing import Any
 import trio
 
 from pyswarm.backoff import backoffs
-from pyswarm.errors import NotFound, Unavailable
+from pyswarm.errors import (
+    Cancelled,
+    DeadlineExceeded,
+    FailedPrecondition,
+    Locked,
+    NotFound,
+    SwarmError,
+    Unavailable,
+)
+from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.operations import ApiObject, reads, streams, writes
 from pyswarm.model import Resource
 from pyswarm.model.requests import (
@@ -24,7 +33,7 @@ from pyswarm.model.requests import (
     UpdateObject,
 )
 from pyswarm.node.lookup import has_label
-from pyswarm.node.object_watch import ObjectCursor, Update
+from pyswarm.node.object_watch import Bookmark, ObjectCursor, Update
 from pyswarm.node.objects import RESERVED_PREFIX, find_object, objects_of
 from pyswarm.sdk.member import Member
 from pyswarm.sdk.streams import Stream
@@ -88,16 +97,17 @@ class ObjectRequests(ApiObject, target="objects"):
         await self._member.request(RecordOutcomes(tuple(outcomes)))
 
     @streams
-    def _updates(self, kind: str, owned: bool) -> Stream[Any]:
-        return Stream(self._member.loop, _StoreUpdates(self._member, kind, owned))
+    def _updates(self, kind: str, owned: bool, after: Bookmark | None = None) -> Stream[Any]:
+        cursor = ObjectCursor(kind, owned=owned, after=after)
+        return Stream(self._member.loop, _StoreUpdates(self._member, cursor))
 
 
 class _StoreUpdates:
     """The updates of one kind in this node's store."""
 
-    def __init__(self, member: Member, kind: str, owned: bool) -> None:
+    def __init__(self, member: Member, cursor: ObjectCursor) -> None:
         self._member = member
-        self._cursor = ObjectCursor(kind, owned=owned)
+        self._cursor = cursor
 
     async def open(self) -> None:
         await self._member.barrier()
@@ -106,7 +116,7 @@ class _StoreUpdates:
         member = self._member
         while not member.has_stopped:
             member.check_manager()
-            if updates := self._cursor.take(member.store):
+            if updates := self._cursor.take(member.store, member.epoch):
                 return updates
             await member.wait_changed()
         return None
@@ -116,34 +126,61 @@ class _StoreUpdates:
 
 
 class Updates:
-    """The updates of one kind, from a stream that is opened again whenever it fails."""
+    """The updates of one kind, from a stream that is opened again whenever it fails.
+
+    Updates are passed on only together with the bookmark that follows them, so a stream that breaks
+    in the middle of a batch repeats nothing.
+    """
 
     def __init__(self, member: Member, kind: str, *, owned: bool = False) -> None:
         self._member = member
+        self._kind = kind
         self._open = partial(ObjectRequests(member)._updates, kind, owned)
         self._stream: Stream[Update] | None = None
+        self._bookmark: Bookmark | None = None
+        self._batch: list[Update] = []
 
     async def take(self) -> list[Update] | None:
         """Return the next updates, or None once this process's node has stopped.
 
-        Raises ``Unavailable`` once the connection to a daemon is lost for good.
+        Raises ``Unavailable`` once the connection to a daemon was closed.
         """
-        pauses = backoffs(REOPEN_FIRST_S, REOPEN_MAX_S)
+        member, pauses, reason = self._member, backoffs(REOPEN_FIRST_S, REOPEN_MAX_S), ""
         while True:
             try:
-                self._stream = self._stream or self._open()
-                if (updates := await self._stream.take(1000)) is not None:
-                    return updates
-            except Unavailable:
-                if self._member.has_stopped:
+                if (batch := await self._take_batch()) is not None:
+                    return batch
+            except SwarmError as error:
+                if member.has_stopped or not self._may_pass(error):
                     raise
+                if error.message != reason:
+                    reason = error.message
+                    fields = {"kind": self._kind, "reason": reason}
+                    log_event(member.node_id, "watch.waiting", "warning", fields)
             self.close()
-            if self._member.remote is None and self._member.has_stopped:
+            if member.remote is None and member.has_stopped:
                 return None
             await trio.sleep(next(pauses))
 
+    async def _take_batch(self) -> list[Update] | None:
+        self._stream = stream = self._stream or self._open(self._bookmark)
+        while (updates := await stream.take(1000)) is not None:
+            self._batch += updates
+            if updates[-1][0] == "at":
+                batch, self._batch, self._bookmark = self._batch, [], updates[-1][1]
+                return batch
+        return None
+
+    def _may_pass(self, error: SwarmError) -> bool:
+        """Return whether to wait for the cause of ``error`` to go away. A daemon that restarts is
+        locked, or not a manager, for a while; a first attempt reports that to the caller."""
+        if isinstance(error, FailedPrecondition | Locked):
+            return self._member.remote is not None and self._bookmark is not None
+        return isinstance(error, Unavailable | DeadlineExceeded | Cancelled)
+
     def close(self) -> None:
         """Close the present stream."""
+        self._batch = []
         if self._stream is not None:
             self._stream.close()
             self._stream = None

@@ -14,6 +14,7 @@ from typing import Generic, Literal, TypeVar
 
 from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequence
 from pyswarm.exports import exported_by
+from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.operations import ApiObject, local, local_stream
 from pyswarm.model import Resource
 from pyswarm.model.object_codec import ObjectCodec
@@ -168,6 +169,10 @@ class ObjectChange(ObjectHandle[S]):
     """An object as it was after a change, or just before its removal."""
 
     action: Literal["create", "update", "remove"]
+    after_gap: bool = False
+    """Whether earlier changes may be missing, because the swarm no longer had them. The watch has
+    then resynchronized: it reports the net change of each object that differed, with this flag.
+    If none differed, the next change has the flag."""
 
 
 @exported_by("pyswarm")
@@ -234,10 +239,11 @@ class Objects(ApiObject, Generic[S]):
     def watch(self) -> Stream[ObjectChange[S]]:
         """Return a stream with a ``create`` for each present object, followed by every change.
 
-        The stream continues across elections and never repeats a change. A reader that falls behind
-        the store's history gets one change for each object that differs from what it has seen.
+        The present is the start of an ``async with`` block, or else the first read. The stream
+        continues across elections, log compaction and restarts of a daemon, and never repeats a
+        change. If changes are no longer available, it resynchronizes and sets ``after_gap``.
         """
-        return Stream(self._member.loop, _Changes(self))
+        return Stream(self._member.loop, _Changes(self), opens_on_entry=True)
 
     def __repr__(self) -> str:
         return f"<Objects {self.kind}>"
@@ -264,22 +270,37 @@ class _Changes(Generic[S]):
         self._objects = objects
         self._updates = Updates(objects._member, objects.kind)
         self._mirror = ObjectMirror()
+        self._changes: list[ObjectChange[S]] = []
+        self._has_listed = self._is_resyncing = self._has_unreported_gap = False
 
     async def open(self) -> None:
-        """Do nothing: the first ``take`` lists the objects."""
+        """List the present objects."""
+        await self._receive()
 
     async def take(self) -> list[ObjectChange[S]] | None:
-        changes: list[ObjectChange[S]] = []
-        while not changes:
-            if (updates := await self._updates.take()) is None:
+        while not self._changes:
+            if not await self._receive():
                 return None
-            for update in updates:
-                for action, resource in self._mirror.apply(update):
-                    changes.append(
-                        ObjectChange(self._objects._member, self._objects._codec, resource)
-                    )
-                    changes[-1].action = action
+        changes, self._changes = self._changes, []
         return changes
+
+    async def _receive(self) -> bool:
+        """Turn the next updates into changes; return False at the end."""
+        updates = await self._updates.take()
+        member, kind = self._objects._member, self._objects.kind
+        for update in updates or ():
+            if update[0] == "at":
+                self._has_listed, self._is_resyncing = True, False
+            elif update[0] == "list" and self._has_listed:
+                self._is_resyncing = self._has_unreported_gap = True
+                log_event(member.node_id, "watch.resynchronized", "warning", {"kind": kind})
+            for action, resource in self._mirror.apply(update):
+                change = ObjectChange(member, self._objects._codec, resource)
+                change.action = action
+                change.after_gap = self._is_resyncing or self._has_unreported_gap
+                self._has_unreported_gap = False
+                self._changes.append(change)
+        return updates is not None
 
     def close(self) -> None:
         self._updates.close()

@@ -49,8 +49,9 @@ class Stream(Generic[T]):
     asyncio task ends after being cancelled in an ``async for`` over it.
     """
 
-    def __init__(self, loop: TrioLoop, source: Source[T]) -> None:
+    def __init__(self, loop: TrioLoop, source: Source[T], *, opens_on_entry: bool = False) -> None:
         self._loop = loop
+        self._opens_on_entry = opens_on_entry
         self._source = source
         self._items: deque[T] = deque()
         self._is_opened = False
@@ -118,7 +119,7 @@ class Stream(Generic[T]):
                 raise
             self.close()
 
-    async def _fetch(self) -> None:
+    async def _fetch(self, only_open: bool = False) -> None:
         """Add the next batch to ``_items``. This runs in the node's loop, so that the batch is kept
         even if a reader in another thread is cancelled just as it arrives."""
         with trio.CancelScope() as scope:
@@ -130,7 +131,7 @@ class Stream(Generic[T]):
                     if not self._is_opened:
                         await self._source.open()
                         self._is_opened = True
-                    items = await self._source.take()
+                    items = () if only_open else await self._source.take()
             finally:
                 self._readers.remove(scope)
             if items is None:
@@ -169,7 +170,14 @@ class Stream(Generic[T]):
 
     async def __aenter__(self) -> Self:
         self._is_managed = True
+        if self._opens_on_entry:
+            await self._loop.run(self._fetch, True)
         return self
+
+    def _enter_blocking(self) -> None:
+        """Do what ``async with`` does on entry, for a thread."""
+        if self._opens_on_entry:
+            self._loop.call(self._fetch, True)
 
     async def __aexit__(self, *_: object) -> None:
         self.close()

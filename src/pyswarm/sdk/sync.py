@@ -142,6 +142,7 @@ class Stream(Generic[T]):
         self._stream.close()
 
     def __enter__(self) -> Self:
+        self._stream._enter_blocking()
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import asynccontextmanager
+
 import attrs
 import pytest
 import trio
@@ -10,15 +12,20 @@ from pyswarm import (
     AlreadyExists,
     CallableExecutor,
     Cluster,
+    Daemon,
     FailedPrecondition,
     InvalidArgument,
     LocalSwarm,
+    MemoryNetwork,
     NotFound,
     OutOfSequence,
+    Unavailable,
     UndecodableObject,
 )
+from pyswarm.daemon import HostConfig, control, open_host
 from pyswarm.sdk.backup import restore
 from pyswarm.store import watch
+from swarms import WAIT_S, until
 
 
 @attrs.frozen
@@ -39,8 +46,18 @@ def start(**options):
 
 
 async def changes(stream, count: int) -> list[tuple[str, str, str]]:
-    taken = [await anext(stream) for _ in range(count)]
-    return [(one.action, one.name, one.spec.version) for one in taken]
+    """The next changes; the action of one that follows a gap ends with "!"."""
+    with trio.fail_after(WAIT_S):
+        taken = [await anext(stream) for _ in range(count)]
+    return [(one.action + "!" * one.after_gap, one.name, one.spec.version) for one in taken]
+
+
+@asynccontextmanager
+async def daemon(directory):
+    config = HostConfig(state_dir=directory, executor=CallableExecutor, network=MemoryNetwork())
+    socket = directory / "control.sock"
+    async with open_host(config) as host, control.serving(host, socket, Cluster):
+        yield socket
 
 
 async def test_names_are_unique_within_a_kind_and_updates_are_checked() -> None:
@@ -95,22 +112,99 @@ async def test_an_undecodable_object_affects_only_itself() -> None:
         await bad.remove()
 
 
-async def test_a_watch_catches_up_after_compaction(monkeypatch) -> None:
+async def test_a_watch_begins_with_its_block_and_a_slow_reader_misses_nothing() -> None:
+    async with start() as cluster:
+        await cluster.update(snapshot_interval=5)
+        async with cluster.objects(Database).watch() as stream:
+            orders = await cluster.objects(Database).create("orders", Database("0"))
+            for version in range(1, 30):
+                await orders.update(Database(str(version)))
+            await orders.remove()
+            updates = [("update", "orders", str(version)) for version in range(1, 30)]
+            expected = [("create", "orders", "0"), *updates, ("remove", "orders", "29")]
+            assert await changes(stream, 31) == expected
+
+
+async def test_a_watch_resynchronizes_after_a_gap(monkeypatch) -> None:
     async with start() as cluster:
         databases = cluster.objects(Database)
         _, changed, removed = [await databases.create(name, Database("1")) for name in "abc"]
         async with databases.watch() as stream:
             assert await changes(stream, 3) == [("create", name, "1") for name in "abc"]
-            monkeypatch.setattr(watch, "HISTORY_BYTES_MAX", 1)
-            await removed.remove()
-            for version in "234":
-                await changed.update(Database(version))
+            with monkeypatch.context() as patch:
+                patch.setattr(watch, "HISTORY_BYTES_MAX", 1)
+                await removed.remove()
+                for version in "234":
+                    await changed.update(Database(version))
             await databases.create("c", Database("5"))
-            assert await changes(stream, 3) == [
-                ("remove", "c", "1"),
-                ("update", "b", "4"),
+            assert await changes(stream, 4) == [
+                ("remove!", "c", "1"),
+                ("update!", "b", "3"),
+                ("update", "b", "4"),  # the history still has these
                 ("create", "c", "5"),
             ]
+            monkeypatch.setattr(watch, "HISTORY_BYTES_MAX", 1)
+            await (await databases.create("brief", Database("1"))).remove()
+            await changed.update(Database("5"))
+            assert await changes(stream, 1) == [("update!", "b", "5")]
+
+
+async def test_a_watch_reads_its_old_store_to_the_end_after_a_snapshot() -> None:
+    async with LocalSwarm(managers=3, workers=0, virtual_time=True) as swarm:
+        leader = await swarm.leader()
+        await leader.update(snapshot_interval=5, log_entries_for_slow_followers=1)
+        follower = next(one for one in swarm.managers if not one.is_leader)
+        orders = await leader.objects(Database).create("orders", Database("0"))
+        async with follower.objects(Database).watch() as stream:
+            for version in "12":
+                await orders.update(Database(version))
+            await follower.objects(Database).list()
+            swarm.network.isolate(follower.addr)
+            for version in range(3, 40):
+                await orders.update(Database(str(version)))
+            await swarm.advance(10)
+            swarm.network.heal()
+            await swarm.advance(10)
+            seen = await changes(stream, 4)
+            assert [action for action, _, _ in seen] == ["create", "update", "update", "update!"]
+            assert [version for _, _, version in seen[:3]] == ["0", "1", "2"]
+            rest = range(int(seen[3][2]) + 1, 40)
+            assert await changes(stream, len(rest)) == [("update", "orders", str(n)) for n in rest]
+
+
+async def test_a_connection_and_its_watch_continue_after_a_restart_of_the_daemon(tmp_path) -> None:
+    async with trio.open_nursery() as nursery:
+
+        async def run(task_status) -> None:
+            with trio.CancelScope() as scope:
+                async with daemon(tmp_path) as socket:
+                    task_status.started((scope, socket))
+                    await trio.sleep_forever()
+            stopped.append(scope)
+
+        stopped = []
+        running, socket = await nursery.start(run)
+        async with Daemon.connect(socket) as client:
+            await client.init()
+        async with Cluster.connect(socket) as cluster, cluster.objects(Database).watch() as stream:
+            orders = await cluster.objects(Database).create("orders", Database("1"))
+            assert await changes(stream, 1) == [("create", "orders", "1")]
+            for version in "23":
+                await orders.update(Database(version))
+            running.cancel()
+            await until(lambda: bool(stopped))
+            with pytest.raises(Unavailable) as caught:
+                await orders.update(Database("never"))
+            assert caught.value.outcome == "not_applied"
+            with trio.move_on_after(0.1):
+                await anext(stream)  # waits for the daemon
+            await nursery.start(run)
+            await cluster.wait_ready(timeout=WAIT_S)
+            await orders.update(Database("4"))
+            await orders.remove()
+            updates = [("update", "orders", version) for version in "234"]
+            assert await changes(stream, 4) == [*updates, ("remove", "orders", "4")]
+        nursery.cancel_scope.cancel()
 
 
 async def test_a_watch_continues_across_an_election() -> None:
@@ -135,8 +229,10 @@ async def test_a_watch_continues_when_another_process_takes_over(tmp_path) -> No
             assert await changes(stream, 3) == [("create", name, "1") for name in "abc"]
             await owner.aclose()
             await removed.remove()
-            await changed.update(Database("2"))
-            assert await changes(stream, 2) == [("remove", "c", "1"), ("update", "b", "2")]
+            for version in "23":
+                await changed.update(Database(version))
+            updates = [("update", "b", version) for version in "23"]
+            assert await changes(stream, 3) == [("remove", "c", "1"), *updates]
 
 
 async def test_objects_are_in_events_and_backups(tmp_path) -> None:

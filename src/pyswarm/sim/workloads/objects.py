@@ -2,7 +2,7 @@
 
 Each transaction moves an amount between two accounts, or opens or closes an empty one, so the sum
 of all balances is zero at every version. The watcher is the application's own code. It follows
-whichever manager is up, and now and then loses its position, as after a lost connection.
+whichever manager is up from its last bookmark, and now and then loses that, as after a restore.
 """
 
 from __future__ import annotations
@@ -14,7 +14,8 @@ from pyswarm.env import Rng
 from pyswarm.invariants.state import Violation
 from pyswarm.model import Resource
 from pyswarm.model.requests import CreateObject, RemoveObject, Together, UpdateObject
-from pyswarm.node.object_watch import ObjectCursor, ObjectMirror
+from pyswarm.node.manager import Manager
+from pyswarm.node.object_watch import Bookmark, ObjectCursor, ObjectMirror
 from pyswarm.node.objects import objects_of
 from pyswarm.sim.workloads.services import Workload
 from pyswarm.sim.world import World
@@ -33,6 +34,8 @@ class ObjectWorkload(Workload):
         self._watch_rng = rng.child("watcher")
         self._cursor = ObjectCursor(KIND)
         self._mirror = ObjectMirror()
+        self._manager: Manager | None = None  # which the cursor reads
+        self._bookmark: Bookmark | None = None
         self._read_version = 0
         self._seen: dict[str, Resource] = {}  # the state that the watcher's changes add up to
         self._removed: dict[str, None] = {}
@@ -73,17 +76,21 @@ class ObjectWorkload(Workload):
 
     def _watch(self) -> None:
         self._world.at(WATCH_EVERY_S, self._watch)
-        stores = [
-            host.machine.store
+        managers = [
+            host.machine.manager
             for host in self._world.managers()
-            if host.machine is not None and host.machine.store.version >= self._read_version
+            if host.machine is not None and host.machine.manager is not None
+            if host.machine.store.has_swarm and host.machine.store.version >= self._read_version
         ]
-        if not stores:
+        if not managers:
             return  # a real watcher waits for a linearizable read
         if self._watch_rng.chance(0.2):
+            self._manager = self._bookmark = None
+        manager = self._watch_rng.choice(managers)
+        if manager is not self._manager:
             self._cursor.close()
-            self._cursor = ObjectCursor(KIND)
-        store = self._watch_rng.choice(stores)
+            self._manager, self._cursor = manager, ObjectCursor(KIND, after=self._bookmark)
+        store = manager.store
         self._lost += [Violation("watches", message) for message in self._read(store)]
         if total := sum(map(_balance, objects_of(store, KIND))):
             self._lost.append(Violation("whole transactions", f"the balances add up to {total}"))
@@ -92,7 +99,11 @@ class ObjectWorkload(Workload):
         """Read all changes up to the store's version; yield those that were missed or repeated."""
         while updates := self._cursor.take(store):
             has_gap = updates[0][0] == "list"
+            if has_gap and self._bookmark is not None and self._bookmark[1] >= store.compacted:
+                yield f"the watcher started over, although it could continue at {self._bookmark[1]}"
             for update in updates:
+                if update[0] == "at":
+                    self._bookmark, has_gap = update[1], False
                 for action, account in self._mirror.apply(update):
                     self.changes += 1
                     yield from self._receive(action, account, has_gap)
