@@ -128,6 +128,9 @@ DIFFERENCES: tuple[Difference, ...] = (
         (136,),
     ),
     Difference("a task that waits after repeated failures shows when it will start", (396,)),
+    Difference(
+        "the message of a manager that has not answered the new leader says so", (1284, 1285)
+    ),
     Difference("the error of a task that ran out of memory says so", (1268,)),
     Difference("a node that leaves is down at once; in Docker after missed heartbeats", (1229,)),
     Difference(
