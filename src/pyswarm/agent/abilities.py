@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterable, Collection, Mapping, Sequence
 from typing import Protocol, runtime_checkable
 
+import attrs
+
 from pyswarm.agent.executor import TaskContext
 from pyswarm.exports import exported_by
 from pyswarm.model.engine import Command, Image, Volume
@@ -229,6 +231,44 @@ class OutlivesNodes(Protocol):
         Called before any other operation, and when the node leaves its swarm. ``is_lasting``: the
         node may start again, so ended tasks and their logs are kept when this executor is closed.
         """
+        ...
+
+
+@exported_by("pyswarm.executors")
+@attrs.frozen
+class AdoptedTask:
+    """A task that an earlier node started. If it has ended since, only its ``id`` is known."""
+
+    id: str
+    env: Mapping[str, str] = attrs.field(factory=dict, repr=False)
+    """Its environment, with the addresses, ports and files that the earlier node gave it."""
+    network_namespace: str = ""
+    """A path that opens its network namespace; "" if it shares the host's network."""
+    user_namespace: str = ""
+    """The same for the user namespace that owns it; "" for the node's own."""
+
+
+@exported_by("pyswarm.executors")
+@runtime_checkable
+class RestoresTasks(OutlivesNodes, Protocol):
+    """Can leave tasks running when its node stops, for the next node to adopt (live restore)."""
+
+    @property
+    def live_restore(self) -> bool:
+        """Whether it does so. The node then stops no task, unless it leaves its swarm."""
+        ...
+
+    @property
+    def adopted(self) -> Mapping[str, AdoptedTask]:
+        """The tasks that ``take_up`` has found, by id. The node removes those that the swarm does
+        not assign to it any more. For a task that was prepared but is certain never to have run,
+        ``start`` raises ``TaskGone`` with ``details={"started": False}``, and it is prepared
+        again."""
+        ...
+
+    def use_state_dir(self, path: str | None, /) -> None:
+        """Accept a place in the node's state directory, if it has one, before ``take_up``. Raises
+        ``InvalidArgument`` if the executor is left without a place for its state."""
         ...
 
 

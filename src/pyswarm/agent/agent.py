@@ -161,8 +161,8 @@ class Agent:
                 out += self._session.lost(now, input)
             case DescriptionChanged(description):
                 out += self._describe(now, description)
-            case Stop():
-                return self._stop(now)
+            case Stop(keep_tasks):
+                return self._stop(now, keep_tasks)
             case _:
                 pass
         out += self._worker.due(now)
@@ -221,10 +221,10 @@ class Agent:
         report = self._reporter.next(now, session.id)
         return [] if report is None else [ToManager(session.manager, report)]
 
-    def _stop(self, now: float) -> list[Effect]:
+    def _stop(self, now: float, keep_tasks: bool) -> list[Effect]:
         self._stopping = True
         self._session.close()
-        return self._worker.stop(now) + self._finish()
+        return self._worker.stop(now, keep_tasks=keep_tasks) + self._finish()
 
     def _step_stopping(self, now: float, input: AgentInput) -> list[Effect]:
         out: list[Effect] = []

@@ -118,7 +118,10 @@ class DescriptionChanged:
 
 @attrs.frozen
 class Stop:
-    """The node stops: every task must stop within its grace period."""
+    """The node stops: every task must stop within its grace period, unless ``keep_tasks`` leaves
+    them to the next node."""
+
+    keep_tasks: bool = False
 
 
 @attrs.frozen
@@ -237,7 +240,7 @@ class SessionFound(Effect):
 
 @attrs.frozen
 class AgentStopped(Effect):
-    """All tasks have ended after :class:`Stop`."""
+    """The tasks that had to end after :class:`Stop` have ended."""
 
 
 @attrs.frozen

@@ -64,7 +64,8 @@ class LocalTask:
 
     ``prepared``: the executor has prepared it since the node started. ``failing``: a request to
     stop has failed, so it is ended by force. ``successor``: a task with the same id that was
-    assigned again while this one was being removed.
+    assigned again while this one was being removed. ``unprepared``: the node restarted before it
+    had started the task, so the start needs a new preparation.
     """
 
     task: Task
@@ -75,6 +76,7 @@ class LocalTask:
     retry_at: float | None = None
     failing: bool = False
     removing: bool = False
+    unprepared: bool = False
     successor: Task | None = None
 
 
@@ -212,8 +214,9 @@ class Worker:
             self._settle(work, before, out)
         return out
 
-    def stop(self, now: float) -> list[Effect]:
-        """Stop every task that runs or is about to. Their states stay as they are."""
+    def stop(self, now: float, *, keep_tasks: bool = False) -> list[Effect]:
+        """Stop every task that runs or is about to. Their states stay as they are. With
+        ``keep_tasks``, only wait for the tasks that are stopping already."""
         out: list[Effect] = []
         if self._stopping:
             return out
@@ -222,7 +225,9 @@ class Worker:
             work.retry_at = None
             live = work.status.state in (TaskState.STARTING, TaskState.RUNNING)
             leaving = work.doing in (Operation.SHUTDOWN, Operation.TERMINATE, Operation.REMOVE)
-            if not leaving and (live or work.doing is not None):
+            if not leaving and keep_tasks:
+                work.doing = None  # the next node repeats the operation
+            elif not leaving and (live or work.doing is not None):
                 self._perform(work, Operation.SHUTDOWN, out)
             self._unfinished += work.doing is not None
         return out
@@ -263,7 +268,8 @@ class Worker:
             elif step.operation is Operation.SHUTDOWN and not self._known_to_executor(work):
                 work.status = after_step(work.status, step)
             else:
-                self._request(now, work, step.operation, out)
+                again = work.unprepared and not work.prepared and step.operation is Operation.START
+                self._request(now, work, Operation.PREPARE if again else step.operation, out)
                 break
         self._settle(work, before, out)
 
@@ -351,6 +357,11 @@ class Worker:
                 work.status = with_temporary_error(before, error)
                 self._report(work.task.id, work.status)
             return
+        never_ran = isinstance(error, TaskGone) and error.details.get("started") is False
+        if never_ran and operation is Operation.START and work.resumed and not work.prepared:
+            work.unprepared = True
+            self._proceed(now, work, out)
+            return
         self._set_failed(work, error)
         self._settle(work, before, out)
 
@@ -378,7 +389,8 @@ class Worker:
         """Continue resumed tasks whose secrets a session has sent again."""
         for work in self._works.values():
             waits = work.retry_at is not None and work.doing is None and work.resumed
-            if waits and work.status.state in (TaskState.PREPARING, TaskState.READY):
+            is_early = work.status.state in (TaskState.PREPARING, TaskState.READY)
+            if waits and (is_early or work.unprepared):
                 work.retry_at = None
                 self._proceed(now, work, out)
 

@@ -102,6 +102,11 @@ def demo() -> None:
 )
 @click.option("--executor", type=click.Choice(["process"]), default="process", show_default=True)
 @click.option(
+    "--live-restore",
+    is_flag=True,
+    help="Keep process tasks running while the daemon is stopped, and adopt them when it starts.",
+)
+@click.option(
     "--engine",
     metavar="ADDRESS",
     help="Run tasks as containers of this Docker or Podman (unix:///run/podman/podman.sock). API "

@@ -108,9 +108,14 @@ def executor_maker(
     generic: tuple[GenericResource, ...],
     images: Mapping[str, Image],
     engine: str = "",
+    live_restore: bool = False,
 ) -> Callable[[], Executor]:
     """Return a function that creates the executor of each of the daemon's nodes."""
     assert kind == "process"
+    if engine and live_restore:
+        raise click.UsageError(
+            "--live-restore applies only to process tasks, so it cannot be used with --engine"
+        )
     if engine:
         from pyswarm.docker.client import find_engine
         from pyswarm.executors.container import ContainerExecutor
@@ -121,7 +126,9 @@ def executor_maker(
     def make() -> Executor:
         from pyswarm.executors import ProcessExecutor
 
-        return ProcessExecutor(state_dir / "tasks", generic=generic, images=images)
+        return ProcessExecutor(
+            state_dir / "tasks", generic=generic, images=images, live_restore=live_restore
+        )
 
     return make
 
@@ -142,7 +149,9 @@ def run(options: dict[str, Any]) -> None:
     engine, named = options["engine"] or "", images(options["image"])
     host = HostConfig(
         state_dir=state_dir,
-        executor=executor_maker(options["executor"], state_dir, generic, named, engine),
+        executor=executor_maker(
+            options["executor"], state_dir, generic, named, engine, options["live_restore"]
+        ),
         name=name,
         labels=pairs(options["label"], "--label"),
         tune_gc=True,

@@ -12,7 +12,7 @@ from __future__ import annotations
 import os
 import socket
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from ipaddress import IPv4Address, ip_address
 from random import Random
@@ -82,6 +82,12 @@ class HostPorts:
         container = task.spec.container
         own = parse_environment(container.env) if container is not None else {}
         return {name: one for name, one in self._given[task.id].items() if name not in own}
+
+    def resume(self, task_id: str, env: Mapping[str, str]) -> None:
+        """Reserve the ports that an earlier node gave to a task with this environment."""
+        given = {name: one for name, one in env.items() if name.startswith("PYSWARM_PORT_")}
+        self._used |= {int(one): None for one in given.values() if one.isdecimal()}
+        self._given[task_id] = given | ({ADDRESS: env[ADDRESS]} if ADDRESS in env else {})
 
     def forget(self, task_id: str) -> None:
         """Release the task's ports."""

@@ -11,6 +11,9 @@
 A task with a mount namespace also finds them at ``/etc/resolv.conf`` and ``/etc/hosts``. Tasks on
 the same networks share one hosts file, so the cost of a change does not grow with their number. The
 file is written in place, so that tasks that have it mounted or open see the change.
+
+A task that survives its node (live restore) keeps its file and the address of its DNS server, and
+the next node serves both again.
 """
 
 from __future__ import annotations
@@ -35,7 +38,7 @@ from pyswarm.agent import TaskContext, parse_environment
 from pyswarm.dataplane.host_ports import ADDRESS, DNS, HAS_LOOPBACK_NETWORK
 from pyswarm.dataplane.port_discovery import PortWatcher
 from pyswarm.executors.process.sandbox_plan import hosts_file
-from pyswarm.executors.temporary import TemporaryDirectory
+from pyswarm.executors.temporary import PREFIX, TemporaryDirectory
 from pyswarm.model import PortConfig, Task
 from pyswarm.network import Asker, Names, NetworksView
 from pyswarm.network.hosts import HostsTable
@@ -65,7 +68,8 @@ class _HostsFile:
     users: int = 0
     written: str | None = None
     descriptors: list[int] = attrs.field(factory=list)
-    """More than one if a cleaner has deleted a file that tasks may still have mounted."""
+    """More than one if tasks still use a file that a cleaner has deleted, or that an earlier node
+    created."""
 
     def create(self, directory: Path) -> Path:
         """Create the file if it is missing, bring it up to date, and return its path."""
@@ -76,6 +80,15 @@ class _HostsFile:
             self.written = None
         self.write()
         return path
+
+    def adopt(self, path: Path) -> None:
+        """Keep an earlier node's file up to date too, if it still exists."""
+        with suppress(OSError):
+            if path.parent.lstat().st_uid != os.geteuid():
+                return  # a cleaner removed the directory, and another user has taken its name
+            if not any(os.path.samestat(os.fstat(fd), path.lstat()) for fd in self.descriptors):
+                self.descriptors.append(os.open(path, os.O_WRONLY | os.O_NOFOLLOW))
+                self.written = None
 
     def write(self) -> None:
         """Write the file if its names have changed."""
@@ -99,7 +112,7 @@ class HostsFiles:
 
     def __init__(self, names: Names) -> None:
         self._names = names
-        self._directory = TemporaryDirectory(Path(tempfile.gettempdir()).absolute())
+        self._directory = TemporaryDirectory(Path(tempfile.gettempdir()).absolute(), is_shared=True)
         self._tables: dict[Asker, HostsTable] = {}
         self._askers: dict[str, set[Asker]] = {}  # by the id of each of their networks
         self._files: dict[Asker, dict[str, _HostsFile]] = {}  # the second key is the head
@@ -107,9 +120,12 @@ class HostsFiles:
         self._own: set[str] = set()  # the tasks that have a file to themselves
         self._stale: set[Asker] = set()
 
-    def add(self, task: TaskContext, asker: Asker) -> dict[str, str]:
-        """Give a task a current hosts file, and return its environment variables."""
+    def add(self, task: TaskContext, asker: Asker, former: str = "") -> dict[str, str]:
+        """Give a task a current hosts file, and return its environment variables. ``former`` is the
+        file that an earlier node gave it."""
         is_own = bool(task.container.hostname) and len(self._own) < OWN_FILES_MAX
+        if is_resumed := Path(former).parent.name.startswith(PREFIX):
+            is_own = Path(former).name == task.id
         head = hosts_file(task, with_hostname=is_own)
         if asker not in self._tables:
             self._tables[asker], self._files[asker] = HostsTable(self._names, asker), {}
@@ -123,6 +139,8 @@ class HostsFiles:
         if is_own:
             self._own.add(task.id)
         try:
+            if is_resumed:
+                file.adopt(Path(former))
             path = file.create(self._directory.ensure())
         except BaseException:
             self.remove(task.id)
@@ -166,9 +184,9 @@ class HostsFiles:
             await trio.lowlevel.checkpoint()
 
     def close(self) -> None:
-        """Delete all files."""
-        for task_id in list(self._of_task):
-            self.remove(task_id)
+        """Delete all files, unless surviving tasks need them."""
+        while self._of_task:
+            self._of_task.popitem()[1][1].close()
         self._directory.close()
 
 
@@ -197,6 +215,7 @@ class TaskNames:
         self.names: Names = Names(view)
         self._server: NameServer | None = None
         self._given: dict[str, _Given] = {}
+        self._former: dict[str, Mapping[str, str]] = {}  # the environments of adopted tasks
         self._hosts = HostsFiles(self.names)
         self._ports = PortWatcher()
         self._nursery: trio.Nursery | None = None
@@ -236,6 +255,10 @@ class TaskNames:
                 self._given.clear()
                 self._hosts.close()
 
+    def resume(self, task_id: str, env: Mapping[str, str]) -> None:
+        """Note that an earlier node gave a task this environment, so that it is served there."""
+        self._former[task_id] = env
+
     def on_host(self, task: TaskContext) -> Mapping[str, str]:
         """Return the variables for a task that shares this host's network, and serve it; none
         without a network, or without loopback addresses to stand for the network's."""
@@ -246,7 +269,10 @@ class TaskNames:
             given = self._make(task, Asker.of(task.task, on_loopback=True))
             given.reports_ports = True
             given.env[ADDRESS] = address
-            if sockets := open_dns_sockets(address):
+            former = self._former.get(task.id, {}).get(DNS, "").removeprefix(f"{address}:")
+            if sockets := open_dns_sockets(
+                address, int(former) if former.isdecimal() else DNS_PORT
+            ):
                 host, port = sockets[0].getsockname()
                 given.env[DNS] = f"{host}:{port}"
                 self.serve(task.id, sockets)
@@ -285,6 +311,7 @@ class TaskNames:
 
     def forget(self, task_id: str) -> None:
         """Stop serving a removed task."""
+        self._former.pop(task_id, None)
         given = self._given.pop(task_id, None)
         if given is not None:
             given.serving.cancel()
@@ -310,7 +337,9 @@ class TaskNames:
         return ""
 
     def _make(self, task: TaskContext, asker: Asker) -> _Given:
-        given = _Given(task, asker, _forwarder(task), self._hosts.add(task, asker))
+        is_set = HOSTS in parse_environment(task.container.env)  # then it is the user's file
+        former = "" if is_set else self._former.get(task.id, {}).get(HOSTS, "")
+        given = _Given(task, asker, _forwarder(task), self._hosts.add(task, asker, former))
         self._given[task.id] = given
         return given
 
@@ -339,6 +368,8 @@ def open_dns_sockets(
         try:
             for kind in (socket.SOCK_DGRAM, socket.SOCK_STREAM):
                 made.append(make(kind))
+                if kind == socket.SOCK_STREAM:  # an earlier node's connections may linger
+                    made[-1].setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 made[-1].bind((address, port))
                 port = made[-1].getsockname()[1]
             made[-1].listen()

@@ -14,6 +14,7 @@ from pyswarm.exports import on_first_use
 
 if TYPE_CHECKING:
     from pyswarm.agent.abilities import (
+        AdoptedTask,
         AttachesToTasks,
         CopiesFiles,
         DeclaresFields,
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
         OutlivesNodes,
         ReachesTasks,
         RejoinsNetworks,
+        RestoresTasks,
         RunsCommands,
         TakesSignals,
         TellsWhetherClosed,
@@ -54,13 +56,14 @@ if TYPE_CHECKING:
     from pyswarm.model.engine import Command, Image, TaskFile, Volume
 
 __all__ = [
-    "AttachesToTasks", "Attachment", "CallableExecutor", "Command", "ContainerExecutor",
-    "CopiesFiles", "DeclaresFields", "EngineAddress", "EntersUserNamespaces", "Execution",
-    "Executor", "ExecutorBridge", "Exited", "HasImageChecks", "HasImages", "HasVolumes", "Image",
-    "JoinsNetworks", "ListsProcesses", "LogLine", "OutlivesNodes", "ProcessExecutor",
-    "ReachesTasks", "RejoinsNetworks", "RunsCommands", "Started", "Support", "TakesSignals",
-    "TaskContext", "TaskFailed", "TaskFile", "TaskGone", "TaskRejected", "TellsWhetherClosed",
-    "TemporaryFailure", "Usage", "Volume", "open_bridge", "task_context",
+    "AdoptedTask", "AttachesToTasks", "Attachment", "CallableExecutor", "Command",
+    "ContainerExecutor", "CopiesFiles", "DeclaresFields", "EngineAddress", "EntersUserNamespaces",
+    "Execution", "Executor", "ExecutorBridge", "Exited", "HasImageChecks", "HasImages",
+    "HasVolumes", "Image", "JoinsNetworks", "ListsProcesses", "LogLine", "OutlivesNodes",
+    "ProcessExecutor", "ReachesTasks", "RejoinsNetworks", "RestoresTasks", "RunsCommands",
+    "Started", "Support", "TakesSignals", "TaskContext", "TaskFailed", "TaskFile", "TaskGone",
+    "TaskRejected", "TellsWhetherClosed", "TemporaryFailure", "Usage", "Volume", "open_bridge",
+    "task_context",
 ]  # fmt: skip
 
 if not TYPE_CHECKING:  # type checkers would accept every misspelt name
@@ -68,9 +71,9 @@ if not TYPE_CHECKING:  # type checkers would accept every misspelt name
         __name__,
         {
             "pyswarm.agent.abilities": """
-        AttachesToTasks CopiesFiles DeclaresFields EntersUserNamespaces Execution HasImageChecks
-        HasImages HasVolumes JoinsNetworks ListsProcesses OutlivesNodes ReachesTasks RejoinsNetworks
-        RunsCommands TakesSignals TellsWhetherClosed
+        AdoptedTask AttachesToTasks CopiesFiles DeclaresFields EntersUserNamespaces Execution
+        HasImageChecks HasImages HasVolumes JoinsNetworks ListsProcesses OutlivesNodes ReachesTasks
+        RejoinsNetworks RestoresTasks RunsCommands TakesSignals TellsWhetherClosed
     """,
             "pyswarm.agent.context": "task_context",
             "pyswarm.agent.executor": """

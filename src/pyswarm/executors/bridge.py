@@ -11,12 +11,15 @@ can probe: START ends when the task is healthy, WAIT when the task was stopped f
 
 The bridge also expands templates and opens sealed payloads, with functions handed in. The agent
 never sees a secret, and a missing one fails the task like any other error.
+
+Under live restore, the bridge gives each adopted task its ports, names and networks back before it
+probes the task's health.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Container, Mapping
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from math import inf
@@ -43,9 +46,9 @@ from pyswarm.agent import (
     TemporaryFailure,
     task_context,
 )
-from pyswarm.agent.abilities import RejoinsNetworks
+from pyswarm.agent.abilities import AdoptedTask, RejoinsNetworks, RestoresTasks
 from pyswarm.agent.executor import STOP_GRACE_SECONDS, Attachment
-from pyswarm.dataplane.host_ports import HostPorts
+from pyswarm.dataplane.host_ports import DNS, HostPorts
 from pyswarm.dataplane.hosts_files import TaskNames
 from pyswarm.dataplane.port_discovery import port_failure
 from pyswarm.dataplane.rootless import NodeNetworks, obstacle
@@ -127,6 +130,8 @@ class ExecutorBridge:
         self._expand_file = expand_file
         self._fetch = fetch
         self._pending: dict[str, dict[Operation, _Pending]] = {}
+        self._adopted: dict[str, AdoptedTask] = {}  # those that are not restored yet
+        self._assigned = trio.Event()
         self.health: HealthWatch = HealthWatch(executor)
         self.lives: TaskTimesTable = TaskTimesTable(SystemClock())
         self.host_ports: HostPorts | None = None
@@ -149,6 +154,24 @@ class ExecutorBridge:
     def busy(self) -> int:
         """The number of tasks with an operation in progress."""
         return len(self._pending)
+
+    def adopt(self) -> None:
+        """Reserve what an earlier node gave to the tasks that the executor has adopted."""
+        if isinstance(self.executor, RestoresTasks):
+            self._adopted = dict(self.executor.adopted)
+        for one in self._adopted.values():
+            if self.names is not None:
+                self.names.resume(one.id, one.env)
+            if self.host_ports is not None and not one.network_namespace:
+                self.host_ports.resume(one.id, one.env)
+            if one.user_namespace and self.networks and self.networks.space is not None:
+                self.networks.space.resume(one.user_namespace)
+
+    def assigned(self, task_ids: Container[str]) -> None:
+        """Note the leader's full set of assignments, and remove the adopted tasks outside it."""
+        self._assigned.set()
+        for task_id in [task_id for task_id in self._adopted if task_id not in task_ids]:
+            self._nursery.start_soon(self._remove_stray, task_id)
 
     def perform(self, effect: Perform) -> None:
         """Start an operation. One in progress is not started twice."""
@@ -203,6 +226,7 @@ class ExecutorBridge:
                 context = self.context(await self._fetched(effect))
                 await executor.prepare(await self._joining(with_context_file(context)))
             case Operation.START:
+                await self._restore(effect)
                 if self.make_way is not None:
                     await self.make_way(effect.task)
                 report = partial(self._report_progress, task_id)
@@ -215,6 +239,7 @@ class ExecutorBridge:
                     await self.open_ports(effect.task)
                 return started
             case Operation.WAIT:
+                await self._restore(effect)
                 async with beside(partial(self._rejoin, effect)):
                     exited = await self.health.wait(
                         effect.task,
@@ -229,14 +254,55 @@ class ExecutorBridge:
             case Operation.TERMINATE:
                 await executor.terminate(task_id)
             case Operation.REMOVE:
-                self.health.forget(task_id)
-                await executor.remove(task_id)
-                await self._detach(task_id)
-                if self.host_ports is not None:
-                    self.host_ports.forget(task_id)
-                if self.names is not None:
-                    self.names.forget(task_id)
+                await self._remove(task_id)
         return None
+
+    async def _remove(self, task_id: str) -> None:
+        self._adopted.pop(task_id, None)
+        self.health.forget(task_id)
+        await self.executor.remove(task_id)
+        await self._detach(task_id)
+        if self.host_ports is not None:
+            self.host_ports.forget(task_id)
+        if self.names is not None:
+            self.names.forget(task_id)
+
+    async def _remove_stray(self, task_id: str) -> None:
+        try:
+            await self._remove(task_id)
+        except Exception:
+            logger.exception("executor: the adopted task %s cannot be removed", task_id)
+
+    async def _restore(self, effect: Perform) -> None:
+        """Serve an adopted task as its first node did. Return early if the task ends."""
+        adopted = self._adopted.get(effect.task.id)
+        if adopted is None:
+            return
+
+        async def wait_ended() -> None:
+            with suppress(SwarmError):
+                await self.executor.wait(adopted.id)
+            scope.cancel()
+
+        with trio.CancelScope() as scope:
+            async with beside(wait_ended):
+                await self._reconnect(effect, adopted)
+        self._adopted.pop(adopted.id, None)
+
+    async def _reconnect(self, effect: Perform, adopted: AdoptedTask) -> None:
+        task, names = effect.task, self.names
+        if adopted.network_namespace:
+            await self._assigned.wait()
+            await self._rejoin(effect)
+            if self.networks is None or not self.networks.has(task.id):
+                logger.warning("task %s is stopped: its networks cannot be restored", task.name)
+                await self.executor.shutdown(task.id)
+                return
+        elif DNS in adopted.env:
+            await self._assigned.wait()
+            self.context(effect).on_host()
+        if names is not None:
+            names.begun(task.id, self.executor, partial(self._listens, task.id))
 
     async def _explained(self, task: Task, exited: Exited) -> Exited:
         """Add the reason if a program has failed because it has no network of its own."""
@@ -259,7 +325,8 @@ class ExecutorBridge:
                 context = await self._joining(self.context(effect))
                 if context.attach is not None:
                     await executor.rejoin(context)
-                    self._published(effect.task)
+                    if effect.operation is Operation.WAIT:  # START publishes them itself
+                        self._published(effect.task)
                 return
             except TemporaryFailure:
                 await trio.sleep(REJOIN_S)

@@ -6,7 +6,9 @@ a directory that only the task's user may enter. On a host without a tmpfs they 
 directory on disk, and a warning says so.
 
 An executor that starts removes what killed nodes left (:mod:`pyswarm.executors.temporary`). In a
-state directory, logs and volumes stay.
+state directory, logs and volumes stay, and so do all files of the tasks that may have survived
+their node. These tasks have a live directory, ``tasks.live/ID``
+(:mod:`pyswarm.executors.process.survivors`).
 """
 
 from __future__ import annotations
@@ -16,12 +18,13 @@ import os
 import re
 import stat
 import tempfile
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from pyswarm.agent.executor import TaskFile
 from pyswarm.executors.credentials import User, find_gid, find_uid
+from pyswarm.executors.process.handover import SOCKET
 from pyswarm.executors.temporary import PREFIX, Lock, TemporaryDirectory, remove_tree, sweep
 from pyswarm.executors.volumes import Volumes
 from pyswarm.ioutil.paths import make_directory
@@ -30,34 +33,45 @@ from pyswarm.model.references import SECRETS_ROOT
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 MEMORY_PLACE = Path("/dev/shm")
+LIVE = "tasks.live"
 _ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
 
 
 class Directories:
-    """All directories of one executor. The constructor and the methods block on the disk."""
+    """All directories of one executor. The constructor and the methods block on the disk.
 
-    def __init__(self, state_dir: Path | None) -> None:
-        self._state_dir = state_dir
-        self._is_open = False
+    With ``live_restore``, the state directory is locked only when it is first used, because every
+    process that shares a node creates an executor.
+    """
+
+    def __init__(self, state_dir: Path | None, *, live_restore: bool = False) -> None:
+        self.state_dir = state_dir
+        self._live_restore = live_restore
+        self._is_open = self._is_locked = False
         temporary = Path(tempfile.gettempdir()).absolute()
         self._temporary = TemporaryDirectory(temporary)
         self._memory: TemporaryDirectory | None = None
         self._locks = ExitStack()
         self._places = [MEMORY_PLACE]
         self._is_on_disk = False
-        for place in (MEMORY_PLACE, temporary, *_private_places()):
-            sweep(place)
-        if state_dir is not None and state_dir.is_dir():
+        sweep_host()
+        if state_dir is not None and state_dir.is_dir() and not live_restore:
             self._open(state_dir)
 
     @property
     def root(self) -> Path:
         """The state directory or a temporary one, which is created if it is missing."""
-        if self._state_dir is None:
+        if self.state_dir is None:
             return self._temporary.ensure()
         if not self._is_open:
-            self._open(self._state_dir)
-        return self._state_dir
+            self._open(self.state_dir)
+        return self.state_dir
+
+    def try_lock(self) -> bool:
+        """Lock the state directory; return False if another executor has it."""
+        if not self._is_locked and self.state_dir is not None:
+            self._open(self.state_dir)
+        return self._is_locked
 
     def _open(self, root: Path) -> None:
         """Open a state directory, and remove the files of tasks that ended with their node."""
@@ -70,9 +84,13 @@ class Directories:
         except OSError:
             self._locks.close()
             return  # another node's tasks are here, so nothing is removed
+        self._is_locked = True
         sweep(root)
-        Volumes(root / "volumes").remove_all_anonymous()
+        started = {name for name, path in self.all_live().items() if (path / SOCKET).exists()}
+        Volumes(root / "volumes").remove_all_anonymous(started)
         for task in (root / "tasks").glob("*"):
+            if task.name in started:
+                continue
             for path in task.glob("*"):
                 if path.name != "logs":
                     _remove(path)
@@ -87,6 +105,25 @@ class Directories:
 
     def logs(self, task_id: str) -> Path:
         return self.task(task_id) / "logs"
+
+    def live(self, task_id: str) -> Path:
+        """Return the directory in which a later node finds the task's supervisor."""
+        return self.root / LIVE / self.task(task_id).name
+
+    def all_live(self) -> dict[str, Path]:
+        """Return the live directories by task id."""
+        found = (self.state_dir / LIVE).glob("*/") if self.state_dir is not None else ()
+        return {path.name: path for path in found}
+
+    def resume_secrets(self, root: Path, running: Container[str]) -> None:
+        """Keep secrets in ``root`` again, and remove those of tasks that do not run.
+
+        Surviving tasks would see any other directory, because it was not there when they started.
+        """
+        self._memory = TemporaryDirectory(root.parent, root.name, is_shared=True)
+        for path in self._memory.ensure().glob("*/"):
+            if path.name not in running:
+                remove_tree(path)
 
     def has(self, task_id: str) -> bool:
         return self.task(task_id).is_dir()
@@ -127,7 +164,7 @@ class Directories:
 
     def file(self, task_id: str, file: TaskFile) -> Path:
         """Return the path at which :meth:`write_files` wrote a file."""
-        return self._memory_root() / task_id / f"{file.kind}s" / relative(file)
+        return self.memory_root() / task_id / f"{file.kind}s" / relative(file)
 
     def memory(self, task_id: str, user: User) -> Path:
         """Return a directory in memory that is removed with the task."""
@@ -145,13 +182,17 @@ class Directories:
 
     def secret_roots(self) -> list[Path]:
         """Return the directories with the secrets of this node and of others in the same place."""
-        own = self._memory_root()  # a directory must exist before it can be hidden
+        own = self.memory_root()  # a directory must exist before it can be hidden
         found = [own]
         for path in own.parent.glob(PREFIX + "*"):
             with suppress(OSError):
                 info = path.lstat()
                 if stat.S_ISDIR(info.st_mode) and os.geteuid() in (0, info.st_uid):
                     found.append(path)
+        if self._live_restore:  # a supervisor tells its task's environment to whoever connects
+            self.data_roots()  # Landlock can only allow what exists beside a hidden directory
+            make_directory(self.root / LIVE, 0o700)
+            found.append(self.root / LIVE)
         return found
 
     def data_roots(self) -> list[Path]:
@@ -164,6 +205,12 @@ class Directories:
         self.remove_files(task_id)
         self.volumes.remove_anonymous(task_id)
         remove_tree(self.task(task_id))
+        self.forget_live(task_id)
+
+    def forget_live(self, task_id: str) -> None:
+        """Remove the live directory of a task that has ended, if it has one."""
+        if self.live(task_id).exists():
+            remove_tree(self.live(task_id))
 
     def remove_files(self, task_id: str) -> None:
         """Remove the secrets and configs of a task that has ended."""
@@ -177,21 +224,22 @@ class Directories:
             self._memory = None
         self._temporary.close()
         self._locks.close()
-        self._is_open = False
+        self._is_open = self._is_locked = False
 
     def _files_path(self, task_id: str) -> Path | None:
         root = self._memory.path if self._memory is not None else None
         return root / task_id if root is not None else None
 
-    def _memory_root(self) -> Path:
+    def memory_root(self) -> Path:
+        """Return the directory with the secrets of all tasks, which is created if necessary."""
         if self._memory is None:
             place = next(filter(is_memory, self._places), None)
             self._is_on_disk = place is None
-            self._memory = TemporaryDirectory(place or self.root)
+            self._memory = TemporaryDirectory(place or self.root, is_shared=self._live_restore)
         return self._memory.ensure()
 
     def _files_of(self, task_id: str, user: User) -> Path:
-        path = self._memory_root() / task_id
+        path = self.memory_root() / task_id
         if self._is_on_disk:
             self._is_on_disk = False  # warn only once
             logger.warning(
@@ -203,6 +251,12 @@ class Directories:
         make_directory(path)
         _give(path, user)
         return path
+
+
+def sweep_host() -> None:
+    """Remove the temporary directories that no node and no surviving task needs."""
+    for place in (MEMORY_PLACE, Path(tempfile.gettempdir()).absolute(), *_private_places()):
+        sweep(place)
 
 
 def _private_places() -> list[Path]:

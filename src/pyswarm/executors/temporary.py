@@ -4,6 +4,9 @@ A node holds ``flock`` on each of its temporary directories, and a node that sta
 directories that nobody has locked. The lock is on the directory itself, because a cleaner of
 temporary files may delete a lock file; ``systemd-tmpfiles`` also skips a locked directory. The
 file ``lock`` inside is locked as well, since older releases on the same host check only that.
+
+A directory that tasks need while their node is away (live restore) has shared locks, which the
+tasks' supervisors hold too. It is removed only when none of them is left.
 """
 
 from __future__ import annotations
@@ -26,16 +29,16 @@ _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 
 
 class Lock:
-    """An exclusive lock on a directory, or on a file that is created if ``is_file`` is set.
+    """A lock on a directory, or on a file that is created if ``is_file`` is set.
 
-    Raises ``BlockingIOError`` if another node holds it.
+    Raises ``BlockingIOError`` if another process holds it, unless both locks are shared.
     """
 
-    def __init__(self, path: Path, *, is_file: bool = False) -> None:
+    def __init__(self, path: Path, *, is_file: bool = False, is_shared: bool = False) -> None:
         flags = os.O_CREAT | os.O_RDONLY | os.O_NOFOLLOW if is_file else _DIRECTORY
         self._fd = os.open(path, flags, 0o600)
         try:
-            fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(self._fd, (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
             if is_file:
                 os.fchmod(self._fd, 0o600)  # whatever the umask
         except OSError:
@@ -51,7 +54,9 @@ class Lock:
             return False
 
     def close(self) -> None:
-        """Release the lock."""
+        """Release the lock, even if a process that is being started still has its descriptor."""
+        with suppress(OSError):
+            fcntl.flock(self._fd, fcntl.LOCK_UN)
         fork.close(self._fd)
 
 
@@ -59,10 +64,11 @@ class TemporaryDirectory:
     """A locked directory in ``place``, which other users may pass through but not list.
 
     It is created when it is first needed, and again if a cleaner has removed it. With ``name``, it
-    gets that name if possible.
+    gets that name if possible. ``is_shared`` lets supervisors lock it too.
     """
 
-    def __init__(self, place: Path, name: str = "") -> None:
+    def __init__(self, place: Path, name: str = "", *, is_shared: bool = False) -> None:
+        self._is_shared = is_shared
         self._place = place
         self.path: Path | None = place / name if name else None
         """Where the directory was created last. It may have been removed since."""
@@ -82,9 +88,13 @@ class TemporaryDirectory:
             return self.path
 
     def close(self) -> None:
-        """Remove the directory with its contents."""
+        """Remove the directory with its contents, unless a supervisor still needs it."""
         if self.path is not None and self._lock is not None and self._lock.is_at(self.path):
-            remove_tree(self.path)
+            if self._is_shared:
+                self._release()
+                _remove_if_unlocked(self.path)
+            else:
+                remove_tree(self.path)
         self._release()
         self.path = None
 
@@ -92,9 +102,9 @@ class TemporaryDirectory:
         path = self._former() or Path(tempfile.mkdtemp(prefix=PREFIX, dir=self._place))
         self.path = None
         os.chmod(path, 0o711)
-        lock = Lock(path)
+        lock = Lock(path, is_shared=self._is_shared)
         self._held.callback(lock.close)
-        self._held.callback(Lock(path / "lock", is_file=True).close)
+        self._held.callback(Lock(path / "lock", is_file=True, is_shared=self._is_shared).close)
         self.path, self._lock = path, lock
 
     def _former(self) -> Path | None:
@@ -118,11 +128,15 @@ def is_temporary(path: Path, place: Path) -> bool:
 def sweep(place: Path) -> None:
     """Remove the temporary directories of nodes that have ended."""
     for path in (*place.glob(PREFIX + "*"), *place.glob(f".{PREFIX}*")):
-        with suppress(OSError), ExitStack() as held:
-            if _is_own_directory(path):
-                held.callback(Lock(path).close)
-                held.callback(Lock(path / "lock", is_file=True).close)
-                remove_tree(path)
+        _remove_if_unlocked(path)
+
+
+def _remove_if_unlocked(path: Path) -> None:
+    with suppress(OSError), ExitStack() as held:
+        if _is_own_directory(path):
+            held.callback(Lock(path).close)
+            held.callback(Lock(path / "lock", is_file=True).close)
+            remove_tree(path)
 
 
 def _is_own_directory(path: Path) -> bool:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import json
 import os
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from pathlib import Path
 from typing import Any
 
@@ -152,9 +152,9 @@ class Volumes:
         """Remove the volumes that a task's unnamed mounts created."""
         self._remove_anonymous(lambda owner: owner == task_id)
 
-    def remove_all_anonymous(self) -> None:
-        """Remove the unnamed volumes of every task, since none of them runs."""
-        self._remove_anonymous(lambda _: True)
+    def remove_all_anonymous(self, running: Container[str] = ()) -> None:
+        """Remove the unnamed volumes of every task that is not among ``running``."""
+        self._remove_anonymous(lambda owner: owner not in running)
 
     def _remove_anonymous(self, of: Callable[[str], bool]) -> None:
         for path in self._root.iterdir() if self._root.is_dir() else ():

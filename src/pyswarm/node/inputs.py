@@ -108,7 +108,10 @@ class SessionBroken:
 
 @frozen
 class Stop:
-    """Stop cleanly: this node's tasks end within their grace periods; it stays a member."""
+    """Stop cleanly: this node's tasks end within their grace periods; it stays a member. With
+    ``keep_tasks`` they keep running instead."""
+
+    keep_tasks: bool = False
 
 
 NodeInput = (

@@ -201,8 +201,8 @@ class NodeMachine:
             case SessionBroken(addr, reason, untrusted):
                 self._calls.broken(addr)
                 self._step_agent(SessionLost(addr, reason, untrusted))
-            case Stop():
-                self._stop()
+            case Stop(keep_tasks):
+                self._stop(keep_tasks=keep_tasks)
 
     def _run(self) -> None:
         """Run all parts until none has work left."""
@@ -541,13 +541,13 @@ class NodeMachine:
 
     # -- the end ----------------------------------------------------------------------------
 
-    def _stop(self) -> None:
+    def _stop(self, *, keep_tasks: bool = False) -> None:
         """Transfer leadership if another manager can take it, end the tasks, then halt."""
         if self._stopping:
             return
         self._stopping = True
         self._hand_over()
-        self._step_agent(StopAgent())
+        self._step_agent(StopAgent(keep_tasks))
 
     def _hand_over(self) -> None:
         if self.is_leader and self.manager is not None:

@@ -17,6 +17,7 @@ import attrs
 import trio
 
 from pyswarm.agent import Executor
+from pyswarm.agent.abilities import RestoresTasks
 from pyswarm.ca import JoinToken, RootCA
 from pyswarm.ca.authority import first_state
 from pyswarm.dataplane.overlay import has_overlay_networking
@@ -178,12 +179,28 @@ def default_executor(settings: Settings) -> Executor:
     if sys.platform.startswith("linux"):
         from pyswarm.executors import ProcessExecutor
 
-        state_dir = settings.state_dir
-        own = isinstance(state_dir, (str, os.PathLike))
-        return ProcessExecutor(Path(state_dir) / "tasks" if own else None)  # type: ignore[arg-type]
+        return ProcessExecutor(_tasks_directory(settings))
     from pyswarm.executors import CallableExecutor
 
     return CallableExecutor()
+
+
+def _tasks_directory(settings: Settings) -> str | None:
+    state_dir = settings.state_dir
+    return str(Path(state_dir, "tasks")) if isinstance(state_dir, (str, os.PathLike)) else None
+
+
+def _executor(settings: Settings) -> Executor:
+    """Return the node's executor. Raises ``InvalidArgument`` if live restore cannot work."""
+    executor = settings.executor or default_executor(settings)
+    if isinstance(executor, RestoresTasks) and executor.live_restore:
+        if isinstance(settings.state, MemoryDirectory | None):
+            raise InvalidArgument(
+                "live_restore=True needs a node that can restart, but its state is in memory",
+                hint="pass a state_dir, for example with Cluster.open_or_init",
+            )
+        executor.use_state_dir(_tasks_directory(settings))
+    return executor
 
 
 def described(settings: Settings, executor: Executor) -> NodeDescription:
@@ -229,7 +246,7 @@ def init_swarm(settings: Settings, swarm: Swarm) -> Prepare:
                 await disk.forget()
             else:
                 _check_new(remembered)
-            executor = settings.executor or default_executor(settings)
+            executor = _executor(settings)
             description = described(settings, executor)
             swarm_here = founded_by(swarm, description)
             identity = Identity(new_id(Rng(_seed())), Role.MANAGER, swarm.id)
@@ -368,7 +385,7 @@ def join(settings: Settings, remotes: Sequence[str], token: str) -> Prepare:
         disk, remembered = open_disk(settings.state)
         async with _closing(disk) as closing:
             _check_new(remembered)
-            executor = settings.executor or default_executor(settings)
+            executor = _executor(settings)
             description = described(settings, executor)
             check_fips(token, description)
             request = JoinRequest(
@@ -548,7 +565,7 @@ async def _reopened(
     assert record is not None
     if record.member_id:
         check_not_moved(place, record.addr)
-    executor = settings.executor or default_executor(settings)
+    executor = _executor(settings)
     return await _prepared(
         *(settings, disk, place, executor, described(settings, executor), record.identity),
         incarnation=record.incarnation + 1,

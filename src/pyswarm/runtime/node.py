@@ -28,7 +28,7 @@ import attrs
 import trio
 
 from pyswarm.agent import AgentStopped, NetworksChanged, Perform, SaveTask, TrafficChanged
-from pyswarm.agent.abilities import OutlivesNodes
+from pyswarm.agent.abilities import OutlivesNodes, RestoresTasks
 from pyswarm.backoff import backoffs
 from pyswarm.dataplane.host_ports import HostPorts
 from pyswarm.dataplane.hosts_files import TaskNames
@@ -363,6 +363,8 @@ class RunningNode:
                 self.mesh.learn(news)
             case NetworksChanged():
                 self.overlay.learn(effect)
+                if effect.full:
+                    self.bridge.assigned(dict(self.machine.agent.tasks()))
             case SaveTask():
                 self._disk.save_task(effect.task_id, effect.task, effect.status)
             case SaveBlob(name, data):
@@ -466,9 +468,11 @@ class RunningNode:
         return self.halted
 
     async def stop(self) -> None:
-        """Stop cleanly: tasks end within their grace periods. The node stays a member."""
+        """Stop cleanly: tasks end within their grace periods, except under live restore. The node
+        stays a member."""
         if self.halted is None:
-            self.driver.post(Stop())
+            executor = self._bridge.executor if self._bridge is not None else None
+            self.driver.post(Stop(isinstance(executor, RestoresTasks) and executor.live_restore))
             await self._halted.wait()
 
     def crash(self) -> None:
@@ -500,6 +504,7 @@ class RunningNode:
                         bridge.make_way, bridge.open_ports = self.mesh.make_way, self.mesh.open_for
                         bridge.publish, bridge.withdraw = self.mesh.publish, self.mesh.withdraw
                     await self._take_up(executor, is_lasting=self._disk.is_lasting)
+                    bridge.adopt()
                     for note in self._disk.notes:
                         self._perform(Observed("disk.repaired", {"what": note}, "warning"))
                     self.began.set()

@@ -172,7 +172,7 @@ class Mesh:
         for one in task.endpoint.ports if task.endpoint is not None and self._hosts else ():
             if one.publish_mode is not PublishMode.HOST or one.protocol is Transport.SCTP:
                 continue
-            number = one.published_port or free_port(str(one.protocol))
+            number = one.published_port or self._chosen(task, one) or free_port(str(one.protocol))
             found.append(attrs.evolve(one, published_port=number))
             port = Port(str(one.protocol), number)
             target = Target(task.id, self._agent.node_id, "", one.target_port)
@@ -181,6 +181,14 @@ class Mesh:
             )
             self._lead(port, forward, (*forward.targets, target))
         return tuple(found)
+
+    def _chosen(self, task: Task, port: PortConfig) -> int:
+        """Return the number that this node chose for a task's port before it restarted, or 0."""
+        status = self._agent.status(task.id)
+        for one in status.ports if status is not None else ():
+            if one.published_port and attrs.evolve(one, published_port=0) == port:
+                return one.published_port
+        return 0
 
     def withdraw(self, task_id: str) -> None:
         """Close the ports that an ended task published on this node, unless another task has them

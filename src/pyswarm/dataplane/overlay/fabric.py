@@ -157,6 +157,14 @@ class Fabric:
                     _configure(links, one)
         return ports
 
+    def clear(self, namespace: int) -> None:
+        """Remove the interfaces that an earlier node gave a task, which the kernel may not have
+        removed yet."""
+        with namespaces.inside(namespace), IPRoute() as links:
+            for link in whole(links.get_links):
+                if link.get(("linkinfo", "kind")) == "veth" and link.get("ifname")[:3] == "eth":
+                    _ignoring(errno.ENODEV, links.link, "del", index=link["index"])
+
     def unplug(self, ports: Iterable[int]) -> None:
         """Remove the interfaces of a task, even if a process still holds its namespace."""
         for index in ports:

@@ -13,10 +13,12 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Iterable
+from contextlib import suppress
 from ipaddress import IPv4Network
 from zlib import crc32
 
 from pyroute2 import IPRoute
+from pyroute2.netlink.exceptions import NetlinkError
 
 from pyswarm.dataplane.dns.resolvconf import ResolvFile
 from pyswarm.dataplane.overlay import filters, forwarding, namespaces
@@ -37,6 +39,10 @@ class Gateway:
         self._left_out: dict[int, None] = {}
         fabric.add_bridge(BRIDGE)
         with namespaces.inside(fabric.host), IPRoute() as links:
+            # The kernel removes the link of this node's last run only some time after a kill.
+            for index in links.link_lookup(ifname=self.name):
+                with suppress(NetlinkError):
+                    links.link("del", index=index)
             filters.sweep()
             pools = configured_pools(os.environ)
             self._subnet = Subnet(str(free_subnet(pools, _used(links), crc32(node_id.encode()))))

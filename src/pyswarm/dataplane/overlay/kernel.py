@@ -89,6 +89,8 @@ class Kernel:
         address = self._gateway.lease()
         own = namespaces.new() if namespace is None else fork.close_on_fork(os.dup(namespace))
         try:
+            if namespace is not None:
+                self._fabric.clear(own)
             name = f"eth{len(plugs)}"
             last = self._gateway.plug(name, address, leads_out=leads_out, more=other)
             return own, self._fabric.plug(own, [*plugs, last]), address

@@ -1,8 +1,9 @@
 """The process that keeps the network namespaces of an ordinary user's tasks.
 
 ``unshare`` starts a Python interpreter in new user and network namespaces, where it has root's
-rights, and this file's source is its program. It only carries out requests; all knowledge of
-networks is in :mod:`pyswarm.dataplane.rootless.userns`.
+rights, and this file's source is its program. If tasks have survived an earlier node, it gets a
+descriptor of their user namespace as its argument, and enters that one instead. It only carries out
+requests; all knowledge of networks is in :mod:`pyswarm.dataplane.rootless.userns`.
 
 Requests arrive at two ``SOCK_SEQPACKET`` sockets, descriptors 0 and 1. Each has its own process, so
 that a request for sockets need not wait for a script. A request is JSON, and may carry a
@@ -14,7 +15,7 @@ descriptor; the answer is an error message, or "":
 ``guard``             kill the process of the descriptor when the socket is closed
 
 When the node closes its end of the sockets, or ends itself, both processes end, and the kernel
-removes the namespaces.
+removes the namespaces in which no task is left.
 """
 
 import ctypes
@@ -22,13 +23,16 @@ import json
 import os
 import signal
 import socket
+import struct
 import subprocess
+import sys
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-CLONE_NEWNET = 0x40000000
+CLONE_NEWNET, CLONE_NEWUSER = 0x40000000, 0x10000000
+CAPABILITIES_V3, PR_CAP_AMBIENT, PR_CAP_AMBIENT_RAISE = 0x20080522, 47, 2
 IP_FREEBIND = 15
 PACKET_BYTES_MAX = 1 << 17
 OWN = "/proc/self/ns/net"
@@ -40,6 +44,22 @@ def call(result: int) -> None:
     if result != 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number))
+
+
+def enter(user_namespace: int) -> None:
+    """Enter a user namespace and a new network namespace, and pass the capabilities there on to
+    programs. ``nsenter --keep-caps`` would do this, but only since util-linux 2.39."""
+    call(libc.setns(user_namespace, CLONE_NEWUSER))
+    os.close(user_namespace)
+    call(libc.unshare(CLONE_NEWNET))
+    header = ctypes.create_string_buffer(struct.pack("Ii", CAPABILITIES_V3, 0))
+    sets = (ctypes.c_uint32 * 6)()  # effective, permitted and inheritable, in two halves
+    call(libc.capget(header, sets))
+    sets[2], sets[5] = sets[1], sets[4]
+    call(libc.capset(header, sets))
+    for number in range((sets[4] << 32 | sets[1]).bit_length()):
+        words = map(ctypes.c_ulong, (PR_CAP_AMBIENT_RAISE, number, 0, 0))
+        call(libc.prctl(PR_CAP_AMBIENT, *words))
 
 
 def run(script: str, given: "list[int]") -> None:
@@ -108,4 +128,6 @@ if __name__ == "__main__":
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
     for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):  # meant for the daemon
         signal.signal(number, signal.SIG_IGN)
+    if sys.argv[1:]:
+        enter(int(sys.argv[1]))
     serve(socket.socket(fileno=0 if os.fork() else 1))

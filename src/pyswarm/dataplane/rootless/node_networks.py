@@ -118,7 +118,9 @@ class NodeNetworks(overlay.TaskNetworks):
                     self._observe("networks.failed", "warning", {"error": str(error), "hint": hint})
                     raise TaskFailed(str(error)) from error
                 try:
-                    self._plugged[task.id] = await self._thread.run(self._plug_in, space, task)
+                    self._plugged[task.id] = await self._thread.run(
+                        self._plug_in, space, task, namespace
+                    )
                 except OSError as error:
                     raise TaskFailed(f"cannot join the task's networks: {error}") from error
         found, address = self._plugged[task.id]
@@ -168,9 +170,9 @@ class NodeNetworks(overlay.TaskNetworks):
             return super()._plug(kernel, task, namespace)
         return _Attached(*kernel.plug([], (), namespace, leads_out=True))
 
-    def _plug_in(self, space: UserNamespace, task: Task) -> tuple[int, str]:
-        """Make a task's namespace and interface. Runs in the thread. IPv4 only, as between
-        nodes."""
+    def _plug_in(self, space: UserNamespace, task: Task, namespace: int | None) -> tuple[int, str]:
+        """Make a task's interface, and its namespace unless it has one. Runs in the thread. IPv4
+        only, as between nodes."""
         for id in [id for id in self._subnets if id not in self._view.networks]:
             for subnet in self._subnets.pop(id):
                 space.forget(subnet)
@@ -186,4 +188,4 @@ class NodeNetworks(overlay.TaskNetworks):
                 if around and address.version == 4:
                     networks.append((str(address), around[0]))
                     self._subnets[one.network_id] = (around[0],)
-        return space.plug(networks, leads_out=leads_out)
+        return space.plug(networks, leads_out=leads_out, existing=namespace)

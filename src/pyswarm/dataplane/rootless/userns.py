@@ -62,6 +62,8 @@ REACH = "169.254.0.0/16"
 
 HIDDEN_PORT = 50_053
 HIDE = f"""
+add table ip pyswarm
+flush table ip pyswarm
 table ip pyswarm {{
   chain asking {{
     type nat hook output priority -100;
@@ -128,6 +130,9 @@ DONE
 END
 """
 
+CLEAR = 'nsenter "--net=$NAMESPACE" ip link delete eth0 || true'
+"""Removes the interface that an earlier node gave a task, if the kernel has not done so yet."""
+
 FORGET = """
 ip route delete local {subnet} dev lo table local
 nft 'delete element ip pyswarm same {{ {subnet} . {subnet} }}'
@@ -187,6 +192,7 @@ class UserNamespace:
 
     def __init__(self) -> None:
         self.owner: int = -1  # a descriptor of the user namespace
+        self._former: list[int] = []  # that of an earlier node's, in which tasks have survived
         self._opening = Lock()
         self._asking = Lock(), Lock()
         self._lines: tuple[socket.socket, ...] = ()
@@ -194,6 +200,12 @@ class UserNamespace:
         self._kept: dict[int, list[socket.socket]] = {}
         self._reach = Subnet(REACH)
         self._is_closed = False
+
+    def resume(self, path: str) -> None:
+        """Use the user namespace at ``path`` rather than a new one. Call it before :meth:`open`."""
+        if not self._former:
+            with suppress(OSError):  # the task has ended meanwhile
+                self._former.append(os.open(path, os.O_RDONLY))
 
     def open(self) -> None:
         """Start the processes unless they run; replace a stack that has ended. Raises
@@ -216,11 +228,14 @@ class UserNamespace:
 
     # -- tasks
 
-    def plug(self, networks: Iterable[tuple[str, str]], *, leads_out: bool) -> tuple[int, str]:
-        """Make a network namespace for a task; return its descriptor, and the address at which the
-        router reaches it. ``networks`` are the task's addresses, each with its subnet."""
+    def plug(
+        self, networks: Iterable[tuple[str, str]], *, leads_out: bool, existing: int | None = None
+    ) -> tuple[int, str]:
+        """Connect a new network namespace, or the ``existing`` one, to the router. Return its
+        descriptor, and the address at which the router reaches it. ``networks`` are the task's
+        addresses, each with its subnet."""
         self.open()
-        [namespace] = self._ask(["new"])
+        [namespace] = self._ask(["new"]) if existing is None else [os.dup(existing)]
         address, gateway = self._reach.allocate(), self._reach.gateway
         cable, networks = _cable(address), tuple(networks)
         outer = [
@@ -241,6 +256,8 @@ class UserNamespace:
         ]
         same = ", ".join(f"{subnet} . {subnet}" for _, subnet in networks)
         script = TASK.format(outer="\n".join(outer), inner="\n".join(inner), hide=HIDE)
+        if existing is not None:
+            script = CLEAR + script
         if same:
             script += f"nft 'add element ip pyswarm same {{ {same} }}'\n"
         try:
@@ -286,6 +303,8 @@ class UserNamespace:
         """End the processes; the kernel removes the namespaces."""
         with self._opening:
             self._is_closed = True
+            while self._former:
+                os.close(self._former.pop())
             self._end()
 
     def _end(self) -> None:
@@ -302,8 +321,10 @@ class UserNamespace:
     def _begin(self) -> None:
         pairs = [fork.socket_pair(socket.SOCK_SEQPACKET) for _ in range(2)]
         program = source("pyswarm.dataplane.rootless.keeper")
+        command = [sys.executable, "-I", "-S", "-c", program, *map(str, self._former)]
         keeper = subprocess.Popen(
-            [*ENTER, sys.executable, "-I", "-S", "-c", program],
+            command if self._former else [*ENTER, *command],
+            pass_fds=self._former,
             stdin=pairs[0][1].fileno(),
             stdout=pairs[1][1].fileno(),
             stderr=subprocess.DEVNULL,

@@ -1,10 +1,11 @@
 """Runs tasks as operating system processes of this host, without containers.
 
 Each task runs under a small supervisor process (:mod:`pyswarm.executors.process.supervisor`), which
-ensures that no process of a task survives the task, and no task its node. A task shares the host's
-file tree, network and process table. Fields that need namespaces (mounts, a read-only root, its own
-address) are refused where ignoring them would be wrong, and ignored where they only restrict the
-task. ``docs/executors.md`` lists both.
+ensures that no process of a task survives the task, and no task its node, except under live restore
+(:mod:`pyswarm.executors.process.survivors`). A task shares the host's file tree, network and
+process table. Fields that need namespaces (mounts, a read-only root, its own address) are refused
+where ignoring them would be wrong, and ignored where they only restrict the task.
+``docs/executors.md`` lists both.
 
 Blocking work (starting processes, files, the user database) runs in two threads that live as long
 as the executor; ``aclose()`` ends them and every process.
@@ -12,18 +13,18 @@ as the executor; ``aclose()`` ends them and every process.
 
 from __future__ import annotations
 
+import logging
 import os
 import platform
 import shutil
 import socket
 import sys
-from collections.abc import AsyncGenerator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
 from pathlib import Path
 
-import attrs
 import trio
 
+from pyswarm.agent.abilities import AdoptedTask
 from pyswarm.agent.executor import (
     Exited,
     LogLine,
@@ -32,18 +33,13 @@ from pyswarm.agent.executor import (
     TaskFailed,
     TaskGone,
     TaskRejected,
+    TemporaryFailure,
     Usage,
 )
-from pyswarm.agent.health import healthcheck_of, probe_command
-from pyswarm.dataplane.host_ports import (
-    chosen_ports,
-    in_namespace,
-    on_host,
-    reached_at,
-    reached_inside,
-)
-from pyswarm.executors.credentials import User, find_user, rlimits, stop_signal
-from pyswarm.executors.directories import Directories, may_enter
+from pyswarm.dataplane.host_ports import in_namespace, on_host, reached_at, reached_inside
+from pyswarm.errors import FailedPrecondition, InvalidArgument
+from pyswarm.executors.credentials import stop_signal
+from pyswarm.executors.directories import Directories, sweep_host
 from pyswarm.executors.field_support import (
     NEEDS_ROOT,
     PROCESSES,
@@ -54,24 +50,20 @@ from pyswarm.executors.field_support import (
 )
 from pyswarm.executors.images import HOST_IMAGES, command_line, find_image
 from pyswarm.executors.process.cgroups import Cgroups
-from pyswarm.executors.process.execution import CommandFailed, CommandSpec, Execution, command_error
+from pyswarm.executors.process.execution import Execution
 from pyswarm.executors.process.import_path import with_import_path
-from pyswarm.executors.process.isolation import (
-    Method,
-    find_method,
-    is_above_private_path,
-    with_isolation,
-)
 from pyswarm.executors.process.launcher import Launcher
-from pyswarm.executors.process.limits import address_limits, host_resources, limits_of
-from pyswarm.executors.process.logfiles import LogReader, log_limits
-from pyswarm.executors.process.sandbox_plan import WORK, SandboxPlan, TaskDirectories, surround
-from pyswarm.executors.process.supervised import MARK, Launch, Supervised, exhaustion_is_temporary
-from pyswarm.executors.process.volume_mounts import Hold, VolumeMount, VolumeMounts
+from pyswarm.executors.process.limits import host_resources
+from pyswarm.executors.process.logfiles import LogReader
+from pyswarm.executors.process.preparation import INHERITED as INHERITED, Preparer
+from pyswarm.executors.process.supervised import Launch, Supervised, exhaustion_is_temporary
+from pyswarm.executors.process.survivors import Running, find_survivors
+from pyswarm.executors.process.task import ProcessTask
+from pyswarm.executors.process.volume_mounts import Hold, VolumeMounts
 from pyswarm.executors.volume_options import needs_mount, problem_of
 from pyswarm.exports import exported_by
 from pyswarm.ioutil import private_paths
-from pyswarm.ioutil.capabilities import can_make_namespaces, numbers
+from pyswarm.ioutil.capabilities import can_make_namespaces
 from pyswarm.ioutil.paths import absolute_path, checked_path
 from pyswarm.ioutil.process_table import below, usage_below
 from pyswarm.ioutil.thread import OwnThread
@@ -82,11 +74,12 @@ from pyswarm.model.resources import GenericResource, Platform
 from pyswarm.model.specs import Healthcheck, VolumeOptions
 from pyswarm.version import version
 
+logger: logging.Logger = logging.getLogger("pyswarm.executor")
+
 CLOSE_SECONDS = 5.0
 """How long a supervisor may take to kill everything below it, before it is killed itself."""
 
-INHERITED = ("PATH", "LANG", "LC_ALL", "LC_CTYPE", "TZ")
-"""The variables that a task inherits from the host's environment. Others may hold secrets."""
+LOCK_S, LOCK_RETRY_S = 5.0, 0.05  # a dying node does not release all of its locks at once
 
 FIELD_SUPPORT = PROCESSES if sys.platform == "linux" else {**PROCESSES, **WITHOUT_LINUX}
 
@@ -95,24 +88,6 @@ PLUGINS = (
     *(Plugin("Network", name) for name in ("bridge", "host", "null", "overlay")),
     Plugin("Volume", "local"),
 )
-
-
-@attrs.define(eq=False)
-class _Task:
-    """One task: its preparation and, once started, its process.
-
-    ``begun`` is set when it has started, or never will.
-    """
-
-    context: TaskContext
-    launch: Launch
-    stop_signal: int
-    volumes: tuple[str, ...] = ()
-    uses: tuple[VolumeMount, ...] = ()
-    paths: tuple[str, ...] = ()  # host paths that the task must see
-    process: Supervised | None = None
-    address: str = ""  # where the host reaches a task with a network namespace of its own
-    begun: trio.Event = attrs.field(factory=trio.Event)
 
 
 @exported_by("pyswarm.executors")
@@ -126,6 +101,10 @@ class ProcessExecutor:
 
     Tasks cannot see the node's keys and sockets or the files of other tasks, unless they mount
     them. ``isolate=False`` turns this off, for example for tasks that call ``sudo``.
+
+    With ``live_restore=True`` (Linux only), tasks keep running when the node stops or is killed,
+    and the next node with the same state directory adopts them. ``state_dir`` then defaults to
+    ``tasks`` in the node's state directory. Leaving the swarm still stops all tasks.
     """
 
     def __init__(
@@ -140,22 +119,34 @@ class ProcessExecutor:
         generic: Sequence[GenericResource] = (),
         python: str | None = None,
         isolate: bool = True,
+        live_restore: bool = False,
     ) -> None:
+        if live_restore and sys.platform != "linux":
+            raise InvalidArgument(f"live_restore=True needs Linux, but this is {sys.platform}")
         place = checked_path(state_dir, "state_dir") if state_dir else None
-        self._directories = Directories(place)
+        self._directories = Directories(place, live_restore=live_restore)
         self._images = {**HOST_IMAGES, **(images or {})}
         self._hostname = hostname
         self._labels = dict(labels or {})
         self._resources = host_resources(cpus, memory_bytes, generic)
         self._confined = can_make_namespaces()
-        self._limits = Cgroups.find() if os.geteuid() == 0 else Cgroups(0)
-        self._limits.sweep()
-        self._tasks: dict[str, _Task] = {}
+        limits = Cgroups.find() if os.geteuid() == 0 else Cgroups(0)
+        limits.sweep()
+        self._tasks: dict[str, ProcessTask] = {}
         if python and os.sep in os.fspath(python):  # a bare name is looked up in PATH
             python = str(absolute_path(python, "python"))
         self._python = python or sys.executable or shutil.which("python3") or "python3"
         self._is_own_python = not python
-        self._isolate = isolate
+        self._preparer = Preparer(
+            *(self._directories, self._images, limits, self._python),
+            confined=self._confined,
+            isolate=isolate,
+            live_restore=live_restore,
+        )
+        self._live_restore = live_restore
+        self._adopted: dict[str, AdoptedTask] = {}
+        self._unstarted: set[str] = set()  # prepared by an earlier node, which never started them
+        self._has_searched = False
         self._launcher = Launcher(self._python)
         self._files = OwnThread("pyswarm files")
         self._mounts = VolumeMounts()
@@ -185,11 +176,121 @@ class ProcessExecutor:
             hostname, machine, self._resources, version(), dict(self._labels), PLUGINS
         )
 
+    # -- live restore
+
+    @property
+    def live_restore(self) -> bool:
+        """Whether tasks keep running when this executor is closed or its process is killed."""
+        return self._live_restore
+
+    @property
+    def adopted(self) -> Mapping[str, AdoptedTask]:
+        """The tasks that an earlier node started, by id."""
+        return self._adopted
+
+    def use_state_dir(self, path: str | None, /) -> None:
+        """Keep the state in ``path``, unless this executor has a state directory of its own."""
+        if self._directories.state_dir is None and path is not None:
+            self._directories.state_dir = checked_path(path, "state_dir")
+        if self._directories.state_dir is None:
+            raise InvalidArgument(
+                "live_restore=True needs a state directory, in which the next node finds the tasks",
+                hint="pass state_dir to the node or to ProcessExecutor",
+            )
+
+    async def take_up(self, node_id: str, tasks: Collection[str], *, is_lasting: bool) -> None:
+        """Adopt the tasks that earlier nodes left, or remove them if the node has left its swarm.
+
+        Tasks that are not among ``tasks`` are adopted too, because the node may have been killed
+        before it had saved them. It removes them if the swarm does not assign them again.
+        """
+        for task_id in await self._adopt():
+            if task_id not in tasks:
+                await self.remove(task_id)
+        if not is_lasting and (self._live_restore or self._adopted):
+            async with trio.open_nursery() as nursery:
+                for task_id in tuple(self._tasks):
+                    nursery.start_soon(self.remove, task_id)
+
+    async def rejoin(self, task: TaskContext, /) -> None:
+        """Reconnect the network namespace of an adopted task to its networks."""
+        adopted = self._adopted.get(task.id)
+        if adopted is None or not adopted.network_namespace or task.attach is None:
+            return
+        try:
+            if not self._process(task.id).is_live:
+                raise ProcessLookupError  # its supervisor's id may have been reused
+            namespace = os.open(adopted.network_namespace, os.O_RDONLY)
+        except OSError as error:
+            raise TemporaryFailure("the task's network namespace cannot be opened") from error
+        try:
+            task.names_env()
+            self._get(task.id).address = (await task.attach(namespace)).address
+        finally:
+            os.close(namespace)
+
+    async def _adopt(self) -> list[str]:
+        """Adopt the tasks of earlier nodes, once. Return the ids of those that were lost."""
+        if self._has_searched or not (self._live_restore or self._directories.all_live()):
+            return []
+        self.use_state_dir(None)
+        with trio.move_on_after(LOCK_S):
+            while not await self._files.run(self._directories.try_lock):  # noqa: ASYNC110
+                await trio.sleep(LOCK_RETRY_S)
+        if self._has_searched:  # a concurrent call was faster
+            return []
+        if not self._directories.try_lock():
+            raise FailedPrecondition(
+                f"another executor is using the state directory {self._directories.state_dir}",
+                hint="give each node's executor a state directory of its own",
+            )
+        self._has_searched = True
+        with trio.CancelScope(shield=True):
+            found = await self._files.run(find_survivors, self._directories.all_live())
+            self._unstarted = set(found.unstarted)
+            for task, messages in found.ended:
+                task.process = await Supervised.replay(task.launch, self._launcher, messages)
+                self._keep(task, AdoptedTask(task.context.id))
+            await self._resume(found.running)
+        return found.lost
+
+    async def _resume(self, running: Sequence[Running]) -> None:
+        """Connect to tasks that still run. Without live restore, end them."""
+        for one in running:
+            one.task.process = Supervised.adopt(
+                one.task.launch, self._launcher, one.supervisor_pid, one.pid, one.connection
+            )
+        if running and not self._live_restore:
+            logger.warning("live restore is off, so %d surviving tasks are killed", len(running))
+            async with trio.open_nursery() as nursery:
+                for one in running:
+                    nursery.start_soon(self._end, one.task)
+            for one in running:
+                await self._files.run(self._directories.forget_live, one.task.context.id)
+        elif running:
+            for one in running:
+                self._keep(one.task, one.adopted)
+            secrets = Path(running[0].task.launch.kept[0])
+            await self._files.run(self._directories.resume_secrets, secrets, self._adopted)
+            trio.lowlevel.spawn_system_task(_hide_sockets, running)
+            for name in sorted({name for one in running for name in one.private_volumes}):
+                logger.warning(
+                    "the tmpfs volume %s cannot be restored: surviving tasks keep its contents, "
+                    "but new tasks get an empty one",
+                    name,
+                )
+
+    def _keep(self, task: ProcessTask, adopted: AdoptedTask) -> None:
+        task.begun.set()
+        self._tasks[adopted.id], self._adopted[adopted.id] = task, adopted
+
     # -- one task
 
     async def prepare(self, task: TaskContext, /) -> None:
         if self._closed:
             raise TaskFailed("the executor was closed")
+        if self._live_restore:
+            await self._adopt()
         if task.id not in self._tasks:
             task = on_host(task) if task.attach is None else in_namespace(task)
             image = find_image(self._images, task.container.image)
@@ -200,7 +301,7 @@ class ProcessExecutor:
             refuse(task.container, FIELD_SUPPORT, confined=self._confined)
             check_directory(task.container.dir)
             try:
-                self._tasks[task.id] = await self._files.run(self._make, task, image, argv)
+                self._tasks[task.id] = await self._files.run(self._preparer.make, task, image, argv)
             except OSError as error:  # for example a full disk; another node may have space
                 reason = error.strerror or str(error)
                 raise TaskRejected(f"cannot make the task's files: {reason}") from error
@@ -208,11 +309,13 @@ class ProcessExecutor:
             await trio.lowlevel.checkpoint()
 
     async def start(self, task_id: str, /) -> Started:
+        if task_id in self._unstarted and task_id not in self._tasks:
+            raise TaskGone(f"No such container: {task_id}", details={"started": False})
         task = self._get(task_id)
         if task.process is None:
             await self._launch(task)
         assert task.process is not None
-        return Started(task_id, await task.process.begun(), chosen_ports(task.context))
+        return Started(task_id, await task.process.begun(), task.ports)
 
     async def wait(self, task_id: str, /) -> Exited:
         return await self._process(task_id).wait()
@@ -233,7 +336,9 @@ class ProcessExecutor:
         """
         task, process = self._get(task_id), self._process(task_id)
         await process.begun()
-        return await process.execute(command, await self._files.run(self._resolve, task, command))
+        return await process.execute(
+            command, await self._files.run(self._preparer.resolve, task, command)
+        )
 
     async def reach(self, task_id: str, port: int, protocol: str, /) -> tuple[str, int] | None:
         """Return the address at which the task's processes serve the target port."""
@@ -272,8 +377,9 @@ class ProcessExecutor:
         if task is not None:
             await self._end(task)
         cgroups = task.launch.cgroups if task is not None else ()
-        await self._files.run(self._remove, task_id, cgroups)
+        await self._files.run(self._preparer.remove, task_id, cgroups)
         self._tasks.pop(task_id, None)
+        self._adopted.pop(task_id, None)
 
     async def logs(
         self, task_id: str, /, *, since: float = 0.0, follow: bool = False, tail: int | None = None
@@ -345,7 +451,8 @@ class ProcessExecutor:
         return self._closed
 
     async def aclose(self) -> None:
-        """Kill all tasks. Return when no process, thread or temporary file is left."""
+        """Kill all tasks, or leave them running under live restore. Return when no other process,
+        thread or temporary file is left."""
         if self._closed:
             return
         self._closed = True
@@ -354,9 +461,15 @@ class ProcessExecutor:
                 await self._launched.wait()
             async with trio.open_nursery() as nursery:
                 for task in self._tasks.values():
-                    nursery.start_soon(self._end, task)
+                    if self._live_restore and task.process is not None:
+                        nursery.start_soon(task.process.detach)
+                    else:
+                        nursery.start_soon(self._end, task)
             await self._files.run(self._directories.close)
-            await self._files.run(self._limits.close)
+            if self._has_searched:  # earlier nodes kept these for tasks that may have ended since
+                await self._files.run(sweep_host)
+                await self._files.run(self._preparer.limits.sweep)
+            await self._files.run(self._preparer.limits.close)
             await self._launcher.aclose()
         self._tasks.clear()
         self._files.stop()
@@ -368,6 +481,8 @@ class ProcessExecutor:
                 task.process.kill()
 
     async def __aenter__(self) -> ProcessExecutor:
+        if self._live_restore:
+            await self._adopt()
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -376,14 +491,14 @@ class ProcessExecutor:
     # -- inside
 
     def _reach(
-        self, task: _Task, process: Supervised, wanted: tuple[int, str]
+        self, task: ProcessTask, process: Supervised, wanted: tuple[int, str]
     ) -> tuple[str, int] | None:
         pids = below(process.supervisor_pid)
         if task.address:
             return reached_inside(pids, task.context, wanted, task.address)
         return reached_at(pids, task.context, wanted)
 
-    def _get(self, task_id: str) -> _Task:
+    def _get(self, task_id: str) -> ProcessTask:
         task = self._tasks.get(task_id)
         if task is None:
             raise TaskGone(f"No such container: {task_id}")
@@ -395,12 +510,12 @@ class ProcessExecutor:
             raise TaskFailed("the task was not started")
         return process
 
-    async def _launch(self, task: _Task) -> None:
+    async def _launch(self, task: ProcessTask) -> None:
         """Start a supervisor, with the mounts for its task."""
         self._check_may_start(task)
         await private_paths.wait_complete()
         with exhaustion_is_temporary():
-            launch = await self._files.run(self._final_launch, task)
+            launch = await self._files.run(self._preparer.final_launch, task)
         own: tuple[int, ...] = ()
         if task.context.attach is not None:
             attachment = await task.context.attach()
@@ -416,7 +531,7 @@ class ProcessExecutor:
                 hold.release()
         task.begun.set()
 
-    def _check_may_start(self, task: _Task) -> None:
+    def _check_may_start(self, task: ProcessTask) -> None:
         if self._closed or task.begun.is_set():
             raise TaskFailed("the task was stopped before it was started")
 
@@ -433,13 +548,13 @@ class ProcessExecutor:
             if not self._launching:
                 self._launched.set()
 
-    async def _end(self, task: _Task) -> None:
+    async def _end(self, task: ProcessTask) -> None:
         """Kill a task's processes. A task that has not started never will."""
         process = task.process
         task.begun.set()
         if process is None:
             await self._files.run(self._directories.remove_files, task.context.id)
-            await self._files.run(self._limits.remove, task.launch.cgroups)
+            await self._files.run(self._preparer.limits.remove, task.launch.cgroups)
         elif process.is_live:
             process.kill()
             with trio.move_on_after(CLOSE_SECONDS):
@@ -450,138 +565,13 @@ class ProcessExecutor:
         else:
             await trio.lowlevel.checkpoint()
 
-    def _make(self, task: TaskContext, image: Image, argv: tuple[str, ...]) -> _Task:
-        """Create directories and files, and resolve all names. Runs in the files thread."""
-        container = task.container
-        user = find_user(container.user or image.user, container.groups)
-        limits = rlimits(container.ulimits)
-        number = stop_signal(container.stop_signal or image.stop_signal)
-        size_max, files_max = log_limits(task.task.log_driver or task.task.spec.log_driver)
-        uses_landlock = False
-        with suppress(OSError, TaskFailed):  # a broken interpreter is reported at the start
-            uses_landlock = self._method() is Method.LANDLOCK
-        if uses_landlock:
-            self._directories.avoid_shared_memory()
-        cgroups: tuple[str, ...] = ()
-        try:
-            work = self._directories.make(task.id, user)
-            named = self._directories.write_files(task.id, task.files.values(), user)
-            is_closed = self._confined and not may_enter(work, user)
-            around = self._surround(task, user, work, is_closed)
-            if self._limits.version:
-                cgroups = self._limits.make(task.id, limits_of(task))
-            else:
-                limits += address_limits(limits_of(task))
-        except BaseException:
-            self._remove(task.id, cgroups)
-            raise
-        paths = [str(work), self._directories.secrets_dir(task.id)]
-        paths += () if self._confined else around.env.values()
-        if uses_landlock and is_above_private_path("/tmp"):
-            named["TMPDIR"] = str(work)
-        privileges = container.privileges
-        check = container.healthcheck or image.healthcheck
-        check = healthcheck_of(attrs.evolve(container, healthcheck=check))
-        launch = Launch(
-            argv=argv,
-            env=self._environment(task, image, user, {**named, **around.env}),
-            directory=container.dir or image.dir or (WORK if is_closed else str(work)),
-            log_dir=str(self._directories.logs(task.id)),
-            log_size_max=size_max,
-            log_files_max=files_max,
-            secrets_dir=self._directories.secrets_dir(task.id),
-            uid=user.uid,
-            gid=user.gid,
-            groups=user.groups,
-            limits=limits,
-            no_new_privileges=privileges is not None and privileges.no_new_privileges,
-            oom_score=container.oom_score_adj,
-            check=probe_command(check) if check is not None else (),
-            plan=around.plan,
-            cgroups=cgroups,
-            tty=container.tty,
-        )
-        launch.frame()  # refuses here what cannot be encoded for a supervisor
-        return _Task(task, launch, number, around.volumes, around.uses, tuple(filter(None, paths)))
 
-    def _method(self) -> Method:
-        if not self._isolate:
-            return Method.NONE
-        return find_method(self._python, os.geteuid(), self._confined)
-
-    def _final_launch(self, task: _Task) -> Launch:
-        """Return the launch with the paths to hide at this moment. Runs in the files thread."""
-        context = task.context
-        if not task.begun.is_set() and not all(map(os.path.exists, task.paths)):
-            # A cleaner of temporary files has removed them since the task was prepared.
-            made = self._make(
-                context, find_image(self._images, context.container.image), task.launch.argv
-            )
-            task.launch, task.paths = made.launch, made.paths
-        if (method := self._method()) is Method.NONE:
-            return task.launch
-        hidden = self._directories.secret_roots()
-        if method is not Method.LANDLOCK:
-            hidden += self._directories.data_roots()
-        own = [*task.paths, *filter(None, [context.env.get("PYSWARM_HOSTS")])]
-        may_trace = numbers(["SYS_PTRACE"]) <= numbers(context.container.capability_add, "CapAdd")
-        plan = with_isolation(task.launch.plan, method, hidden, own, may_trace=may_trace)
-        return attrs.evolve(task.launch, plan=plan)
-
-    def _resolve(self, task: _Task, command: Command) -> CommandSpec:
-        """Resolve the user and environment of a command beside a task. Runs in the files thread."""
-        launch, env = task.launch, dict(task.launch.env)
-        directory = command.directory or launch.directory
-        uid, gid, groups = launch.uid, launch.gid, launch.groups
-        if command.directory and not command.directory.startswith("/"):
-            raise command_error("Cwd must be an absolute path")
-        if command.user:
-            try:
-                user = find_user(command.user, task.context.container.groups)
-            except TaskRejected as problem:
-                raise CommandFailed(problem.message) from None
-            if user.uid not in (0, uid) and self._is_own(task, directory):
-                directory = "/"  # the task's own directory belongs to the task's user
-            uid, gid, groups = user.uid, user.gid, user.groups
-            if "HOME" not in task.context.env:
-                env["HOME"] = user.home
-        if command.tty:
-            env["TERM"] = "xterm"
-        for one in command.env:
-            name, is_value, value = one.partition("=")
-            env.pop(name, None)
-            if is_value:
-                env[name] = value
-        return CommandSpec(command.argv, env, directory, uid, gid, groups)
-
-    def _is_own(self, task: _Task, directory: str) -> bool:
-        """Return whether the path is the task's own directory."""
-        return directory in (WORK, str(self._directories.task(task.context.id) / "work"))
-
-    def _surround(self, task: TaskContext, user: User, work: Path, is_closed: bool) -> SandboxPlan:
-        directories = self._directories
-        place = TaskDirectories(
-            volumes=directories.volumes,
-            directory=directories.task(task.id),
-            work=work,
-            is_closed=is_closed,
-            memory=lambda: directories.memory(task.id, user),
-            files={file.path: directories.file(task.id, file) for file in task.files.values()},
-        )
-        return surround(task, place, confined=self._confined)
-
-    def _remove(self, task_id: str, cgroups: tuple[str, ...]) -> None:
-        """Remove all files of a task that has ended. Runs in the files thread."""
-        self._limits.remove(cgroups)
-        self._directories.remove(task_id)
-
-    def _environment(
-        self, task: TaskContext, image: Image, user: User, places: Mapping[str, str]
-    ) -> dict[str, str]:
-        env = {name: os.environ[name] for name in INHERITED if name in os.environ}
-        env.setdefault("PATH", os.defpath)
-        env |= {"HOME": user.home, "HOSTNAME": task.container.hostname or task.id[:12]}
-        return env | dict(image.env) | dict(places) | dict(task.env) | {MARK: os.urandom(8).hex()}
+async def _hide_sockets(running: Sequence[Running]) -> None:
+    """Hide this node's sockets from adopted tasks, as soon as all of them are open."""
+    await private_paths.wait_complete()
+    for one in running:
+        if one.task.process is not None:
+            one.task.process.hide_sockets()
 
 
 def check_directory(path: str) -> None:

@@ -3,7 +3,7 @@
 That process (:mod:`pyswarm.executors.process.zygote`) is started with the first task, from a thread
 that lives as long as the executor: its parent-death signal is bound to the *thread* that started
 it. If it is killed, the next start creates another; on Linux its supervisors and their tasks end
-with it.
+with it, except under live restore.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ PROGRAMS = (
     "pyswarm.executors.process.supervisor",
     "pyswarm.executors.process.sandbox",
     "pyswarm.executors.process.landlock",
+    "pyswarm.executors.process.handover",
 )
 """The programs that a zygote receives, in this order."""
 
@@ -102,7 +103,7 @@ class Zygote:
             self._ask(f"bury {pid}")
 
     def close(self) -> None:
-        """End the zygote and all its descendants."""
+        """End the zygote, and with it the supervisors that do not outlive their node."""
         self._line.close()
         self._process.kill()
         self._process.wait()
@@ -139,7 +140,7 @@ class Launcher:
         return await self.thread.run(self._start, frame, given)
 
     async def aclose(self) -> None:
-        """End all processes and threads. All tasks must have ended before."""
+        """End all processes and threads. All tasks must have ended or been detached."""
         if self._zygote is not None:
             await self.thread.run(self._zygote.close)
             self._zygote = None

@@ -47,7 +47,7 @@ SYS_PIVOT_ROOT = {"x86_64": 155, "aarch64": 41, "riscv64": 41}
 OPEN_TREE_CLONE, MOVE_FROM_DESCRIPTOR = 1, 4
 AT_FDCWD, AT_EMPTY_PATH, AT_RECURSIVE, ATTR_RDONLY = -100, 0x1000, 0x8000, 1
 RESOLVE_NO_MAGICLINKS, RESOLVE_BENEATH = 2, 8
-PR_CAPBSET_DROP = 24
+PR_CAPBSET_DROP, SIGKILL = 24, 9
 ENTRIES_MAX = 4096  # the most entries of a covered directory; each needs a mount
 
 TYPE_CHECKING = False
@@ -468,3 +468,24 @@ def join(pid: int, text: str) -> None:
     if plan.get("isolation") == "landlock":
         deny(plan["hide"], plan["keep"])
     drop(plan)
+
+
+def hide_sockets(pid: int, text: str) -> None:
+    """Hide the plan's sockets from a running task again, in a child process that the caller reaps.
+
+    A mount that covers a socket disappears when a restarted node replaces that socket.
+    """
+    plan = json.loads(text)
+    try:
+        if plan.get("isolation") not in ("mounts", "userns") or os.fork():
+            return
+    except OSError:
+        os.kill(pid, SIGKILL)  # it must not keep running without its isolation
+        return
+    try:
+        join(pid, text)
+        for path in plan["hide"]:
+            if os.path.exists(path) and stat.S_ISSOCK(os.stat(path).st_mode):
+                mount(os.devnull, path, "", MS_BIND)
+    finally:
+        os._exit(0)

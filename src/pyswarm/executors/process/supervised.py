@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 import os
 import re
+import signal
 import socket
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -16,7 +17,7 @@ from contextlib import contextmanager, suppress
 import attrs
 import trio
 
-from pyswarm.agent.executor import Exited, TaskFailed, TemporaryFailure
+from pyswarm.agent.executor import Exited, TaskFailed, TaskGone, TemporaryFailure
 from pyswarm.executors.process.execution import (
     CANNOT_RUN,
     KILLED as KILLED_CODE,
@@ -28,6 +29,7 @@ from pyswarm.executors.process.execution import (
     encode_frame,
 )
 from pyswarm.executors.process.launcher import Launcher, Zygote
+from pyswarm.ioutil import fork
 from pyswarm.ioutil.process_table import kill_rest
 from pyswarm.model.engine import Command
 
@@ -41,6 +43,8 @@ MARK = "PYSWARM_MARK"
 """A variable with a random value for each task, by which its processes are found if their
 supervisor was killed. The task's id would not do: a spec may set it, and a program may repeat
 it."""
+
+NO_PROCESS = -1  # in place of the id of a supervisor that has long ended
 
 OUT_OF_MEMORY = "out of memory"
 EXHAUSTED = (errno.EAGAIN, errno.ENOMEM, errno.EMFILE, errno.ENFILE)
@@ -81,6 +85,12 @@ class Launch:
     """The plan for the sandbox; "" for none."""
     cgroups: tuple[str, ...] = ()
     tty: bool = False
+    live_dir: str = ""
+    """Where a later node finds the supervisor; "" if the task ends with its node."""
+    kept: tuple[str, ...] = ()
+    """The temporary directories that must stay while the node is away."""
+    record: str = attrs.field(default="", repr=False)
+    """What the supervisor tells a later node about the task."""
 
     def frame(self) -> bytes:
         """Encode the values for the supervisor."""
@@ -99,6 +109,9 @@ class Launch:
             "1" if self.tty else "0",
             self.plan,
             "\n".join(self.cgroups),
+            self.live_dir,
+            "\n".join(self.kept),
+            self.record,
             str(len(self.argv)),
             *self.argv,
             str(len(self.check)),
@@ -121,8 +134,17 @@ class Supervised:
     """One task under its supervisor. :attr:`exited` is set once none of its processes is left."""
 
     def __init__(
-        self, zygote: Zygote, pid: int, line: socket.socket, at_end: Callable[[], object]
+        self,
+        launch: Launch,
+        launcher: Launcher,
+        zygote: Zygote | None,
+        pid: int,
+        line: socket.socket,
+        at_end: Callable[[], object] = lambda: None,
     ) -> None:
+        """Begin to read from the supervisor ``pid``. An adopted one has no ``zygote``."""
+        self._outlives_node = zygote is None or bool(launch.live_dir)
+        self._is_detached = False
         self._at_end = at_end
         self._zygote = zygote
         self._line = line
@@ -139,9 +161,10 @@ class Supervised:
         self.probe_output: str = ""  # the end of what the last health check printed
         self._executions: dict[int, Execution] = {}
         self._executed = 0
-        self._program = ""
-        self._check = ""
-        self._mark = ""
+        self._program = launch.argv[0]
+        self._check = "".join(launch.check[:1])
+        self._mark = f"{MARK}={launch.env.get(MARK)}"
+        trio.lowlevel.spawn_system_task(self._read, launcher, launch.directory)
 
     @classmethod
     async def launch(
@@ -158,11 +181,25 @@ class Supervised:
         """
         with exhaustion_is_temporary():
             zygote, pid, line = await launcher.start(launch.frame(), given)
-        one = cls(zygote, pid, line, at_end)
-        one._program = launch.argv[0]
-        one._check = "".join(launch.check[:1])
-        one._mark = f"{MARK}={launch.env.get(MARK)}"
-        trio.lowlevel.spawn_system_task(one._read, launcher, launch.directory)
+        return cls(launch, launcher, zygote, pid, line, at_end)
+
+    @classmethod
+    def adopt(
+        cls, launch: Launch, launcher: Launcher, supervisor_pid: int, pid: int, line: socket.socket
+    ) -> Supervised:
+        """Continue with the supervisor of a task that an earlier node started."""
+        one = cls(launch, launcher, None, supervisor_pid, line)
+        one._on_message(["pid", str(pid)], launch.directory)
+        return one
+
+    @classmethod
+    async def replay(cls, launch: Launch, launcher: Launcher, messages: bytes) -> Supervised:
+        """Return a task that ended while no node was there, from its supervisor's messages."""
+        ours, theirs = fork.socket_pair()
+        with theirs:
+            theirs.sendall(messages)
+        one = cls(launch, launcher, None, NO_PROCESS, ours)
+        await one.wait()
         return one
 
     @property
@@ -179,7 +216,8 @@ class Supervised:
     async def wait(self) -> Exited:
         """Wait until the task and all its descendants have ended."""
         await self._ended.wait()
-        assert self.exited is not None
+        if self.exited is None:
+            raise TaskGone("the executor was closed, and has left the task running")
         return self.exited
 
     async def probe(self) -> int:
@@ -232,14 +270,30 @@ class Supervised:
         """Kill the task and all its descendants at once.
 
         This closes our half of the socket, as the end of the node does too. It works whatever the
-        supervisor is doing.
+        supervisor is doing. One that outlives its node needs a command as well.
         """
+        if self._outlives_node:
+            self._send_command("kill\n")
         with suppress(OSError):
             self._line.shutdown(socket.SHUT_WR)
 
     async def kill_supervisor(self, launcher: Launcher) -> None:
         """Kill a supervisor that does not answer, as a last resort."""
-        await launcher.thread.run(self._zygote.kill, self.supervisor_pid)
+        if self._outlives_node and self._line.fileno() >= 0:  # its zygote may be gone
+            with suppress(ProcessLookupError):
+                os.kill(self.supervisor_pid, signal.SIGKILL)
+        elif self._zygote is not None:
+            await launcher.thread.run(self._zygote.kill, self.supervisor_pid)
+
+    async def detach(self) -> None:
+        """Disconnect from a supervisor that outlives its node, and leave the task running."""
+        self._is_detached = self._line.fileno() >= 0
+        self._stream.socket.close()
+        await self._ended.wait()
+
+    def hide_sockets(self) -> None:
+        """Hide the sockets that a restarted node has recreated from the task."""
+        self._send_command("hide\n")
 
     def notify_beyond(self, position: tuple[int, int]) -> trio.Event:
         """Return an event that is set when the log grows beyond ``position``, or ends."""
@@ -266,10 +320,14 @@ class Supervised:
                     self._on_message(line.decode().split(), directory)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass
+        except trio.Cancelled:  # the loop ends, although the executor was not closed
+            self._is_detached = self._outlives_node
+            raise
         finally:
             self._line.close()
-            with trio.CancelScope(shield=True):
-                await launcher.thread.run(self._bury)
+            if not self._is_detached and self.supervisor_pid != NO_PROCESS:
+                with trio.CancelScope(shield=True):
+                    await launcher.thread.run(self._bury)
             self._finish()
 
     def _on_message(self, words: list[str], directory: str) -> None:
@@ -300,14 +358,15 @@ class Supervised:
         """Reap the supervisor. Kill the rest of its task if it was killed, or could not adopt
         the task's orphans, which only Linux allows."""
         was_killed = self.exited is None and self._error is None
-        if was_killed:
+        if was_killed and self._zygote is not None:
             self._zygote.kill(self.supervisor_pid)
         if was_killed or sys.platform != "linux":
             kill_rest(self.supervisor_pid, self._mark)
-        self._zygote.bury(self.supervisor_pid)
+        if self._zygote is not None:
+            self._zygote.bury(self.supervisor_pid)
 
     def _finish(self) -> None:
-        if self.exited is None:
+        if self.exited is None and not self._is_detached:
             self.exited = KILLED
         if self.pid == 0 and self._error is None:
             self._error = TaskFailed("starting container failed: its supervisor was killed")

@@ -6,7 +6,8 @@ uses only a few standard modules. The supervisor
 - leads a session of its own and is *subreaper*: orphaned processes of the task become its children,
   so that all of them can be found and ended with the task;
 - ends with its node: when the node closes the socket, or the thread that started this process ends
-  (a parent-death signal), everything below is killed, then its secret files are removed;
+  (a parent-death signal), everything below is killed, then its secret files are removed. Under live
+  restore it waits for the next node instead (:mod:`.handover`);
 - takes its task down when it dies: the task's process asks for a parent-death signal too;
 - writes what the task prints to log files that are rotated by size (:mod:`.logwriter`).
 
@@ -23,6 +24,7 @@ fields with NUL between, see :func:`read_frame`), then commands, one a line:
   N CODE``. Four descriptors come with it: a socket, and the program's own three. The node sends a
   frame (:meth:`Supervisor.become_command`) over the socket, and reads from it why the program could
   not start, or nothing;
+- ``hide``: hide the node's sockets from the task again, after a new node has recreated them;
 - ``tell GENERATION OFFSET``: answer ``news`` when the log goes beyond this.
 
 The supervisor also sends ``pid N`` or ``error STEP ERRNO`` once, and ``exit CODE`` when all
@@ -43,7 +45,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-    from pyswarm.executors.process.logwriter import Log  # the zygote defines it here
+    # The zygote defines these here.
+    from pyswarm.executors.process.handover import Handover
+    from pyswarm.executors.process.logwriter import Log
 
 IS_LINUX = sys.platform == "linux"
 CHUNK_BYTES = 65536
@@ -85,6 +89,9 @@ class Supervisor:
         self.log: Log = Log(*log, self.tty)
         self.plan: str = next(take)
         self.cgroups: list[str] = [path for path in next(take).split("\n") if path]
+        live = next(take), [path for path in next(take).split("\n") if path], next(take)
+        self.handover: Handover | None = Handover(*live) if live[0] else None
+        self.node: int = CONTROL  # the connection to the node, or the listener for the next one
         self.argv: list[str] = [next(take) for _ in range(int(next(take)))]
         self.check: list[str] = [next(take) for _ in range(int(next(take)))]
         self.env: dict[str, str] = dict(x.split("=", 1) for x in take)
@@ -105,27 +112,29 @@ class Supervisor:
     def start(self) -> bool:
         """Fork and exec; return whether that succeeded."""
         try:
+            if self.handover is not None:
+                self.handover.open()
             out_r, out_w = self.open_output()
             (err_r, err_w), (bad_r, bad_w) = os.pipe(), os.pipe()
             self.main = os.fork()
         except OSError as error:
-            self.send(f"error fork {error.errno or 0}")
+            self.report(f"error fork {error.errno or 0}")
             return False
         if self.main == 0:
             self.become_task(self.argv, out_w, err_w, bad_w, self.confine)
         for fd in (out_w, err_w, bad_w):
             os.close(fd)
         bad = os.read(bad_r, 1000)
-        for fd in (bad_r, *self.given):
+        for fd in (bad_r,) if self.handover else (bad_r, *self.given):  # a later node needs them
             os.close(fd)
         if bad:
             os.waitpid(self.main, 0)
-            self.send("error " + bad.decode())
+            self.report("error " + bad.decode())
             return False
         for stream, fd in ((1, out_r), (2, err_r)):
             os.set_blocking(fd, False)
             self.outputs[fd] = stream
-        self.send(f"pid {self.main}")
+        self.report(f"pid {self.main}")
         return True
 
     def open_output(self) -> "tuple[int, int]":
@@ -294,6 +303,8 @@ class Supervisor:
 
     def run(self) -> None:
         """Run until the task and all its descendants have ended."""
+        if self.handover is not None:
+            prctl(PR_SET_PDEATHSIG, 0)
         wake_r, wake_w = os.pipe()
         os.set_blocking(wake_r, False)
         os.set_blocking(wake_w, False)
@@ -304,9 +315,12 @@ class Supervisor:
             return
         while self.status is None and not self.dying:
             # The descriptors are few and low, and the `poll` of macOS refuses terminals.
-            for fd in select.select([wake_r, CONTROL, *self.outputs], [], [])[0]:
+            for fd in select.select([wake_r, self.node, *self.outputs], [], [])[0]:
                 if fd == CONTROL:
                     self.listen()
+                elif fd == self.node and self.handover is not None:
+                    if self.handover.accept(CONTROL, self.main, self.given):
+                        self.node = CONTROL
                 elif fd in self.outputs:
                     self.take_output(fd)
                 else:
@@ -321,7 +335,7 @@ class Supervisor:
         code = self.code()
         reason = " oom" if code == 137 and self.was_out_of_memory() else ""
         self.remove_cgroups()
-        self.send(f"exit {code}{reason}")
+        self.report(f"exit {code}{reason}")
 
     def on_terminate(self, *_: object) -> None:
         self.dying = True
@@ -335,11 +349,23 @@ class Supervisor:
             os.set_inheritable(fd, False)  # Python 3.11 forgets the flag that would do so
         self.received += came
         if not data:
-            self.dying = True  # the node is gone, or wants this task gone
+            self.disconnect()
             return
         *lines, self.commands = (self.commands + data).split(b"\n")
         for line in lines:
             self.obey(line.decode().split())
+
+    def disconnect(self) -> None:
+        """Handle the end of the connection: end the task, or wait for the next node."""
+        if self.handover is None:
+            self.dying = True
+            return
+        self.node, self.commands, self.telling = self.handover.listener.fileno(), b"", False
+        while self.probes:  # the next node uses the same numbers for its own requests
+            kill_with_group(self.probes.popitem()[0])
+        self.beside.clear()
+        while self.received:
+            os.close(self.received.pop())
 
     def obey(self, words: "list[str]") -> None:
         if words[0] == "signal":
@@ -352,6 +378,8 @@ class Supervisor:
             self.end_probe(words[1])
         elif words[0] == "execute":
             self.execute(words[1])
+        elif words[0] == "hide" and self.plan:
+            self.sandbox["hide_sockets"](self.main, self.plan)
         elif words[0] == "tell":
             self.telling = (int(words[1]), int(words[2])) == (self.log.generation, self.log.size)
             if not self.telling:
@@ -427,6 +455,12 @@ class Supervisor:
 
     def code(self) -> int:
         return 137 if self.status is None else exit_code(self.status)
+
+    def report(self, line: str) -> None:
+        """Send a message that a later node needs too."""
+        if self.handover is not None:
+            self.handover.note(line)
+        self.send(line)
 
     def send(self, line: str) -> None:
         try:
@@ -533,10 +567,7 @@ def read_exactly(size: int, fd: int) -> bytes:
 
 
 def read_frame(fd: int) -> "list[str]":
-    """Read a frame and return its fields. Those of the first frame are: secrets' directory, log
-    directory, its size and number limits, working directory, uid, gid (-1: as the node), groups,
-    limits, no-new-privileges, oom score, terminal, the plan of the sandbox, control groups, number
-    of arguments, the arguments, the same of the health check, and the environment."""
+    """Read a frame and return its fields. ``Launch.frame`` lists those of the first one."""
     size = int.from_bytes(read_exactly(4, fd), "big")
     return read_exactly(size, fd).decode("utf-8", "surrogateescape").split("\0")
 

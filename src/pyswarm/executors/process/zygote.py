@@ -6,10 +6,10 @@ and only forks: a start takes a few milliseconds, and supervisors share their co
 
 This file is given to Python as source code (``python -I -S -c``), never imported. The zygote ends
 with its node: when the node closes the socket, or on Linux when the thread that started it ends.
-Its supervisors then receive a parent-death signal, and end too.
+Its supervisors then receive a parent-death signal, and end too, except under live restore.
 
 Descriptor 0 is the socket to the node. The node first sends a frame: four bytes of length, and the
-source code of the four programs, with a NUL between. Then it sends requests, each after the answer
+source code of the five programs, with a NUL between. Then it sends requests, each after the answer
 to the last: ``start``, with the descriptors of the new supervisor's own socket and of mounts for
 its task (``pid N`` or ``error ERRNO``); ``kill N``; ``bury N``, which waits for its end, so that
 the number stays reserved until then (both: ``done``).
@@ -39,9 +39,9 @@ class Zygote:
         programs = line.recv(size, socket.MSG_WAITALL).split(b"\0")
         self.sandbox: dict[str, Any]
         self.supervisor: dict[str, Any]
-        log, self.supervisor, self.sandbox, landlock = map(loaded, programs)
+        log, self.supervisor, self.sandbox, landlock, handover = map(loaded, programs)
         # programs that are passed as source code cannot import each other
-        self.supervisor["Log"] = log["Log"]
+        self.supervisor.update(Log=log["Log"], Handover=handover["Handover"])
         self.sandbox.update({name: landlock[name] for name in ("deny", "hide_other_processes")})
 
     def serve(self) -> None:

@@ -81,7 +81,7 @@ async def test_a_task_lives_below_the_group_of_its_node(unit: tuple[Path, Cgroup
     limits = ResourceRequirements(Limits(pids=9))
     task = task_context(Task("t1", "s1", TaskSpec(container, resources=limits)), hostname="")
     async with ProcessExecutor() as executor:
-        executor._limits = groups
+        executor._preparer.limits = groups
         await executor.prepare(task)
         [directory] = own.glob("pyswarm-*/t1")
         assert list(directory.glob(f"{cgroups.CONTROLLERS[0]}.*"))  # its limits can be set

@@ -1,0 +1,74 @@
+"""Lets a supervisor outlive its node and connect to the next one (live restore).
+
+The zygote receives this file as source code, so it uses only the standard library.
+
+The supervisor listens at a socket in its task's *live directory* before it starts the task. A node
+finds a task through that socket and never through a process id, which could have been reused. The
+supervisor greets each node with a frame: its own process id, that of the task, the descriptors
+that it was given, and the first node's record of the task. The record contains the environment, so
+it is kept in memory only. When the task ends, the supervisor saves its messages about the start
+and the end in the file ``outcome``.
+
+A supervisor may be older than the node that adopts it. Later releases must therefore keep reading
+these files and messages, and may only append fields to them.
+"""
+
+import fcntl
+import os
+import socket
+
+SOCKET, OUTCOME = "socket", "outcome"
+
+
+class Handover:
+    """The supervisor's end. ``kept`` are temporary directories that the task needs."""
+
+    def __init__(self, directory: str, kept: "list[str]", record: str) -> None:
+        self.directory = directory
+        self.kept = kept
+        self.record = record
+        self.listener: socket.socket = socket.socket(socket.AF_UNIX)
+        self.locks: list[int] = []
+        self.outcome: str = ""
+
+    def open(self) -> None:
+        """Listen for the next node, and keep other nodes from removing the directories."""
+        for directory in self.kept:
+            for path in (directory, f"{directory}/lock"):
+                try:
+                    self.locks.append(os.open(path, os.O_RDONLY | os.O_NOFOLLOW))
+                    fcntl.flock(self.locks[-1], fcntl.LOCK_SH | fcntl.LOCK_NB)
+                except OSError:
+                    pass  # a cleaner of temporary files has removed it
+        os.chdir(self.directory)  # the whole path may be too long for a socket's address
+        self.listener.bind(SOCKET)
+        os.chdir("/")
+        self.listener.listen()
+
+    def accept(self, control: int, task: int, given: "list[int]") -> bool:
+        """Greet a node, and move its connection to the descriptor ``control``. Return whether that
+        succeeded."""
+        fields = [str(os.getpid()), str(task), ",".join(map(str, given)), self.record]
+        data = "\0".join(fields).encode()
+        try:
+            with self.listener.accept()[0] as node:
+                node.sendall(len(data).to_bytes(4, "big") + data)
+                os.dup2(node.fileno(), control)
+        except OSError:
+            return False
+        return True
+
+    def note(self, message: str) -> None:
+        """Remember a message about the task's start or end. Save all of them after the last."""
+        self.outcome += message + "\n"
+        if message.startswith("pid"):
+            return
+        while self.locks:
+            os.close(self.locks.pop())
+        path = f"{self.directory}/{OUTCOME}"
+        try:
+            with open(path + ".new", "w", encoding="utf-8") as file:
+                file.write(self.outcome)
+            os.rename(path + ".new", path)
+        except OSError:
+            pass  # with a full disk, only a connected node learns the exit code

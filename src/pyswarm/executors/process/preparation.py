@@ -1,0 +1,200 @@
+"""Turns a task into the instructions for its supervisor, and creates what it needs on the host."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+
+import attrs
+
+from pyswarm.agent.executor import TaskContext, TaskFailed, TaskRejected
+from pyswarm.agent.health import healthcheck_of, probe_command
+from pyswarm.dataplane.host_ports import chosen_ports
+from pyswarm.executors.credentials import User, find_user, rlimits, stop_signal
+from pyswarm.executors.directories import Directories, may_enter
+from pyswarm.executors.images import find_image
+from pyswarm.executors.process.cgroups import Cgroups
+from pyswarm.executors.process.execution import CommandFailed, CommandSpec, command_error
+from pyswarm.executors.process.isolation import (
+    Method,
+    find_method,
+    is_above_private_path,
+    with_isolation,
+)
+from pyswarm.executors.process.limits import address_limits, limits_of
+from pyswarm.executors.process.logfiles import log_limits
+from pyswarm.executors.process.sandbox_plan import WORK, SandboxPlan, TaskDirectories, surround
+from pyswarm.executors.process.supervised import MARK, Launch
+from pyswarm.executors.process.survivors import make_survivable
+from pyswarm.executors.process.task import ProcessTask
+from pyswarm.executors.temporary import PREFIX
+from pyswarm.ioutil.capabilities import numbers
+from pyswarm.model.engine import Command, Image
+
+INHERITED = ("PATH", "LANG", "LC_ALL", "LC_CTYPE", "TZ")
+"""The variables that a task inherits from the host's environment. Others may hold secrets."""
+
+
+@attrs.define
+class Preparer:
+    """Prepares the tasks of one executor. Its methods block, and run in the executor's thread."""
+
+    _directories: Directories
+    _images: Mapping[str, Image]
+    limits: Cgroups
+    _python: str
+    _confined: bool
+    _isolate: bool
+    _live_restore: bool
+
+    def make(self, task: TaskContext, image: Image, argv: tuple[str, ...]) -> ProcessTask:
+        """Create directories and files, and resolve all names."""
+        container = task.container
+        user = find_user(container.user or image.user, container.groups)
+        limits = rlimits(container.ulimits)
+        number = stop_signal(container.stop_signal or image.stop_signal)
+        size_max, files_max = log_limits(task.task.log_driver or task.task.spec.log_driver)
+        uses_landlock = False
+        with suppress(OSError, TaskFailed):  # a broken interpreter is reported at the start
+            uses_landlock = self._method() is Method.LANDLOCK
+        if uses_landlock:
+            self._directories.avoid_shared_memory()
+        cgroups: tuple[str, ...] = ()
+        try:
+            work = self._directories.make(task.id, user)
+            named = self._directories.write_files(task.id, task.files.values(), user)
+            is_closed = self._confined and not may_enter(work, user)
+            around = self._surround(task, user, work, is_closed)
+            if self.limits.version:
+                cgroups = self.limits.make(task.id, limits_of(task))
+            else:
+                limits += address_limits(limits_of(task))
+        except BaseException:
+            self.remove(task.id, cgroups)
+            raise
+        paths = [str(work), self._directories.secrets_dir(task.id)]
+        paths += () if self._confined else around.env.values()
+        if uses_landlock and is_above_private_path("/tmp"):
+            named["TMPDIR"] = str(work)
+        privileges = container.privileges
+        check = container.healthcheck or image.healthcheck
+        check = healthcheck_of(attrs.evolve(container, healthcheck=check))
+        launch = Launch(
+            argv=argv,
+            env=self._environment(task, image, user, {**named, **around.env}),
+            directory=container.dir or image.dir or (WORK if is_closed else str(work)),
+            log_dir=str(self._directories.logs(task.id)),
+            log_size_max=size_max,
+            log_files_max=files_max,
+            secrets_dir=self._directories.secrets_dir(task.id),
+            uid=user.uid,
+            gid=user.gid,
+            groups=user.groups,
+            limits=limits,
+            no_new_privileges=privileges is not None and privileges.no_new_privileges,
+            oom_score=container.oom_score_adj,
+            check=probe_command(check) if check is not None else (),
+            plan=around.plan,
+            cgroups=cgroups,
+            tty=container.tty,
+        )
+        launch.frame()  # refuses here what cannot be encoded for a supervisor
+        seen = tuple(filter(None, paths))
+        made = ProcessTask(
+            task, launch, number, around.volumes, around.uses, seen, chosen_ports(task)
+        )
+        return self._survivable(made) if self._live_restore else made
+
+    def _survivable(self, task: ProcessTask) -> ProcessTask:
+        """Let the task outlive its node, together with its secrets and its hosts file."""
+        hosts = Path(task.context.env.get("PYSWARM_HOSTS", "")).parent
+        kept = [self._directories.memory_root()]
+        kept += [hosts] if hosts.name.startswith(PREFIX) else []
+        live = self._directories.live(task.context.id)
+        try:
+            task.launch = make_survivable(task, live, tuple(map(str, kept)))
+        except BaseException:
+            self.remove(task.context.id, task.launch.cgroups)
+            raise
+        return task
+
+    def _method(self) -> Method:
+        if not self._isolate:
+            return Method.NONE
+        return find_method(self._python, os.geteuid(), self._confined)
+
+    def final_launch(self, task: ProcessTask) -> Launch:
+        """Return the launch with the paths to hide at this moment."""
+        context = task.context
+        if not task.begun.is_set() and not all(map(os.path.exists, task.paths)):
+            # A cleaner of temporary files has removed them since the task was prepared.
+            made = self.make(
+                context, find_image(self._images, context.container.image), task.launch.argv
+            )
+            task.launch, task.paths = made.launch, made.paths
+        if (method := self._method()) is Method.NONE:
+            return task.launch
+        hidden = self._directories.secret_roots()
+        if method is not Method.LANDLOCK:
+            hidden += self._directories.data_roots()
+        own = [*task.paths, *filter(None, [context.env.get("PYSWARM_HOSTS")])]
+        may_trace = numbers(["SYS_PTRACE"]) <= numbers(context.container.capability_add, "CapAdd")
+        plan = with_isolation(task.launch.plan, method, hidden, own, may_trace=may_trace)
+        return attrs.evolve(task.launch, plan=plan)
+
+    def resolve(self, task: ProcessTask, command: Command) -> CommandSpec:
+        """Resolve the user and environment of a command beside a task."""
+        launch, env = task.launch, dict(task.launch.env)
+        directory = command.directory or launch.directory
+        uid, gid, groups = launch.uid, launch.gid, launch.groups
+        if command.directory and not command.directory.startswith("/"):
+            raise command_error("Cwd must be an absolute path")
+        if command.user:
+            try:
+                user = find_user(command.user, task.context.container.groups)
+            except TaskRejected as problem:
+                raise CommandFailed(problem.message) from None
+            if user.uid not in (0, uid) and self._is_own(task, directory):
+                directory = "/"  # the task's own directory belongs to the task's user
+            uid, gid, groups = user.uid, user.gid, user.groups
+            if "HOME" not in task.context.env:
+                env["HOME"] = user.home
+        if command.tty:
+            env["TERM"] = "xterm"
+        for one in command.env:
+            name, is_value, value = one.partition("=")
+            env.pop(name, None)
+            if is_value:
+                env[name] = value
+        return CommandSpec(command.argv, env, directory, uid, gid, groups)
+
+    def _is_own(self, task: ProcessTask, directory: str) -> bool:
+        """Return whether the path is the task's own directory."""
+        return directory in (WORK, str(self._directories.task(task.context.id) / "work"))
+
+    def _surround(self, task: TaskContext, user: User, work: Path, is_closed: bool) -> SandboxPlan:
+        directories = self._directories
+        place = TaskDirectories(
+            volumes=directories.volumes,
+            directory=directories.task(task.id),
+            work=work,
+            is_closed=is_closed,
+            memory=lambda: directories.memory(task.id, user),
+            files={file.path: directories.file(task.id, file) for file in task.files.values()},
+        )
+        return surround(task, place, confined=self._confined)
+
+    def remove(self, task_id: str, cgroups: tuple[str, ...]) -> None:
+        """Remove all files of a task that has ended."""
+        self.limits.remove(cgroups)
+        self._directories.remove(task_id)
+
+    def _environment(
+        self, task: TaskContext, image: Image, user: User, places: Mapping[str, str]
+    ) -> dict[str, str]:
+        env = {name: os.environ[name] for name in INHERITED if name in os.environ}
+        env.setdefault("PATH", os.defpath)
+        env |= {"HOME": user.home, "HOSTNAME": task.container.hostname or task.id[:12]}
+        return env | dict(image.env) | dict(places) | dict(task.env) | {MARK: os.urandom(8).hex()}
