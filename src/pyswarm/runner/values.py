@@ -110,6 +110,8 @@ def describe(error: BaseException) -> str:
     """Return the first cause of a failed conversion."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
+    if (hint := getattr(error, "type_", None)) is not None:  # cattrs would ask for a hook
+        return f"{hint} cannot be converted; use data classes, collections and plain values"
     return f"{error} is missing" if isinstance(error, KeyError) else str(error)
 
 

@@ -1,4 +1,4 @@
-"""Adds the last output of failed tasks to outcomes and explanations.
+"""Adds the last output of failed tasks to outcomes, timeouts and explanations.
 
 The lines are fetched from the task's node when they are asked for, and never enter the Raft log.
 """
@@ -10,9 +10,10 @@ from contextlib import suppress
 import attrs
 import trio
 
-from pyswarm.errors import SwarmError
+from pyswarm.errors import DeadlineExceeded, SwarmError
 from pyswarm.model import NodeState, Task, TaskState
 from pyswarm.model.limits import truncated
+from pyswarm.model.strings import printable_lines
 from pyswarm.orchestrator.task import tasks_of_slot
 from pyswarm.runtime.log_broker import Lines, LogQuery
 from pyswarm.scheduler.explain import Explanation
@@ -44,12 +45,32 @@ async def with_last_lines(member: Member, explanation: Explanation) -> Explanati
     store = member.store
     task = store.task(explanation.task_id)
     service = store.service(task.service_id) if task is not None else None
-    if task is not None and service is not None and task.state < TaskState.RUNNING:
+    # In a crash loop the replacement runs for a moment, and its note mentions the failure.
+    last = TaskState.RUNNING if explanation.note else TaskState.STARTING
+    if task is not None and service is not None and task.state <= last:
         slot = tasks_of_slot(store, service, task.slot, task.node_id)
         ended = [one for one in slot if one.state > TaskState.RUNNING]
         task = max(ended, key=lambda one: one.created_at, default=None)
     lines = await last_lines(member, task)
     return attrs.evolve(explanation, last_lines=lines) if lines else explanation
+
+
+async def late_with_last_lines(
+    member: Member, service_id: str, late: DeadlineExceeded
+) -> DeadlineExceeded:
+    """Return the timeout of a wait for a service, with the output of its latest failed task."""
+    service = member.store.service(service_id)
+    failed = [
+        task
+        for task in member.store.tasks_of_service(service_id)
+        if task.state is TaskState.FAILED and service and task.spec_version == service.spec_version
+    ]
+    lines = await last_lines(member, max(failed, key=lambda one: one.created_at, default=None))
+    if not lines:
+        return late
+    hint = [late.hint, "the last task that failed wrote:", *(f"  | {line}" for line in lines)]
+    details = {**late.details, "last_lines": list(lines)}
+    return DeadlineExceeded(late.message, hint=printable_lines(filter(None, hint)), details=details)
 
 
 async def all_with_last_lines(

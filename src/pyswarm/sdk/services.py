@@ -11,6 +11,7 @@ import attrs
 from pyswarm.docker.registry.resolver import ImageResolver
 from pyswarm.errors import (
     AlreadyExists,
+    DeadlineExceeded,
     FailedPrecondition,
     InvalidArgument,
     NotFound,
@@ -52,7 +53,7 @@ from pyswarm.runtime.usage import TaskUsage
 from pyswarm.scheduler.explain import Explanation
 from pyswarm.sdk.convergence import chained, wait_stable
 from pyswarm.sdk.handles import Collection, Handle, retry_on_conflict
-from pyswarm.sdk.last_lines import all_with_last_lines, last_lines
+from pyswarm.sdk.last_lines import all_with_last_lines, last_lines, late_with_last_lines
 from pyswarm.sdk.logs import LogOptions, TaskLine, read_logs
 from pyswarm.sdk.member import Member
 from pyswarm.sdk.options import ServiceFilters, TaskFilters
@@ -231,13 +232,16 @@ class ServiceHandle(Handle[Service], target="service"):
         member.check_manager()
         watcher = Watcher(self.value, member.make_scheduler, monitored=monitored)
         await self._refresh_first(timeout)
-        (outcome,) = await wait_stable(
-            member,
-            lambda view: None if (found := watcher.look(view)) is None else (found,),
-            lambda found: monitor_left(found[0], member.now()) if monitored else 0.0,
-            timeout=timeout,
-            late=lambda: watcher.late(timeout or 0.0),
-        )
+        try:
+            (outcome,) = await wait_stable(
+                member,
+                lambda view: None if (found := watcher.look(view)) is None else (found,),
+                lambda found: monitor_left(found[0], member.now()) if monitored else 0.0,
+                timeout=timeout,
+                late=lambda: watcher.late(timeout or 0.0),
+            )
+        except DeadlineExceeded as late:
+            raise await late_with_last_lines(member, self.id, late) from None
         self.value = outcome.service
         if isinstance(outcome, Failed) and outcome.tasks:
             return attrs.evolve(outcome, last_lines=await last_lines(member, outcome.tasks[0]))

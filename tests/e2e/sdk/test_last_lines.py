@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from pyswarm import Failed
+import pytest
+import trio
+
+from pyswarm import CallableExecutor, DeadlineExceeded, Failed
 from swarms import WAIT_S, one_node, until
 
 LAST = "RuntimeError: this function always fails"
@@ -26,3 +29,36 @@ async def test_the_explanation_of_a_task_that_waits_to_replace_a_failed_one() ->
         await until(is_replaced)
         (explanation,) = await service.explain()
         assert explanation.last_lines[-1] == LAST
+
+
+async def test_a_timeout_while_tasks_fail() -> None:
+    async with one_node() as cluster:
+        service = await cluster.services.create("web", image="failer", restart_delay=1000)
+
+        async def is_replaced() -> bool:
+            return len(await service.tasks()) == 2
+
+        await until(is_replaced)
+        with pytest.raises(DeadlineExceeded) as caught:
+            await service.wait_converged(timeout=0.01)
+        assert caught.value.details["last_lines"][-1] == LAST and LAST in caught.value.hint
+
+
+async def test_the_explanation_of_a_running_task_that_replaced_a_failed_one() -> None:
+    starts = []
+
+    async def fails_once(task) -> None:
+        starts.append(task.id)
+        if len(starts) == 1:
+            raise RuntimeError("no database")
+        await trio.sleep_forever()
+
+    async with one_node(executor=CallableExecutor({"web": fails_once})) as cluster:
+        service = await cluster.services.create("web", image="web", restart_delay=0.01)
+
+        async def runs_again() -> bool:
+            return [task.id for task in await service.running()] == starts[1:] != []
+
+        await until(runs_again)
+        (explanation,) = await service.explain()
+        assert explanation.last_lines[-1] == "RuntimeError: no database"
