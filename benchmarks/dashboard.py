@@ -51,7 +51,7 @@ class Listed:
     def __init__(self, values: list[Any]) -> None:
         self.values = values
 
-    async def list(self) -> list[Any]:
+    async def list(self, stale: bool) -> list[Any]:
         return [SimpleNamespace(value=value) for value in self.values]
 
 
@@ -82,7 +82,7 @@ class Changing:
 
 
 def swarm() -> Any:
-    """Return a swarm with many tasks, as far as a page asks."""
+    """Return a swarm with many tasks, with just the methods that the dashboard calls."""
     nodes = [
         Node(f"n{number}", state=NodeState.READY, version=1, description=NodeDescription(
             f"node-{number}", engine_labels={"rack": str(number // 10)}))
@@ -99,7 +99,9 @@ def swarm() -> Any:
     ]  # fmt: skip
 
     async def status() -> Any:
-        return SimpleNamespace(version=1, swarm_id="", node_id="", leader_id="n0", managers=())
+        return SimpleNamespace(
+            version=1, swarm_id="", node_id="", leader_id="n0", managers=(), stale_since=None
+        )
 
     changing = Changing(tasks)
     return SimpleNamespace(
@@ -127,21 +129,21 @@ async def drawing(seconds: float) -> list[Row]:
 
 UNSEEN_TASKS = 10
 FORGOTTEN_S = 10.0
-"""After the last look: the server has stopped following the swarm by then."""
+"""The wait after the last request. The server has stopped following the swarm by then."""
 
 
 def without_viewers(turns: int, seconds: float) -> Iterator[Row]:
     with ExitStack() as stack:
         pids = []
-        for has_page in (False, True, False):
+        for has_dashboard in (False, True, False):
             directory = Path(stack.enter_context(TemporaryDirectory()))
             command = [sys.executable, "-m", "pyswarm", "daemon", "--state-dir", f"{directory}/s"]
             command += ["-H", f"unix://{directory}/api.sock"]
-            command += ["--web", "127.0.0.1:0"] if has_page else []
+            command += ["--web", "127.0.0.1:0"] if has_dashboard else []
             pids.append(stack.enter_context(running(command, directory)).pid)
             _fill(Client(directory / "api.sock"))
-            if has_page:
-                _look(re.findall(r"web=(\S+)", (directory / "log").read_text())[0])
+            if has_dashboard:
+                _visit(re.findall(r"web=(\S+)", (directory / "log").read_text())[0])
         time.sleep(FORGOTTEN_S)
         rows = []
         for _ in range(turns):
@@ -161,16 +163,16 @@ def without_viewers(turns: int, seconds: float) -> Iterator[Row]:
 
 def _fill(client: Client) -> None:
     """Make the daemon a manager whose tasks run."""
-    wish = {"ListenAddr": "127.0.0.1:0", "AdvertiseAddr": "127.0.0.1"}
-    assert client.ask("POST", "/swarm/init", wish)[0] == 200
+    request = {"ListenAddr": "127.0.0.1:0", "AdvertiseAddr": "127.0.0.1"}
+    assert client.ask("POST", "/swarm/init", request)[0] == 200
     container = {"Image": "host", "Command": ["sleep", "100000"]}
     mode = {"Replicated": {"Replicas": UNSEEN_TASKS}}
     service = {"Name": "web", "TaskTemplate": {"ContainerSpec": container}, "Mode": mode}
     assert client.ask("POST", "/services/create", service)[0] == 201
 
 
-def _look(url: str) -> None:
-    """Look at the page's feed and the metrics, once."""
+def _visit(url: str) -> None:
+    """Request the dashboard's feed and the metrics once."""
     with urlopen(f"{url}feed") as feed:
         while not feed.readline().startswith(b"event: all"):
             pass

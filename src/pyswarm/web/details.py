@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Any
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.model import Task, TaskState
+from pyswarm.model import Limits, Node, NodeState, Resources, Service, Task, TaskState
+from pyswarm.model.specs import MODE_WORDS
 from pyswarm.node.whatif import Drain, Hypothesis, Lose, Scale
-from pyswarm.orchestrator.diagnosis import FAILED, is_trouble, latest, place_of
+from pyswarm.orchestrator.diagnosis import FAILED, is_trouble, latest, place_of, specific_reason
 from pyswarm.orchestrator.event_messages import describe_change, describe_task, hindrance, label
+from pyswarm.orchestrator.task import is_unplaced
 from pyswarm.scheduler.explain import Candidate, Explanation, together
+from pyswarm.scheduler.filters import show_bytes, show_cpus
 from pyswarm.sdk.events import Event
 from pyswarm.web.feed import ClusterView
 from pyswarm.web.overview import is_current
@@ -19,54 +22,98 @@ EVENTS_MAX = 100
 TASKS_MAX = 50  # tasks of a service that are listed; those with a problem come first
 
 
-async def about_task(cluster: ClusterView, id: str, past: Iterable[Event]) -> dict[str, Any]:
-    """Describe a task: why it is on its node, the earlier ones in its slot, and its events."""
-    nodes = await _names(cluster)
-    task: Task = (await cluster.tasks.get(id)).value
-    others = [one.value for one in await cluster.tasks.list(service=task.service_id)]
+async def about_task(
+    cluster: ClusterView, id: str, past: Iterable[Event], *, stale: bool = False
+) -> dict[str, Any]:
+    """Describe a task: why it is on its node, the earlier ones in its slot, and its events.
+
+    With ``stale``, the swarm has no leader, so the answer has no explanation.
+    """
+    nodes, absent = await _nodes(cluster, stale)
+    task: Task = (await cluster.tasks.get(id, stale=stale)).value
+    others = [one.value for one in await cluster.tasks.list(service=task.service_id, stale=stale)]
     earlier = [one for one in others if place_of(one) == place_of(task) and one.id != task.id]
     earlier.sort(key=lambda one: one.created_at, reverse=True)
     wrong = task if task.err or task.state >= TaskState.RUNNING else _failed_last(earlier)
+    why = None if stale else await cluster.explain(task.id)
+    error = _error(wrong)
+    if why is not None and why.rejections:
+        error = {"error": specific_reason(why), "original": task.err}
     return {
         "id": task.id,
         "name": label(task, nodes),
-        **_error(wrong),
-        "now": _now(task, nodes),
-        "why": explanation_dict(await cluster.explain(task.id)),
-        "earlier": [_now(one, nodes) for one in earlier],
+        "service": task.service_id,
+        "node": task.node_id,
+        **error,
+        "now": _now(task, nodes, absent),
+        "why": None if why is None else explanation_dict(why),
+        "earlier": [{"id": one.id, **_now(one, nodes, absent)} for one in earlier],
         "events": _events(past, task.id, nodes),
     }
 
 
-async def about_service(cluster: ClusterView, id: str, past: Iterable[Event]) -> dict[str, Any]:
-    """Describe a service: what its waiting tasks lack, all its tasks, and its events."""
-    nodes = await _names(cluster)
-    handle = await cluster.services.get(id)
-    found: Sequence[Explanation] = await cluster.explain(id)
+async def about_service(
+    cluster: ClusterView, id: str, past: Iterable[Event], *, stale: bool = False
+) -> dict[str, Any]:
+    """Describe a service: its settings, what its pending tasks lack, its tasks and its events."""
+    nodes, absent = await _nodes(cluster, stale)
+    service: Service = (await cluster.services.get(id, stale=stale)).value
+    tasks: list[Task] = [one.value for one in await cluster.tasks.list(service=id, stale=stale)]
+    found: Sequence[Explanation] = ()
+    if not stale and any(map(is_unplaced, tasks)):
+        found = await cluster.explain(id)
     waiting = {one.reason: one for one in found if one.reason}  # each reason once
-    tasks: list[Task] = [one.value for one in await cluster.tasks.list(service=id)]
     failed = _failed_last(tasks)
     newest = {place_of(one): one for one in sorted(tasks, key=lambda one: one.created_at)}
     current = [one for one in tasks if is_current(one) or newest[place_of(one)] is one]
     current.sort(key=lambda one: (not is_trouble(one), one.slot, nodes.get(one.node_id, "")))
     return {
-        "id": handle.id,
-        "name": handle.name,
-        **_error(latest(one for one in tasks if is_trouble(one))),
+        "id": service.id,
+        "name": service.spec.name,
+        "settings": _settings(service),
         "failed": None if failed is None else {"id": failed.id, "name": label(failed, nodes)},
         "waiting": [explanation_dict(one) for one in waiting.values()],
         "tasks": [
-            {"id": one.id, "name": label(one, nodes), **_now(one, nodes)}
+            {"id": one.id, "name": label(one, nodes), **_now(one, nodes, absent)}
             for one in current[:TASKS_MAX]
         ],
         "more": max(len(current) - TASKS_MAX, 0),
-        "events": _events(past, handle.id, nodes),
+        "events": _events(past, service.id, nodes),
     }
 
 
-async def _names(cluster: ClusterView) -> dict[str, str]:
-    """Return the host names of the nodes by id."""
-    return {one.id: one.value.hostname or one.id for one in await cluster.nodes.list()}
+def _settings(service: Service) -> list[tuple[str, list[str]]]:
+    """Return the settings that are shown, each with its values. The environment and the command
+    are left out, because they may contain passwords."""
+    spec, task = service.spec, service.spec.task
+    limits, reserved = task.resources.limits, task.resources.reservations
+    endpoint = service.endpoint or spec.endpoint
+    ports = [
+        f"{one.published_port or 'any'} → {one.target_port}/{one.protocol} ({one.publish_mode})"
+        for one in (endpoint.ports if endpoint is not None else ())
+    ]
+    processes = [f"{limits.pids} processes"] if limits.pids else []
+    generic = [f"{one.count} {one.kind}" for one in reserved.generic]
+    return [
+        ("Image", [task.container.image] if task.container is not None else []),
+        ("Mode", [MODE_WORDS[type(spec.mode)]]),
+        ("Ports", ports),
+        ("Limits", [*_cpus_and_memory(limits), *processes]),
+        ("Reservations", [*_cpus_and_memory(reserved), *generic]),
+        ("Constraints", list(task.placement.constraints)),
+    ]
+
+
+def _cpus_and_memory(amounts: Limits | Resources) -> list[str]:
+    cpus = [f"{show_cpus(amounts.nano_cpus)} CPUs"] if amounts.nano_cpus else []
+    return cpus + ([f"{show_bytes(amounts.memory_bytes)} memory"] if amounts.memory_bytes else [])
+
+
+async def _nodes(cluster: ClusterView, stale: bool) -> tuple[dict[str, str], set[str]]:
+    """Return the host names by id, and the ids of the nodes whose tasks' states may be outdated."""
+    nodes: list[Node] = [one.value for one in await cluster.nodes.list(stale=stale)]
+    absent = {one.id for one in nodes if stale or one.state is not NodeState.READY}
+    return {one.id: one.hostname or one.id for one in nodes}, absent
 
 
 def _failed_last(tasks: Iterable[Task]) -> Task | None:
@@ -81,12 +128,18 @@ def _error(task: Task | None) -> dict[str, str]:
     return {"error": plain, "original": "" if plain == task.err else task.err}
 
 
-def _now(task: Task, nodes: Mapping[str, str]) -> dict[str, Any]:
-    """Return what a task does, since when, and what hinders it."""
-    if task.failed_before and task.desired_state is TaskState.READY:
-        node = nodes.get(task.node_id, "another node")
-        return {"text": f"next try on {node}", "at": task.start_after, "error": ""}
-    return {"text": describe_task(task, nodes), "at": task.status_at, "error": hindrance(task)}
+def _now(task: Task, nodes: Mapping[str, str], absent: Container[str]) -> dict[str, Any]:
+    """Return what a task does, since when, and what hinders it. A browser shows ``last_known`` in
+    place of ``text`` once its state is outdated."""
+    state, text, at = str(task.state), describe_task(task, nodes), task.status_at
+    last_known = describe_task(task, nodes, is_stale=True)
+    if task.node_id in absent and task.state <= TaskState.RUNNING:
+        state, text = "unknown", last_known
+    elif task.failed_before and task.desired_state is TaskState.READY:
+        state, at = "failed", task.start_after
+        text = f"next attempt on {nodes.get(task.node_id, 'another node')}"
+    error = hindrance(task)
+    return {"state": state, "text": text, "last_known": last_known, "at": at, "error": error}
 
 
 def _events(past: Iterable[Event], id: str, nodes: Mapping[str, str]) -> list[dict[str, Any]]:

@@ -3,13 +3,19 @@
 One task lists the objects, reads their events and puts them into an :class:`Overview`. A few times
 a second it sends what changed to every viewer. It starts with the first viewer and ends some
 seconds after the last one.
+
+Without a leader, the feed sends this manager's own copy of the state. The status, which viewers get
+every two seconds, tells them since when that copy may be outdated. A viewer that gets no status
+treats its state as outdated too.
 """
 
 from __future__ import annotations
 
 import json
+import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from contextlib import suppress
 from typing import Any, Protocol
 
 import trio
@@ -19,7 +25,9 @@ from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.errorgroups import leaves
 from pyswarm.model import Node, Service, Task
 from pyswarm.node.whatif import Hypothesis, WhatIf
+from pyswarm.orchestrator.diagnosis import specific_reason
 from pyswarm.sdk.events import After, Event, EventKind
+from pyswarm.sdk.member import Member
 from pyswarm.sdk.status import Status
 from pyswarm.store import Change
 from pyswarm.store.sizes import retained_size
@@ -32,6 +40,11 @@ class ClusterView(Protocol):
     nodes: Any
     services: Any
     tasks: Any
+    networks: Any
+    secrets: Any
+    configs: Any
+    locks: Any
+    _member: Member
 
     async def status(self) -> Status: ...
 
@@ -46,10 +59,14 @@ FindCluster = Callable[[], ClusterView]  # returns the cluster to show, or raise
 
 PAUSE_S = 0.1  # the interval between two messages: changes of this time are sent together
 STATUS_S = 2.0  # the polling interval for data without events: the leader, and reachability
+EXPLAIN_S = 5.0  # how often the reason for a pending task is computed again
+REST_FACTOR = 20
+"""After summarizing or explaining, the feed rests this many times as long as the work took, so that
+a large swarm does not slow down the node that serves the dashboard."""
 RETRY_S = 1.0
 LINGER_S = 5.0  # how long the feed outlives its last viewer, so that a reload finds it running
 KEEPALIVE_S = 15.0
-"""The longest pause between two messages. A viewer treats a longer one as a broken connection."""
+"""The longest pause between two messages, so that proxies keep the connection open."""
 
 HEARTBEAT = b"retry: 1000\n\n"  # it also tells browsers to reconnect after a second
 VIEWERS_MAX = 64
@@ -82,6 +99,11 @@ class Feed:
         self.past: deque[Event] = deque()  # the latest events, oldest first
         self._past_sizes: deque[int] = deque()
         self._past_bytes = 0
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether the swarm had no leader at the last poll, so that only stale reads succeed."""
+        return self._is_known and not self._status["leader"]
 
     # -- viewers
 
@@ -161,24 +183,36 @@ class Feed:
         scope.cancel()
 
     async def _follow(self, cluster: ClusterView) -> None:
-        version = (await cluster.status()).version
+        status = await cluster.status()
+        if not status.leader_id:  # a stream of events cannot be opened without a leader
+            await self._load(cluster, stale=True)
+            while self.is_stale:
+                await self._poll_status(cluster)
+            return
         async with cluster.events(await _oldest(cluster), kinds=KINDS) as events:
-            handles: list[Any] = [
-                *await cluster.nodes.list(),
-                *await cluster.services.list(),
-                *await cluster.tasks.list(),
-            ]
-            self._overview = Overview(one.value for one in handles)
-            self._status = await _status(cluster)
-            self._is_known, self._problem = True, ""
+            await self._load(cluster, stale=False)
             self._trim_past(0)
-            self._send(self._everything())
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._flush_often)
-                nursery.start_soon(self._look_at_status, cluster)
+                nursery.start_soon(self._summarize_often)
+                nursery.start_soon(self._explain_often, cluster)
+                nursery.start_soon(self._poll_often, cluster)
                 async for event in events:
-                    self._take(event, is_new=event.version > version)
+                    self._take(event, is_new=event.version > status.version)
                 nursery.cancel_scope.cancel()
+
+    async def _load(self, cluster: ClusterView, *, stale: bool) -> None:
+        """List the objects and send all rows."""
+        handles: list[Any] = [
+            *await cluster.nodes.list(stale=stale),
+            *await cluster.services.list(stale=stale),
+            *await cluster.tasks.list(stale=stale),
+        ]
+        self._status = status_row(await cluster.status(), self._clock.realtime())
+        now = self._status["stale_since"] or self._status["at"]
+        self._overview = Overview((one.value for one in handles), now)
+        self._is_known, self._problem = True, ""
+        self._send(self._everything())
 
     def _trim_past(self, count_max: int) -> None:
         while len(self.past) > count_max or self._past_bytes > PAST_BYTES_MAX:
@@ -203,13 +237,36 @@ class Feed:
             await trio.sleep(PAUSE_S)
             self._flush()
 
-    async def _look_at_status(self, cluster: ClusterView) -> None:
+    async def _summarize_often(self) -> None:
         while True:
-            await trio.sleep(STATUS_S)
-            status = await _status(cluster)
-            if status != self._status:
-                self._status = status
-                self._send(message("status", status))
+            began = time.thread_time()
+            # Without a leader, failures are not recorded, so old ones must not expire.
+            self._overview.summarize(self._status["stale_since"] or self._clock.realtime())
+            await trio.sleep(max(PAUSE_S, REST_FACTOR * (time.thread_time() - began)))
+
+    async def _explain_often(self, cluster: ClusterView) -> None:
+        """Keep the specific reasons of pending tasks up to date, the least recent one first."""
+        due: dict[str, float] = {}
+        while True:
+            pending, began = self._overview.pending_tasks(), trio.current_time()
+            due = {id: due.get(id, 0.0) for id in pending}
+            id = min(due, key=due.__getitem__, default="")
+            if not id or due[id] > began or self.is_stale:
+                await trio.sleep(PAUSE_S)
+                continue
+            due[id] = began + EXPLAIN_S
+            with suppress(SwarmError):  # the task is gone, or the leader is
+                self._overview.set_reason(id, specific_reason(await cluster.explain(pending[id])))
+            await trio.sleep(min(REST_FACTOR * (trio.current_time() - began), EXPLAIN_S))
+
+    async def _poll_often(self, cluster: ClusterView) -> None:
+        while True:
+            await self._poll_status(cluster)
+
+    async def _poll_status(self, cluster: ClusterView) -> None:
+        await trio.sleep(STATUS_S)
+        self._status = status_row(await cluster.status(), self._clock.realtime())
+        self._send(message("status", self._status))
 
 
 async def _oldest(cluster: ClusterView) -> int:
@@ -222,10 +279,11 @@ async def _oldest(cluster: ClusterView) -> int:
     return 0
 
 
-async def _status(cluster: ClusterView) -> dict[str, Any]:
+def status_row(status: Status, now: float) -> dict[str, Any]:
     """Return the part of the dashboard's content that has no events."""
-    status = await cluster.status()
     return {
+        "at": now,
+        "stale_since": status.stale_since,
         "swarm": status.swarm_id,
         "node": status.node_id,
         "leader": status.leader_id,

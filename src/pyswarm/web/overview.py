@@ -1,73 +1,117 @@
 """The dashboard's view of a swarm as plain rows, and their changes.
 
 The rows hold names, states and reasons, and nothing secret. An :class:`Overview` is built from a
-list of the objects and follows their events. A browser gets all rows once, and then those that
-changed.
+list of the objects and follows their events. A browser gets all rows once, and then only the rows
+that changed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
 
-from pyswarm.model import Node, Replicated, Service, Task, TaskState
-from pyswarm.model.specs import MODE_WORDS, ReplicatedJob
+from pyswarm.model import Node, NodeState, Resources, Service, Task, TaskState, UpdateState
+from pyswarm.model.labels import NAMESPACE
+from pyswarm.model.specs import MODE_WORDS
 from pyswarm.node.explain import service_note
-from pyswarm.orchestrator.diagnosis import is_trouble, trouble_of
+from pyswarm.orchestrator.diagnosis import ServiceSummary, summarize
 from pyswarm.orchestrator.event_messages import describe_error, hindrance
+from pyswarm.orchestrator.task import is_job, may_hold_node
 
 Row = dict[str, Any]
 
 KINDS: Final = ("node", "service", "task")
+UPDATING: Final = (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
 
 
 class Overview:
-    """The rows of the nodes, services and current tasks of one swarm."""
+    """The rows of the nodes, services and current tasks of one swarm.
 
-    def __init__(self, objects: Iterable[Node | Service | Task] = ()) -> None:
+    The rows of nodes and tasks follow :meth:`put` and :meth:`remove`. A service's row depends on
+    all its tasks, so it is only rebuilt by :meth:`summarize`, once for many changes.
+    """
+
+    def __init__(self, objects: Iterable[Node | Service | Task] = (), now: float = 0.0) -> None:
         self._versions: dict[str, int] = {}
         self._rows: dict[str, dict[str, Row]] = {kind: {} for kind in KINDS}
-        self._troubles: dict[str, dict[str, Task]] = {}
-        """By service: the tasks that failed or find no node, and why."""
-        self._stale: dict[str, None] = {}
-        """Services whose diagnosis changed since their rows were built."""
         self._changed: dict[str, dict[str, Row | None]] = {kind: {} for kind in KINDS}
+        self._services: dict[str, Service] = {}
+        self._tasks: dict[str, dict[str, Task]] = {}  # by service
+        self._absent_nodes: set[str] = set()
+        self._outdated: dict[str, None] = {}  # services whose rows must be rebuilt
+        self._summaries: dict[str, ServiceSummary] = {}
+        self._reasons: dict[str, str] = {}  # by service: why its pending task has no node
         for one in objects:
             self.put(one)
+        self.summarize(now)
         self.take()
 
     def put(self, thing: Node | Service | Task) -> None:
-        """Take the current version of an object. An older one than the known one is ignored."""
+        """Record the current version of an object. An older one than the known one is ignored."""
         if thing.version <= self._versions.get(thing.id, -1):
             return
+        if isinstance(thing, Task) and thing.spec.attachment is not None:
+            return  # it belongs to no service
         self._versions[thing.id] = thing.version
         if isinstance(thing, Task):
-            self._put_task(thing)
+            self._tasks.setdefault(thing.service_id, {})[thing.id] = thing
+            self._outdated[thing.service_id] = None
+            self._set("task", thing.id, task_row(thing) if is_current(thing) else None)
         elif isinstance(thing, Service):
-            self._set("service", thing.id, service_row(thing, self._troubles.get(thing.id, {})))
+            self._services[thing.id] = thing
+            self._outdated[thing.id] = None
         else:
+            if (thing.state is NodeState.READY) == (thing.id in self._absent_nodes):
+                self._absent_nodes ^= {thing.id}
+                self._outdated = dict.fromkeys(self._services)
             self._set("node", thing.id, node_row(thing))
 
     def remove(self, thing: Node | Service | Task) -> None:
         """Remove an object that no longer exists."""
         self._versions.pop(thing.id, None)
         if isinstance(thing, Task):
-            self._note_trouble(thing, gone=True)
+            tasks = self._tasks.get(thing.service_id, {})
+            if tasks.pop(thing.id, None) is not None and not tasks:
+                del self._tasks[thing.service_id]
+            self._outdated[thing.service_id] = None
             self._set("task", thing.id, None)
         elif isinstance(thing, Service):
-            self._troubles.pop(thing.id, None)
+            for table in (self._services, self._summaries, self._reasons):
+                table.pop(thing.id, None)
             self._set("service", thing.id, None)
         else:
+            self._absent_nodes.discard(thing.id)
             self._set("node", thing.id, None)
+
+    def summarize(self, now: float) -> None:
+        """Rebuild the rows of the services that changed, or whose last failure has expired."""
+        expired = [id for id, summary in self._summaries.items() if 0.0 < summary.until <= now]
+        for id in (*self._outdated, *expired):
+            if (service := self._services.get(id)) is None:
+                continue
+            tasks = self._tasks.get(id, {}).values()
+            summary = self._summaries[id] = summarize(service, tasks, now, self._absent_nodes)
+            if not summary.pending_task:
+                self._reasons.pop(id, None)
+            self._set("service", id, service_row(service, tasks, summary, self._reasons.get(id)))
+        self._outdated.clear()
+
+    def pending_tasks(self) -> dict[str, str]:
+        """Return the id of one task without a node for each service that has this problem."""
+        return {id: one.pending_task for id, one in self._summaries.items() if one.pending_task}
+
+    def set_reason(self, service_id: str, reason: str) -> None:
+        """Record why a service's task has no node. It replaces Docker's sentence in the row."""
+        if service_id in self._services and self._reasons.get(service_id) != reason:
+            self._reasons[service_id] = reason
+            self._outdated[service_id] = None
 
     def full(self) -> dict[str, list[Row]]:
         """Return all rows."""
-        self._renew()
         return {kind: list(rows.values()) for kind, rows in self._rows.items()}
 
     def take(self) -> dict[str, Any]:
         """Return the rows that changed since the last call, and the ids of removed ones."""
-        self._renew()
         found: dict[str, Any] = {}
         for kind, changed in self._changed.items():
             if rows := [row for row in changed.values() if row is not None]:
@@ -76,30 +120,6 @@ class Overview:
                 found.setdefault("gone", {})[kind] = gone
             changed.clear()
         return found
-
-    def _put_task(self, task: Task) -> None:
-        if task.spec.attachment is not None:
-            return  # it belongs to no service
-        self._note_trouble(task)
-        # Only the current task of each slot is shown.
-        self._set("task", task.id, task_row(task) if is_current(task) else None)
-
-    def _note_trouble(self, task: Task, *, gone: bool = False) -> None:
-        troubles = self._troubles.setdefault(task.service_id, {})
-        if is_trouble(task) and not gone:
-            troubles[task.id] = task
-        elif troubles.pop(task.id, None) is None:
-            return
-        self._stale[task.service_id] = None
-
-    def _renew(self) -> None:
-        """Update the rows of services whose diagnosis changed, once for many tasks."""
-        for id in self._stale:
-            row = self._rows["service"].get(id)
-            if row is not None:
-                told = diagnosis_of(self._troubles.get(id, {}).values(), row["spec"])
-                self._set("service", id, {**row, **told})
-        self._stale.clear()
 
     def _set(self, kind: str, id: str, row: Row | None) -> None:
         rows = self._rows[kind]
@@ -117,7 +137,7 @@ def node_row(node: Node) -> Row:
     """Return what the dashboard shows of a node."""
     description = node.description
     engine: Mapping[str, str] = description.engine_labels if description is not None else {}
-    resources = description.resources if description is not None else None
+    platform = (description.platform.os, description.platform.architecture) if description else ()
     return {
         "id": node.id,
         "name": node.hostname or node.id,
@@ -125,45 +145,72 @@ def node_row(node: Node) -> Row:
         "state": str(node.state),
         "availability": str(node.spec.availability),
         "message": node.message,
+        "address": (node.manager.addr if node.manager is not None else "") or node.addr,
+        "platform": "/".join(filter(None, platform)),
         "labels": {**engine, **node.spec.labels},
-        "cpus": resources.nano_cpus / 1e9 if resources is not None else 0,
-        "memory": resources.memory_bytes if resources is not None else 0,
+        "offers": amounts(description.resources) if description is not None else [],
     }
 
 
-def service_row(service: Service, troubles: Mapping[str, Task]) -> Row:
-    """Return what the dashboard shows of a service. ``wanted`` is None for a global one."""
-    spec, mode, update = service.spec, service.spec.mode, service.update_status
-    wanted = None
-    if isinstance(mode, Replicated):
-        wanted = mode.replicas
-    elif isinstance(mode, ReplicatedJob):
-        wanted = mode.total_completions
+def amounts(resources: Resources) -> list[tuple[str, int]]:
+    """Return the resources that are not zero: nano-CPUs, bytes, and units of generic resources."""
+    found = [("cpu", resources.nano_cpus), ("memory", resources.memory_bytes)]
+    found += [(f"generic:{one.kind}", one.count + len(one.names)) for one in resources.generic]
+    return [(kind, amount) for kind, amount in found if amount]
+
+
+def service_row(
+    service: Service, tasks: Collection[Task], summary: ServiceSummary, reason: str | None
+) -> Row:
+    """Return what the dashboard's list shows of a service."""
+    spec, update = service.spec, service.update_status
     container = spec.task.container
+    updated = None
+    if update is not None and update.state in UPDATING:
+        current = (one for one in tasks if one.spec_version == service.spec_version)
+        updated = sum(one.takes_traffic for one in current)
     return {
         "id": service.id,
         "name": spec.name,
-        "mode": MODE_WORDS[type(mode)],
-        "wanted": wanted,
+        "stack": spec.labels.get(NAMESPACE, ""),
+        "mode": MODE_WORDS[type(spec.mode)],
         "image": container.image.partition("@")[0] if container is not None else "",
         "spec": service.spec_version,
-        "update": None if update is None else str(update.state),
-        "update_message": "" if update is None else describe_error(update.message),
-        "note": service_note(service),
-        **diagnosis_of(troubles.values(), service.spec_version),
+        "state": _state(service, summary),
+        "running": summary.running,
+        "wanted": summary.wanted,
+        "completed": summary.completed,
+        "updated": updated,
+        "problem": reason or summary.problem,
+        "error": summary.error,
+        "note": describe_error(service_note(service)),
     }
 
 
+def _state(service: Service, summary: ServiceSummary) -> str:
+    """Return the one word that the list shows for a service."""
+    update = service.update_status
+    if summary.problem:
+        return "pending" if summary.pending_task else "failing"
+    if summary.is_completed:
+        return "completed"
+    if summary.is_scheduled:
+        return "scheduled"
+    if update is not None and update.state.is_paused:
+        return "paused"
+    if update is not None and update.state in UPDATING:
+        return "updating"
+    if summary.running > summary.wanted:
+        return "stopping"
+    if not summary.wanted:
+        return "idle"
+    needed = 1 if is_job(service) else summary.wanted - summary.completed
+    return "running" if summary.running >= needed else "starting"
+
+
 def is_current(task: Task) -> bool:
-    """Whether a task is the current one of its slot, and so is shown."""
+    """Whether a task should run or may still be running, and so is shown on its node."""
     return task.desired_state <= TaskState.RUNNING or task.state <= TaskState.RUNNING
-
-
-def diagnosis_of(troubles: Iterable[Task], spec_version: int) -> Row:
-    """Return the latest diagnosis of a service, and until when it is shown even if all tasks
-    run."""
-    found = trouble_of(troubles, spec_version)
-    return {"error": str(found or ""), "until": found.until if found is not None else 0.0}
 
 
 def task_row(task: Task) -> Row:
@@ -171,7 +218,7 @@ def task_row(task: Task) -> Row:
     return {
         "id": task.id,
         "service": task.service_id,
-        "name": short_name(task),
+        "name": task.service_name,
         "slot": task.slot,
         "node": task.node_id,
         "state": str(task.state),
@@ -179,9 +226,5 @@ def task_row(task: Task) -> Row:
         "retries": task.failed_before > 0 and task.desired_state is TaskState.READY,
         "spec": task.spec_version,
         "error": hindrance(task) or ("" if task.node_id else task.message),
+        "reserves": amounts(task.spec.resources.reservations) if may_hold_node(task) else [],
     }
-
-
-def short_name(task: Task) -> str:
-    """Return a task's name without its id: ``web.3``."""
-    return task.name.rpartition(".")[0]

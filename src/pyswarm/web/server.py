@@ -30,19 +30,22 @@ from pyswarm.docker.api.messages import Response, Streamed
 from pyswarm.docker.api.rendering import document
 from pyswarm.env import system_entropy
 from pyswarm.errors import InvalidArgument, SwarmError, Unimplemented
-from pyswarm.ioutil.addresses import Address as Place, advertise_address, split
+from pyswarm.ioutil.addresses import Address as HostPort, advertise_address, split
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.httpserver import HttpServer, Streaming
 from pyswarm.ioutil.paths import absolute_path
 from pyswarm.sdk.dashboard import Dashboard as Dashboard
+from pyswarm.sdk.logs import TaskLine
 from pyswarm.web.certificate import server_context
 from pyswarm.web.details import about_service, about_task, what_if
-from pyswarm.web.feed import Feed, FindCluster
+from pyswarm.web.feed import Feed, FindCluster, message
+from pyswarm.web.lists import table
 
 DEFAULT_PORT = 8090
 CONNECTIONS_MAX = 256
 QUESTIONS_MAX = 2  # explanations and plans that are computed at a time; others wait
 LOG_LINES = 200  # lines of a log that are shown at first
+LOG_LINES_MIN = 10  # of each task in a service's combined log
 TOKEN_BYTES = 24
 
 POLICY = (
@@ -117,19 +120,21 @@ class WebServer:
                 return _events(self.feed.watch())
             case "metrics":
                 return await self._metrics()
-            case "log":
-                return _events(self._log(unquote(id)))
-            case "task" | "service" | "whatif":
+            case "log" | "service-log":
+                return _events(self._log(unquote(id), of_service=head != "log"))
+            case "task" | "service" | "list" | "whatif":
                 async with self._questions:
                     return await self._ask(head, unquote(id), query)
         return _file(path or "index.html")
 
     async def _ask(self, what: str, id: str, query: Mapping[str, Sequence[str]]) -> Response:
-        cluster = self._find()
+        cluster, stale = self._find(), self.feed.is_stale
         if what == "task":
-            found = await about_task(cluster, id, self.feed.past)
+            found = await about_task(cluster, id, self.feed.past, stale=stale)
         elif what == "service":
-            found = await about_service(cluster, id, self.feed.past)
+            found = await about_service(cluster, id, self.feed.past, stale=stale)
+        elif what == "list":
+            found = await table(cluster, id, " ".join(query.get("search", ())), stale=stale)
         else:
             found = await what_if(cluster, query)
         return Response(200, document(found))
@@ -142,21 +147,26 @@ class WebServer:
             raise Unimplemented(text) from None
         return Response(200, exposition(await self._find().status()), CONTENT_TYPE)
 
-    async def _log(self, id: str) -> AsyncIterator[bytes]:
-        """Yield a task's log as server-sent events, and at its end why lines are missing, if any
-        are."""
-        from pyswarm.web.feed import message
-
-        task = await self._find().tasks.get(id)
+    async def _log(self, id: str, *, of_service: bool) -> AsyncIterator[bytes]:
+        """Yield the log of a task or service as server-sent events. The last event gives the reason
+        if lines are missing."""
         try:
-            async with task.logs(follow=True, tail=LOG_LINES) as lines:
+            cluster, tail = self._find(), LOG_LINES
+            handle = await (cluster.services if of_service else cluster.tasks).get(id)
+            if of_service:
+                tail = max(LOG_LINES // (len(await handle.tasks()) or 1), LOG_LINES_MIN)
+            async with handle.logs(follow=True, tail=tail) as lines:
                 while (some := await lines.take(LOG_LINES)) is not None:
-                    rows = [{"at": one.time, "from": one.stream, "text": one.text} for one in some]
-                    yield message("lines", rows)
+                    yield message("lines", [_log_row(one) for one in some])
         except SwarmError as error:
             yield message("end", {"reason": str(error)})
         else:
             yield message("end", {"reason": ""})
+
+
+def _log_row(line: TaskLine) -> dict[str, Any]:
+    slot = line.task_name.rpartition(".")[0].rpartition(".")[2]  # or the node's id
+    return {"at": line.time, "slot": slot, "from": line.stream, "text": line.text}
 
 
 def _events(items: AsyncIterator[bytes]) -> Streaming:
@@ -181,7 +191,7 @@ def _file(path: str) -> Response:
 class WebOptions:
     """The address and certificate of a dashboard."""
 
-    address: Place
+    address: HostPort
     token: str = attrs.field(default="", repr=False)
     certificate: tuple[str, str] | None = None
     """Files in PEM: the certificate with its chain, and its key. None: a self-signed one."""
@@ -249,11 +259,11 @@ async def served(find: FindCluster, where: WebOptions) -> AsyncIterator[Dashboar
         port = sock.getsockname()[1]
         scheme = "http" if context is None else "https"
         below = f"{where.token}/" if where.token else ""
-        yield Dashboard(f"{scheme}://{Place(name, port)}/{below}")
+        yield Dashboard(f"{scheme}://{HostPort(name, port)}/{below}")
         nursery.cancel_scope.cancel()
 
 
-def _name_of(place: Place) -> str:
+def _name_of(place: HostPort) -> str:
     """Return the address or name by which others find a dashboard that is served at ``place``."""
     try:
         return advertise_address(None, place).host

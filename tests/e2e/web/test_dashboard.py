@@ -1,9 +1,11 @@
-"""The page in a real browser, and who may read it."""
+"""The dashboard in a real browser, and who may read it."""
 
 from __future__ import annotations
 
 import os
 import ssl
+import time
+from dataclasses import dataclass
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
@@ -22,61 +24,167 @@ HOSTILE = "<img src=x onerror=alert(1)>"
 needs_chromium = pytest.mark.skipif(not CHROMIUM, reason="needs chromium")
 
 
+CARD = "[...document.querySelectorAll('.node')].find(e => e.textContent.includes('%s'))"
+SHOWN = "[...document.querySelectorAll('#services strong')].map(e => e.textContent).join(' ')"
+
+
+@dataclass
+class Tenant:
+    password: str
+
+
+async def web(task) -> None:
+    task.log(HOSTILE)
+    await trio.sleep_forever()
+
+
+async def worker(task) -> int:
+    task.log("no database at db:5432")
+    return 3
+
+
+async def migrate(task) -> int:
+    return 0
+
+
+async def shows(tab, selector: str, *texts: str) -> None:
+    """Wait until an element contains all texts; none of them may have become markup."""
+    content = f"document.querySelector({selector!r}).textContent"
+    await tab.until(f"{list(texts)}.every(text => {content}.includes(text))")
+    assert not await tab.run("document.querySelectorAll('[onerror]').length")
+
+
+async def enter(tab, id: str, value: str) -> None:
+    await tab.run(
+        f"{{ const e = document.getElementById({id!r}); e.value = {value!r};"
+        "for (const name of ['input', 'change']) e.dispatchEvent(new Event(name)); }"
+    )
+
+
 @needs_chromium
 async def test_a_browser_follows_the_swarm(tmp_path) -> None:
-    """Tasks move, hostile text stays text, and a broken service tells its reason in one click."""
+    """One session for all views, because a browser takes seconds to start."""
     racks = {f"node-{number}": {"rack": str(number)} for number in (1, 2, 3)}
-
-    async def web(task) -> None:
-        task.log(HOSTILE)
-        await trio.sleep_forever()
-
-    async def worker(task) -> int:
-        task.log("no database at db:5432")
-        return 3
-
-    images = {"web": web, "worker": worker}
+    images = {"web": web, "worker": worker, "migrate": migrate}
     async with LocalSwarm(managers=3, workers=0, labels=racks, images=images) as swarm:
-        cluster = swarm["node-2"]
-        await cluster.services.create("shop_web", image="web", replicas=6)
-        await cluster.services.create("shop_worker", image="worker", restart_condition="none")
-        await cluster.services.create("search", image="web", constraints=["node.labels.disk==ssd"])
-        async with swarm["node-3"].web("127.0.0.1:0") as page, browser(page.url) as tab:
-            cards = "[...document.querySelectorAll('.node')]"
-            card = f"{cards}.find(e => e.textContent.includes('%s'))"
-            squares = f"{card}?.querySelectorAll('.task.running').length"
-            await tab.until(f"{squares % 'node-1'} == 2")
+        cluster = swarm["node-3"]
+        create, shop = cluster.services.create, {"com.docker.stack.namespace": "shop"}
+        await cluster.secrets.create("db_password", b"hunter2")
+        await create(
+            "shop_web", image="web", replicas=6, labels=shop, secrets=["db_password"], ports=["80"],
+            reserve_memory="128MiB", limit_memory="256MiB", constraints=["node.role==manager"],
+        )  # fmt: skip
+        await create("shop_worker", image="worker", labels=shop, restart_condition="none")
+        await create("shop_migrate", image="migrate", labels=shop, mode="replicated-job")
+        await create("search", image="web", reserve_memory="900GiB")
+        async with cluster.web("127.0.0.1:0") as page, browser(page.url) as tab:
+            await tab.until(f"{CARD % 'node-1'}?.querySelectorAll('.task.running').length == 2")
             assert await tab.run("document.querySelector('#group').value") == "rack"
-            await tab.until("document.querySelectorAll('#services .broken').length == 2")
-
-            await tab.run("document.querySelectorAll('#services .broken')[1].click()")
-            reason = "document.querySelector('#details')?.textContent.includes('no database at db')"
-            await tab.until(reason)
-            await tab.run("setTimeout(() => location.reload()), 0")
-            await tab.until(
-                f"performance.getEntriesByType('navigation')[0].type == 'reload' && {reason}"
-            )
+            await shows(tab, "#services", "needs 900 GiB", "1/1completed", "Stack shop", "code 3")
             for_docs = os.environ.get("PYSWARM_SCREENSHOT")
             await tab.screenshot(Path(for_docs) if for_docs else tmp_path / "page.png")
+            await check_details(tab)
+            await check_search(tab)
+            await check_phone(tab)
+            await check_lists(tab, cluster)
+            await check_changes(tab, cluster)
+            await check_lost_quorum(tab, swarm)
 
-            await tab.run(f"{card % 'node-1'}.querySelector('h3 button').click()")
-            await tab.until("document.querySelector('#details').textContent.includes('2 tasks')")
-            await (await cluster.nodes.get("node-3")).label(rack=HOSTILE)
-            await tab.until(f"document.querySelector('#nodes').textContent.includes('{HOSTILE}')")
-            assert not await tab.run("document.querySelectorAll('img').length")
 
-            await tab.run("document.querySelector('#suppose').click()")
-            await tab.run(f"{card % 'node-1'}.click()")
-            supposed = "document.querySelector('#outcome').textContent"
-            await tab.until(f"{supposed}.includes('2 tasks would stop, 2 would start')")
-            for name in ("node-1", "node-2", "node-2"):  # a second click loses a node
-                await tab.run(f"{card % name}.click()")
-            await tab.until(f"{supposed}.includes('1 of 3 managers would be left')")
-            await tab.run("document.querySelector('#suppose').click()")
+async def check_details(tab) -> None:
+    await tab.run("document.querySelector('#services .failing').click()")
+    await shows(tab, "#details", "no database at db")
+    await tab.run("setTimeout(() => location.reload()), 0")
+    await tab.until(
+        "performance.getEntriesByType('navigation')[0].type == 'reload' && !!window.updates"
+    )
+    await shows(tab, "#details", "no database at db")
+    await tab.run("[...document.querySelectorAll('#services button')].at(-1).click()")
+    settings = ("Imageweb", "80/tcp", "256 MiB memory", "node.role==manager")
+    await shows(tab, "#details", *settings, f"shop_web.1 {HOSTILE}", f"shop_web.6 {HOSTILE}")
+    await tab.run(f"{CARD % 'node-1'}.querySelector('h3 button').click()")
+    await shows(tab, "#details", "Addressnode-1", "rack=1", "256 MiB reserved of 1 GiB", "2 tasks")
+    await tab.run("document.querySelector('#close').click()")
 
-            node = await cluster.nodes.get("node-1")
-            await node.drain()
-            await tab.until(f"{squares % 'node-2'} == 3 && {squares % 'node-1'} == 0")
+
+async def check_search(tab) -> None:
+    for search, only, expected in (
+        ("900 gib", "", "search"),
+        ("rack=2", "", "shop_web"),
+        ("shop", "broken", "shop_worker"),
+        ("", "jobs", "shop_migrate"),
+        (HOSTILE, "", ""),
+        ("", "", "search shop_worker shop_migrate shop_web"),
+    ):
+        await enter(tab, "search", search)
+        await enter(tab, "filter", only)
+        assert await tab.run(SHOWN) == expected
+
+
+async def check_phone(tab) -> None:
+    size = {"width": 360, "height": 740, "deviceScaleFactor": 1, "mobile": True}
+    await tab.do("Emulation.setDeviceMetricsOverride", **size)
+    assert await tab.run("document.documentElement.scrollWidth") == 360
+    controls = "[...document.querySelectorAll('a, button, select, label, #search')]"
+    assert min(filter(None, await tab.run(f"{controls}.map(e => e.offsetHeight)"))) >= 44
+    name = "getComputedStyle(document.querySelector('#waiting .task'), '::after').content"
+    assert "search.1" in await tab.run(name)
+
+
+async def check_lists(tab, cluster) -> None:
+    await cluster.objects(Tenant).create("acme", Tenant("hunter2"), labels={"note": HOSTILE})
+    async with cluster.lock("report"):
+        for name, *texts in (
+            ("networks", "ingress"),
+            ("secrets", "db_password", "shop_web"),
+            ("configs", "There are no configs"),
+            ("objects", "acme", "Tenant", HOSTILE),
+            ("locks", "report", "held", "on node-3"),
+        ):
+            await tab.run(f"location.hash = {name!r}")
+            await shows(tab, "#list", *texts)
+            assert "hunter2" not in await tab.run(f"fetch('list/{name}').then(r => r.text())")
+    await tab.run("location.hash = 'overview'")
+
+
+async def check_changes(tab, cluster) -> None:
+    await (await cluster.nodes.get("node-3")).label(rack=HOSTILE)
+    await shows(tab, "#nodes", HOSTILE)
+    await tab.run("document.querySelector('#suppose').click()")
+    await tab.run(f"{CARD % 'node-1'}.click()")
+    await shows(tab, "#outcome", "2 tasks would stop, 2 would start")
+    for name in ("node-1", "node-2", "node-2"):  # a second click loses a node
+        await tab.run(f"{CARD % name}.click()")
+    await shows(tab, "#outcome", "1 of 3 managers would be left")
+    await tab.run("document.querySelector('#suppose').click()")
+    await (await cluster.nodes.get("node-1")).drain()
+    running = f"{CARD}.querySelectorAll('.task.running').length"
+    await tab.until(f"{running % 'node-2'} == 3 && {running % 'node-1'} == 0")
+
+
+async def check_lost_quorum(tab, swarm) -> None:
+    """Both a dashboard that was open and one that starts afterwards show the state as outdated."""
+
+    async def check() -> None:
+        managers = "1 of 3 managers reachable: node-3. Unreachable: node-1, node-2."
+        await shows(tab, "#trouble", "lost quorum", managers)
+        shown_at = await tab.run("Date.parse(document.querySelector('#trouble time').dateTime)")
+        assert abs(shown_at / 1000 - crashed_at) < 10
+        await shows(tab, "#summary", "Unknown 3 of 3 nodes were ready")
+        assert not await tab.run("document.querySelectorAll('.task.running').length")
+        await tab.run(f"{CARD % 'node-2'}.querySelector('.task').click()")
+        await shows(tab, "#details", "was running on node-2")
+
+    await swarm.crash("node-1")
+    await swarm.crash("node-2")
+    crashed_at = time.time()
+    await check()
+    async with swarm["node-3"].web("127.0.0.1:0") as page:
+        await tab.do("Page.navigate", url=page.url)
+        await tab.until(f"location.href == {page.url!r} && !!window.updates")
+        await check()
+        await swarm.restart("node-1")
+        await tab.until("document.querySelector('#trouble').hidden")
 
 
 @needs_chromium
@@ -128,6 +236,7 @@ def test_reads_only_what_is_meant_for_it() -> None:
             assert await ask("", method="POST", data=b"") == 405
             assert await ask("server.py") == 404
             assert await ask("%2e%2e/server.py") == 404
+            assert await ask("list/passwords") == 404
             assert await ask("whatif?drain=nobody") == 404
             assert await ask("whatif?scale=web") == 400
 

@@ -1,10 +1,10 @@
-"""The rows of the page follow the objects, and say what is wrong."""
+"""The rows of the dashboard follow the objects, and say what is wrong."""
 
 from __future__ import annotations
 
 import attrs
 
-from pyswarm.model import Node, ServiceSpec, TaskSpec, TaskState
+from pyswarm.model import Node, NodeState, ServiceSpec, TaskSpec, TaskState
 from pyswarm.model.objects import Service, Task
 from pyswarm.web.overview import Overview
 
@@ -29,41 +29,56 @@ def test_only_changes_are_told_and_only_once() -> None:
     overview.put(running)
     assert [row["state"] for row in overview.take()["task"]] == ["running"]
     overview.put(_task("a", 1))  # an event from before the list
-    overview.put(attrs.evolve(running, version=3))  # nothing that the page shows
+    overview.put(attrs.evolve(running, version=3))  # nothing that the dashboard shows
     assert overview.take() == {}
     overview.remove(running)
     assert overview.take() == {"gone": {"task": ["a"]}}
 
 
-def test_a_service_tells_the_latest_error_until_its_tasks_are_forgotten() -> None:
+def _row(overview: Overview, now: float = 0.0) -> dict:
+    overview.summarize(now)
+    return overview.full()["service"][0]
+
+
+def test_a_service_shows_the_latest_error_until_its_tasks_are_forgotten() -> None:
     overview = Overview([_service()])
     first = _task("a", state=TaskState.FAILED, desired_state=TaskState.SHUTDOWN, err="exit 1")
     second = attrs.evolve(first, id="b", err="exit 2", status_at=1.0)
     overview.put(first)
     overview.put(second)
-    assert overview.take()["service"][0]["error"] == "exit 2"
+    assert _row(overview)["problem"] == "exit 2"
     overview.remove(second)
     overview.remove(first)
-    assert overview.take()["service"][0]["error"] == ""
+    assert _row(overview)["problem"] == ""
 
 
-def test_a_task_without_a_node_is_trouble_once_there_is_a_reason() -> None:
+def test_a_task_without_a_node_is_a_problem_once_there_is_a_reason() -> None:
     overview = Overview([_service(), _task("a", state=TaskState.PENDING)])
-    assert overview.full()["service"][0]["error"] == ""
+    assert _row(overview)["problem"] == ""
     overview.put(_task("a", 2, state=TaskState.PENDING, err="no suitable node"))
-    assert overview.take()["service"][0]["error"] == "no suitable node"
+    assert _row(overview)["problem"] == "no suitable node"
+    assert overview.pending_tasks() == {"s": "a"}
+    overview.set_reason("s", "needs 900 GiB")
+    assert _row(overview)["problem"] == "needs 900 GiB"
+    overview.put(_task("a", 3, state=TaskState.RUNNING))
+    assert _row(overview)["problem"] == ""
+
+
+def test_a_task_on_a_node_that_is_not_ready_does_not_count_as_running() -> None:
+    node = Node("n", version=1, state=NodeState.READY)
+    overview = Overview([node, _service(), _task("a", state=TaskState.RUNNING, node_id="n")])
+    assert _row(overview)["running"] == 1
+    overview.put(attrs.evolve(node, version=2, state=NodeState.UNKNOWN))
+    assert _row(overview)["running"] == 0
 
 
 def test_a_service_that_fails_again_and_again_has_a_problem_also_while_it_runs() -> None:
-    """Its tasks run for 10 s at a time: after a failure they must do well for longer."""
-    overview = Overview([_service()])
+    """Its tasks run for 20 s at a time, so after a failure they must run for 40 s."""
+    overview = Overview([_service(), _task("c", state=TaskState.RUNNING)])
     dead = {"state": TaskState.FAILED, "desired_state": TaskState.SHUTDOWN, "spec_version": 1}
     overview.put(_task("a", err="exit 1", created_at=100.0, status_at=120.0, **dead))
-    told = overview.take()["service"][0]
-    assert (told["error"], told["until"]) == ("exit 1", 160.0)
+    assert [_row(overview, now)["problem"] for now in (159, 160)] == ["exit 1", ""]
     overview.put(_task("b", err="exit 1", created_at=120.0, status_at=140.0, **dead))
-    told = overview.take()["service"][0]
-    assert (told["error"], told["until"]) == ("keeps failing: exit 1", 180.0)
-    updated = attrs.evolve(_service(), version=2, spec_version=2)
-    overview.put(updated)  # what ran before the update says nothing of what runs now
-    assert overview.take()["service"][0]["until"] == 0.0
+    assert _row(overview, 179)["problem"] == "keeps failing: exit 1"
+    overview.put(attrs.evolve(_service(), version=2, spec_version=2))
+    assert _row(overview, 179)["problem"] == ""  # the failures were those of the previous spec

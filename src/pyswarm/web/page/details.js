@@ -1,225 +1,229 @@
-// Why one task, service or node is as it is: the reason, what nodes lack, its past and its log.
+// The panel with the details of one service, task or node.
 
-import { $, counted, make, moment } from "./elements.js";
-import { problem } from "./services.js";
-import { isOwners, look } from "./swarm.js";
+import { warning } from "./banner.js";
+import { $, ask, badge, bar, byName, counted, make, moment } from "./elements.js";
+import { Log } from "./log.js";
+import { nodeBadges } from "./nodes.js";
+import { progress, stateBadge } from "./services.js";
+import { labelsOf, toneOf } from "./swarm.js";
 
-const AGAIN_MS = 1000; // between two looks at a thing that changes
-const LINES_MAX = 2000;
-const COLOURS = /\x1b\[[0-9;:?]*[ -/]*[@-~]/g; // what terminals take as colours and movements
+const REFRESH_MS = 1000; // the least time between two queries for an object that keeps changing
 
 export class Details {
-  /** `ended` is called when the panel is closed. */
-  constructor(swarm, ended) {
+  /** `highlight` is called with the id of the service that is shown, or with "". */
+  constructor(swarm, highlight) {
     this.swarm = swarm;
-    this.ended = ended;
+    this.highlight = highlight;
     this.panel = $("details");
     this.content = $("content");
     this.shown = null;
-    this.log = null;
+    this.logs = new Map();
     $("close").addEventListener("click", () => this.close());
     this.content.addEventListener("click", (event) => {
-      const id = event.target.closest("button[data-task]")?.dataset.task;
-      if (id) this.showTask(id);
+      const { kind, id } = event.target.closest("button[data-kind]")?.dataset ?? {};
+      if (kind === "log") {
+        this.shown.wantsLog = true;
+        this.draw();
+      } else if (kind) this.open(kind, id);
     });
   }
 
-  /** Opens what the address names after its #, so that a page can be loaded again and sent to others. */
-  reopen(show) {
-    const [, kind, id] = location.hash.match(/^#(task|service|node)\/(.+)$/) ?? [];
-    if (kind && !this.shown) show[kind](decodeURIComponent(id));
-  }
-
-  showTask(id) {
-    this.open({ id, ask: `task/${encodeURIComponent(id)}`, draw: (task) => this.drawTask(task) });
-  }
-
-  showService(id) {
-    this.open({ id, ask: `service/${encodeURIComponent(id)}`, draw: (found) => this.drawService(found) });
-  }
-
-  showNode(id) {
-    this.open({ id, draw: () => this.drawNode(id) });
-  }
-
-  open(what) {
+  open(kind, id) {
     if (!this.shown) this.origin = document.activeElement;
-    this.endLog();
-    this.shown = what;
-    history.replaceState(null, "", `#${what.ask ?? `node/${encodeURIComponent(what.id)}`}`);
-    this.text = null;
+    this.closeLogs();
+    this.shown = { kind, id, path: `${kind}/${encodeURIComponent(id)}` };
+    history.replaceState(null, "", `#${this.shown.path}`);
+    this.highlight(kind === "service" ? id : "");
     this.panel.hidden = false;
     this.panel.scrollTop = 0;
-    this.content.replaceChildren(make("p", {}, "…"));
+    this.content.replaceChildren(make("p", { className: "empty" }, "Loading …"));
     this.panel.focus();
-    this.look(what);
+    this.refresh();
   }
 
   close() {
     if (!this.shown) return;
-    this.endLog();
+    this.closeLogs();
+    if (location.hash === `#${this.shown.path}`) history.replaceState(null, "", location.pathname);
     this.shown = null;
-    history.replaceState(null, "", location.pathname);
     this.panel.hidden = true;
     this.origin?.focus();
-    this.ended();
+    this.highlight("");
   }
 
-  endLog() {
-    this.log?.source.close();
-    this.log = null;
+  closeLogs() {
+    for (const log of this.logs.values()) log.close();
+    this.logs.clear();
   }
 
-  /** Looks again soon if what is shown has changed. */
+  /** Refreshes the panel soon if the changes affect it. */
   changed(touched) {
     const shown = this.shown;
-    if (!shown || this.waits) return;
-    const isOwn = shown.ask ? Object.values(touched).some((ids) => ids.has(shown.id)) : touched.task.size || touched.node.size;
-    if (!isOwn) return;
-    this.waits = setTimeout(() => {
-      this.waits = null;
-      // Whoever marks text to copy it keeps it.
-      if (this.shown && getSelection().isCollapsed) this.look(this.shown);
-    }, AGAIN_MS);
+    if (!shown || this.timer) return;
+    if (!touched.node.size && !(shown.kind === "node" ? touched.task.size : touched[shown.kind].has(shown.id))) return;
+    const later = () => {
+      // Redrawing would drop the selection of somebody who is copying text.
+      const isSelecting = !getSelection().isCollapsed && this.panel.contains(getSelection().anchorNode);
+      this.timer = isSelecting ? setTimeout(later, REFRESH_MS) : null;
+      if (!isSelecting) this.refresh();
+    };
+    this.timer = setTimeout(later, REFRESH_MS);
   }
 
-  async look(what) {
-    let draw;
-    try {
-      const found = what.ask ? await ask(what.ask) : {};
-      const text = JSON.stringify(found);
-      if (what.ask && text === this.text) return;
-      draw = () => what.draw(found);
-      if (this.shown === what) this.text = text;
-    } catch (error) {
-      if (this.text !== null) return; // it is gone: its last state stays
-      draw = () => [make("p", { className: "reason" }, error.message)];
+  async refresh() {
+    const shown = this.shown;
+    if (!shown) return;
+    if (shown.kind !== "node") {
+      await ask(shown.path).then((found) => Object.assign(shown, { found, error: "" }),
+        (error) => Object.assign(shown, { error: error.message }));
     }
-    if (this.shown !== what) return; // another one was opened meanwhile
-    const places = [this.panel.scrollTop, this.log?.output.scrollTop];
+    if (this.shown === shown) this.draw();
+  }
+
+  draw() {
+    const { shown, swarm } = this;
+    if (!shown || (shown.kind !== "node" && !shown.found && !shown.error)) return;
+    const scrolled = [this.panel, ...[...this.logs.values()].map((log) => log.output)]
+      .map((element) => [element, element.scrollTop]);
     const focused = this.content.contains(document.activeElement) ? document.activeElement : null;
-    this.content.replaceChildren(...draw().filter(Boolean));
-    if (this.log && !this.log.output.isConnected) this.endLog(); // it is no longer of interest
-    this.panel.scrollTop = places[0];
-    if (this.log && places[1] !== undefined) this.log.output.scrollTop = places[1];
+    const [heading, ...rest] = shown.kind === "node" ? this.node(shown.id)
+      : shown.found ? this[shown.kind](shown.found) : [title(shown.kind, "Not available")];
+    const stale = warning(swarm);
+    const notice = stale ? [`${stale[0]}. This is the last known state, from `, moment(swarm.shownAt), "."]
+      : shown.error ? [shown.error, shown.found ? ". This is its last known state." : ""] : null;
+    this.content.replaceChildren(
+      ...[heading, notice && make("p", { className: "notice" }, ...notice), ...rest].filter(Boolean));
+    for (const [name, log] of this.logs) {
+      if (log.output.isConnected) continue;
+      log.close();
+      this.logs.delete(name);
+    }
+    for (const [element, top] of scrolled) element.scrollTop = top;
     if (!focused) return;
-    const again = [...this.content.querySelectorAll("button")].find((one) => one.textContent === focused.textContent);
-    (focused.isConnected ? focused : again ?? this.panel).focus({ preventScroll: true });
+    const same = [...this.content.querySelectorAll("button")].find((one) => one.dataset.id === focused.dataset.id);
+    (focused.isConnected ? focused : same ?? this.panel).focus({ preventScroll: true });
   }
 
-  drawTask(task) {
-    const earlier = task.earlier.map((one) => make("li", {}, ...line(one)));
+  task(task) {
+    const service = this.swarm.service.get(task.service);
+    const node = this.swarm.node.get(task.node);
     return [
-      make("h2", {}, task.name),
+      title("task", task.name),
       reason(task.error, task.original),
-      make("p", {}, ...line({ ...task.now, error: task.now.error === task.error ? "" : task.now.error })),
-      why(task.why),
-      earlier.length ? section("earlier attempts", make("ul", {}, ...earlier)) : null,
-      section("log", this.follow(task.id)),
-      past(task.events),
+      facts([
+        ["State", [make("span", {}, ...this.state(task.now, [task.error, task.original]))]],
+        ["Service", service ? [link("service", service.id, service.name)] : []],
+        ["Node", node ? [link("node", node.id, node.name)] : []],
+        ["ID", [make("code", {}, task.id)]],
+      ]),
+      task.why && placement(task.why),
+      task.earlier.length ? section("Other attempts", rows(task.earlier.map((one) =>
+        link("task", one.id, ...this.state(one))))) : null,
+      section("Log", this.log("task", `log/${encodeURIComponent(task.id)}`)),
+      events(task.events),
     ];
   }
 
-  drawService(found) {
-    const service = this.swarm.service.get(found.id);
-    const wrong = service && problem(this.swarm, service);
-    const waits = found.waiting.some((one) => one.reason === found.error);
-    const failed = wrong && !waits ? found.failed : null;
-    const tasks = found.tasks.map((task) => make("li", {}, taskButton(task.id, task.name), " ",
-      ...line({ ...task, error: task.error === found.error ? "" : task.error }))); // said above
-    if (found.more) tasks.push(make("li", {}, `and ${found.more} more`));
-    return [
-      make("h2", {}, found.name),
-      service?.update && service.update !== "completed" ? make("p", {}, service.update_message) : null,
-      wrong && !waits ? reason(found.error || wrong, found.original) : null,
-      ...found.waiting.flatMap((one) => [reason(one.reason), why(one)]),
-      failed ? section(`what ${failed.name} printed before it failed`, this.follow(failed.id, true)) : null,
-      tasks.length ? section("tasks", make("ul", {}, ...tasks)) : null,
-      past(found.events),
-    ];
-  }
-
-  drawNode(id) {
-    const node = this.swarm.node.get(id);
-    if (!node) return [make("p", {}, "This node was removed.")];
-    const tasks = [...this.swarm.task.values()].filter((task) => task.node === id);
-    const labels = Object.entries(node.labels).filter(([name]) => isOwners(name)).map((pair) => pair.join("="));
-    const facts = [
-      ["state", [node.state, node.message].filter(Boolean).join(": ")],
-      ["role", id === this.swarm.status.leader ? "manager, and the leader" : node.role],
-      ["takes tasks", node.state !== "ready" ? `no: it is ${node.state}`
-        : { active: "yes", pause: "no new ones", drain: "no: it is drained" }[node.availability]],
-      ["CPUs", node.cpus],
-      ["memory", `${(node.memory / 2 ** 30).toFixed(1)} GiB`],
-      ["labels", labels.join(", ") || "none"],
-    ];
-    return [
-      make("h2", {}, node.name),
-      make("dl", {}, ...facts.flatMap(([name, value]) => [make("dt", {}, name), make("dd", {}, String(value))])),
-      section(counted(tasks.length, "task"), make("ul", {}, ...tasks.map((task) =>
-        make("li", {}, taskButton(task.id, this.swarm.label(task)), 
-          ` ${task.state}${look(task) === "ending" ? ", to be stopped" : ""}`)))),
-    ];
-  }
-
-  /** The log as it grows. With `keep`, the one that is open stays, whichever task it is of. */
-  follow(id, keep = false) {
-    if (this.log && (keep || this.log.id === id)) return this.log.output;
-    this.endLog();
-    const output = make("pre", { tabIndex: 0 });
-    const source = new EventSource(`log/${encodeURIComponent(id)}`);
-    source.addEventListener("lines", (event) => {
-      const atEnd = output.scrollTop + output.clientHeight >= output.scrollHeight - 4;
-      output.append(...JSON.parse(event.data).map((one) => `${one.text.replace(COLOURS, "")}\n`));
-      while (output.childNodes.length > LINES_MAX) output.firstChild.remove();
-      if (atEnd) output.scrollTop = output.scrollHeight;
+  service(found) {
+    const { swarm } = this;
+    const row = swarm.service.get(found.id);
+    const tasks = found.tasks.map((task) => {
+      const [dot, text] = this.state(task, row ? [row.problem, row.error] : []);
+      return link("task", task.id, dot, make("strong", {}, task.name), text);
     });
-    source.addEventListener("end", (event) => {
-      const { reason: text } = JSON.parse(event.data);
-      if (text) output.append(make("em", {}, text));
-      source.close();
-    });
-    this.log = { id, output, source };
-    return output;
+    const failed = row?.state === "failing" && !swarm.isStale ? found.failed : null;
+    const source = ({ slot }) => `${found.name}.${swarm.node.get(slot)?.name ?? slot}`;
+    const log = found.more && !this.shown.wantsLog ? link("log", "", "Read the logs of all tasks")
+      : this.log("service", `service-log/${encodeURIComponent(found.id)}`, source);
+    const settings = found.settings.map(([name, values]) => [name, values.map((one) => make("code", {}, one))]);
+    return [
+      title(row?.stack ? `service in stack ${row.stack}` : "service", found.name,
+        ...(row ? [stateBadge(swarm, row), progress(row) ? badge(progress(row)) : null] : [])),
+      row && reason(row.problem, row.problem.includes(row.error) ? "" : row.error),
+      row?.note && !row.problem.includes(row.note) ? make("p", {}, row.note) : null,
+      ...found.waiting.map(placement),
+      failed && section(`Last output of ${failed.name} before it failed`,
+        this.log(failed.id, `log/${encodeURIComponent(failed.id)}`)),
+      facts(settings),
+      tasks.length ? section("Tasks", rows(tasks),
+        found.more ? make("p", { className: "empty" }, `and ${found.more} more`) : null) : null,
+      section("Combined log", log),
+      events(found.events),
+    ];
+  }
+
+  node(id) {
+    const { swarm } = this;
+    const node = swarm.node.get(id);
+    if (!node) return [title("node", "Not available"), make("p", {}, "This node is not in the swarm.")];
+    const tasks = [...swarm.task.values()].filter((task) => task.node === id)
+      .sort((a, b) => byName(a.name, b.name) || a.slot - b.slot);
+    const codes = (...values) => values.filter(Boolean).map((one) => make("code", {}, one));
+    return [
+      title("node", node.name, ...nodeBadges(swarm, node)),
+      node.state === "ready" ? null : reason(node.message),
+      facts([
+        ["Address", codes(node.address)],
+        ["Platform", codes(node.platform)],
+        ["Availability", codes(node.availability)],
+        ["Labels", codes(...labelsOf(node))],
+        ["ID", codes(node.id)],
+      ]),
+      node.offers.length ? section("Resources",
+        ...node.offers.map((offer) => bar(offer, swarm.reservedOn(id, offer[0]), true))) : null,
+      section(counted(tasks.length, "task"), tasks.length ? rows(tasks.map((task) =>
+        link("task", task.id, make("i", { className: `dot ${swarm.tone(task)}` }),
+          make("strong", {}, swarm.label(task)), make("span", {}, swarm.describe(task))))) : null),
+    ];
+  }
+
+  /** A task's state as [dot, text]. Its error is left out if one of `shownErrors` contains it. */
+  state(task, shownErrors = []) {
+    const text = this.swarm.isStale ? task.last_known : task.text;
+    const tone = text === task.text ? toneOf(task.state) : "unknown";
+    const isNew = task.error && !shownErrors.some((one) => one.includes(task.error));
+    return [make("i", { className: `dot ${tone}` }),
+      make("span", {}, `${text}${isNew ? `: ${task.error}` : ""} · `, moment(task.at))];
+  }
+
+  /** Returns the element of a log, which stays open while the panel is redrawn. */
+  log(name, path, prefix) {
+    if (this.swarm.isStale) return make("p", { className: "empty" }, "Logs cannot be read at present.");
+    if (!this.logs.has(name)) this.logs.set(name, new Log(path, prefix));
+    return this.logs.get(name).output;
   }
 }
 
-async function ask(path) {
-  const answer = await fetch(path);
-  const data = await answer.json();
-  if (!answer.ok) throw new Error(data.message);
-  return data;
-}
+const title = (kind, name, ...badges) => make("hgroup", {}, make("p", {}, kind),
+  make("h2", {}, name, make("span", { className: "badges" }, ...badges)));
 
-const taskButton = (id, name) => {
-  const button = make("button", { type: "button" }, name);
-  button.dataset.task = id;
-  return button;
-};
+const link = (kind, id, ...content) => make("button", { type: "button", dataset: { kind, id } }, ...content);
 
-/** What a task does, since when, and why it does no more. */
-const line = (one) => [`${one.text}${one.error ? `: ${one.error}` : ""} · `, moment(one.at)];
+const rows = (items) => make("ul", { className: "card rows" }, ...items.map((item) => make("li", {}, item)));
+
+const section = (heading, ...content) => make("section", {}, make("h3", {}, heading), ...content);
 
 const reason = (text, original) => (text ? make("p", { className: "reason" }, text,
-  original ? make("small", {}, `Docker's words: ${original}`) : null) : null);
+  original ? make("small", {}, `Docker clients see: ${original}`) : null) : null);
 
-function section(title, ...content) {
-  return make("section", {}, make("h3", {}, title), ...content);
-}
+const facts = (pairs) => make("dl", {}, ...pairs.flatMap(([name, values]) => [make("dt", {}, name),
+  make("dd", {}, ...(values.length ? values : [make("span", { className: "none" }, "none")]))]));
 
-function why(found) {
+/** What each node lacks for a pending task, or how the nodes rank for a placed one. */
+function placement(found) {
   if (found.lacks.length) {
-    return section("what the nodes lack", make("ul", {}, ...found.lacks.map((text) => make("li", {}, text))));
+    return section("What the nodes lack", make("ul", {}, ...found.lacks.map((text) => make("li", {}, text))));
   }
   if (!found.node || !found.ranking.length) return null;
-  const chosen = found.ranking.find((one) => one.chosen);
-  const order = chosen?.place === 1 ? "It comes first in this order, in which nodes get tasks:"
-    : "It came first when the task was placed. Now the order is:";
-  return section(`why on ${found.node}`, make("p", {}, order), make("ol", {}, ...found.ranking.map((one) =>
+  const isFirst = found.ranking.find((one) => one.chosen)?.place === 1;
+  const order = isFirst ? "It ranks first among the nodes that fit:"
+    : "It ranked first when the task was placed. The ranking is now:";
+  return section(`Why on ${found.node}`, make("p", {}, order), make("ol", {}, ...found.ranking.map((one) =>
     make("li", { value: one.place, className: one.chosen ? "chosen" : "" }, `${one.node}: ${one.text}`))));
 }
 
-function past(events) {
-  if (!events.length) return null;
-  return section("events", make("ul", {}, ...events.map((one) => make("li", {}, moment(one.at), ` ${one.text}`))));
+function events(found) {
+  if (!found.length) return null;
+  return section("Events", make("ul", { className: "events" }, ...found.map((one) =>
+    make("li", {}, moment(one.at), make("span", {}, one.text)))));
 }

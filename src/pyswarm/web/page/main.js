@@ -1,162 +1,153 @@
-// Connects the feed of the server to the page.
+// Connects the server's feed and the URL to the parts of the dashboard.
 
+import { drawBanner, drawSummary, warning } from "./banner.js";
 import { Details } from "./details.js";
-import { $, counted, make } from "./elements.js";
+import { $ } from "./elements.js";
+import { Lists, TITLES } from "./lists.js";
 import { Nodes } from "./nodes.js";
+import { select } from "./search.js";
 import { Services } from "./services.js";
-import { Swarm, look } from "./swarm.js";
+import { Swarm } from "./swarm.js";
+import { WhatIf } from "./whatif.js";
+
+const RECONNECT_MS = 10000;
 
 const swarm = new Swarm();
-const details = new Details(swarm, () => choose(""));
+const lists = new Lists();
+const details = new Details(swarm, highlight);
 const services = new Services(swarm, (id) =>
-  (document.body.dataset.service === id ? details.close() : show.service(id)));
-const show = {
-  task: (id) => details.showTask(id),
-  node: (id) => details.showNode(id),
-  service: (id) => {
-    choose(id);
-    details.showService(id);
-  },
-};
-const nodes = new Nodes(swarm, { chooseTask: show.task, chooseNode: show.node, suppose });
+  (document.body.dataset.service === id ? details.close() : details.open("service", id)));
+const nodes = new Nodes(swarm, {
+  chooseTask: (id) => details.open("task", id),
+  chooseNode: (id) => details.open("node", id),
+  suppose: () => whatIf.ask(),
+});
+const whatIf = new WhatIf(swarm, nodes);
 
-/** Makes the tasks of a service stand out. */
-function choose(id) {
+/** Highlights the tasks of a service, or of none. */
+function highlight(id) {
   document.body.dataset.service = id;
-  document.querySelector("main").classList.toggle("chosen", Boolean(id));
+  $("map").classList.toggle("chosen", Boolean(id));
   services.draw();
   nodes.mark(id);
 }
 
-function summarize() {
-  const all = [...swarm.node.values()];
-  const ready = all.filter((node) => node.state === "ready").length;
-  const running = sum(swarm.running);
-  const wanted = sum(swarm.present);
-  const broken = document.querySelectorAll("#services .broken").length;
-  $("summary").textContent =
-    `${ready} of ${counted(all.length, "node")} ready · ${running} of ${counted(wanted, "task")} running · ` +
-    (broken ? `${counted(broken, "service")} with a problem` : "no service has a problem");
-  document.title = broken ? `(${broken}) swarm` : "swarm";
+function applySearch() {
+  if (!swarm.status) return;
+  const shown = select(swarm, $("search").value, $("filter").value);
+  services.shown = shown?.service ?? null;
+  services.arrange();
+  nodes.restrict(shown);
 }
 
-function sum(counts) {
-  let total = 0;
-  for (const count of counts.values()) total += count;
-  return total;
-}
+let drawnFor = ""; // the status for which everything was last drawn
 
-function drawAll() {
+/** Draws the banner, and everything else if the leader or the staleness of the state has changed. */
+function drawStatus(isForced = false) {
+  drawBanner(swarm);
+  const status = JSON.stringify([warning(swarm), swarm.status?.leader, swarm.status?.reach]);
+  if (status === drawnFor && !isForced) return;
+  drawnFor = status;
+  drawSummary(swarm);
+  if (!swarm.status) return;
+  document.body.classList.toggle("stale", swarm.isStale);
   services.draw();
   nodes.drawAll();
-  summarize();
+  applySearch();
+  details.draw();
+  details.refresh();
 }
 
-function trouble(text) {
-  $("trouble").textContent = text;
-  $("trouble").hidden = !text;
-  document.querySelector("main").classList.toggle("old", Boolean(text));
+function drawChange(rows) {
+  const touched = swarm.change(rows);
+  nodes.draw([...touched.node], touched.task);
+  if (rows.service || rows.gone?.service) services.draw(touched.service);
+  if (services.shown) applySearch();
+  drawSummary(swarm);
+  details.changed(touched);
 }
 
-const updates = []; // durations of the latest updates in milliseconds, for measurements
+// -- the feed
+
+const updates = []; // the durations of the latest updates in milliseconds, for the benchmark
 window.updates = updates;
 
-function timed(draw) {
-  const began = performance.now();
-  draw();
-  updates.push(performance.now() - began);
-  if (updates.length > 1000) updates.shift();
+let feed;
+let connectedAt;
+
+function connect() {
+  feed?.close();
+  feed = new EventSource("feed");
+  connectedAt = Date.now();
+  const on = (name, handle) => feed.addEventListener(name, (event) => handle(JSON.parse(event.data)));
+  on("all", (rows) => {
+    const isFirst = !swarm.status;
+    swarm.load(rows);
+    drawStatus(true);
+    if (isFirst) followUrl();
+  });
+  on("change", (rows) => {
+    const began = performance.now();
+    drawChange(rows);
+    if (updates.push(performance.now() - began) > 1000) updates.shift();
+  });
+  on("status", (status) => {
+    swarm.status = status;
+    drawStatus();
+  });
+  on("trouble", ({ text }) => fail(text));
+  feed.addEventListener("error", () =>
+    fail("The connection to the server was lost. The dashboard keeps trying to reconnect."));
 }
 
-const feed = new EventSource("feed");
-feed.addEventListener("all", (event) => timed(() => {
-  trouble("");
-  swarm.load(JSON.parse(event.data));
-  drawAll();
-  details.reopen(show);
-}));
-feed.addEventListener("change", (event) => timed(() => {
-  const touched = swarm.change(JSON.parse(event.data));
-  if (touched.node.size && nodes.offerGroups()) nodes.drawAll();
-  touched.node.forEach((id) => nodes.drawNode(id));
-  nodes.drawTasks(touched.task);
-  services.draw(touched.service);
-  summarize();
-  details.changed(touched);
-}));
-feed.addEventListener("status", (event) => {
-  swarm.status = JSON.parse(event.data);
-  for (const id of swarm.node.keys()) nodes.drawNode(id);
-});
-feed.addEventListener("trouble", (event) => trouble(JSON.parse(event.data).text));
-feed.addEventListener("error", () => {
-  if ($("trouble").hidden) {
-    const time = new Date().toLocaleTimeString();
-    trouble(`The connection broke at ${time}: this is how the swarm was then. The page connects again by itself.`);
-  }
-});
+function fail(text) {
+  swarm.failure = text;
+  drawStatus();
+}
 
 setInterval(() => {
-  if (!services.recovering.size) return;
-  services.draw([...services.recovering]);
-  summarize();
-}, 2000);
+  // A browser does not notice a host that vanishes, and does not retry after an HTTP error.
+  const isStuck = swarm.isSilent || feed.readyState === EventSource.CLOSED;
+  if (isStuck && Date.now() - connectedAt > RECONNECT_MS) connect();
+  if (swarm.status) drawStatus();
+}, 1000);
 
-// -- what if
+// -- navigation
 
-function supposing(on) {
-  document.body.classList.toggle("supposing", on);
-  $("suppose").setAttribute("aria-pressed", String(on));
-  $("supposing").hidden = !on;
-  if (on) return details.close();
-  nodes.forgetSupposed();
-  question += 1;
-  showOutcome(null);
-}
-
-$("suppose").addEventListener("click", () => supposing($("supposing").hidden));
-$("really").addEventListener("click", () => supposing(false));
-
-let question = 0;
-
-async function suppose() {
-  const query = nodes.supposed();
-  const mine = ++question;
-  if (!query.size) return showOutcome(null);
-  const answer = await fetch(`whatif?${query}`);
-  const found = await answer.json();
-  if (mine === question) showOutcome(answer.ok ? found : { error: found.message });
-}
-
-function showOutcome(found) {
-  document.querySelectorAll("#nodes .task.new").forEach((ghost) => ghost.remove());
-  document.querySelectorAll("#nodes .task.leaving").forEach((square) => square.classList.remove("leaving"));
-  $("outcome").replaceChildren();
-  if (!found) return;
-  const warning = found.error || found.warning;
-  if (warning) $("outcome").append(make("p", { className: "reason" }, warning));
-  if (found.error) return;
-  $("outcome").append(make("p", {}, `${counted(found.stops.length, "task")} would stop, ${found.starts.length} would start` +
-    `${found.warning ? " then" : ""}.`));
-  for (const id of found.stops) nodes.squares.get(id)?.classList.add("leaving");
-  const byName = new Map([...swarm.node.values()].map((node) => [node.name, node.id]));
-  for (const row of found.starts) {
-    const title = `${row.service}.${row.slot || row.node} would start on ${row.node}`;
-    const card = nodes.cards.get(byName.get(row.node) ?? row.node);
-    card?.lastElementChild.append(make("i", { className: "task new coming", title }));
+/** Shows the view or the details that the URL names after its #. */
+function followUrl() {
+  const [name, id] = location.hash.slice(1).split("/");
+  const list = TITLES.has(name) ? name : "";
+  if (list !== lists.kind) lists.show(list);
+  $("overview").hidden = Boolean(list);
+  for (const link of document.querySelectorAll("nav a")) {
+    link.ariaCurrent = link.hash === `#${list || "overview"}` ? "page" : null;
   }
-  $("outcome").append(make("ul", {}, ...found.waits.map((row) =>
-    make("li", {}, `${row.count} of ${row.service} would ${waitsNow(row.service) >= row.count ? "still " : ""}wait: ${row.reason}`))));
+  if (list) whatIf.turn(false);
+  if (!id || !["service", "task", "node"].includes(name)) details.close();
+  else if (swarm.status) details.open(name, id);
 }
 
-/** How many tasks of a service, by its name, wait for a node already. */
-function waitsNow(name) {
-  return [...swarm.task.values()].filter((task) =>
-    look(task) === "waiting" && swarm.service.get(task.service)?.name === name).length;
-}
-
-document.addEventListener("keydown", (event) => {
-  if (event.key !== "Escape") return;
-  if (details.shown) details.close();
-  else if (!$("supposing").hidden) supposing(false);
+addEventListener("hashchange", followUrl);
+$("filter").addEventListener("change", applySearch);
+$("search").addEventListener("input", () => {
+  applySearch();
+  lists.refresh();
 });
+$("suppose").addEventListener("click", () => {
+  details.close();
+  whatIf.turn(!whatIf.isOn);
+});
+$("really").addEventListener("click", () => whatIf.turn(false));
+document.addEventListener("keydown", (event) => {
+  if (event.key === "/" && event.target !== $("search")) {
+    event.preventDefault();
+    $("search").focus();
+  } else if (event.key === "Escape") {
+    if (details.shown) details.close();
+    else whatIf.turn(false);
+  }
+});
+
+followUrl();
+connect();

@@ -1,169 +1,195 @@
-// The nodes in columns, by one of their labels, with their tasks as coloured squares.
+// The nodes, grouped by one of their labels, each with its reserved resources and its tasks.
 
-import { $, make } from "./elements.js";
-import { isOwners, look } from "./swarm.js";
+import { $, badge, bar, byName, make, update } from "./elements.js";
+import { isUserLabel } from "./swarm.js";
 
-const PLACES = ["zone", "rack", "region", "datacenter", "room"];
-const AVAILABLE = { active: "", pause: "takes no new tasks", drain: "drained" };
+const LOCATIONS = ["zone", "rack", "region", "datacenter", "room"];
 const MARKS = [undefined, "drain", "lose"];
+const NAMED_MAX = 24; // a node with more tasks shows them as small squares without names
+
+/** A node's role and state as badges. */
+export function nodeBadges(swarm, node) {
+  const { leader, reach } = swarm.status;
+  const isLeader = node.id === leader && !swarm.isStale;
+  const isReachKnown = !swarm.failure && !swarm.isSilent;
+  let state = node.state === "ready" ? null : badge(node.state, "failed");
+  if (swarm.isStale) state = badge(`was ${node.state}`, "unknown");
+  if (isReachKnown && reach[node.id] === "unreachable" && (swarm.isStale || !state)) {
+    state = badge("unreachable", "failed");
+  } else if (isReachKnown && !leader && reach[node.id] === "reachable") {
+    state = badge("reachable", "running");
+  }
+  const availability = { pause: "paused", drain: "drained" }[node.availability];
+  return [
+    badge(isLeader ? "leader" : node.role, isLeader ? "coming" : ""),
+    state,
+    availability ? badge(availability, "waiting") : null,
+  ];
+}
 
 export class Nodes {
   constructor(swarm, { chooseTask, chooseNode, suppose }) {
     this.swarm = swarm;
     this.cards = new Map();
-    this.squares = new Map();
-    this.groups = new Map();
+    this.chips = new Map();
+    this.supposed = new Map(); // id of a node -> "drain" or "lose"
+    this.shown = null; // the ids that pass the search and the filter, by kind; null for all
+    this.order = "";
     this.select = $("group");
     this.select.addEventListener("change", () => {
       this.chosen = this.select.value;
-      this.drawAll();
+      this.arrange();
     });
-    const area = document.querySelector("main");
-    area.addEventListener("click", (event) => {
-      const card = event.target.closest(".node[data-id]");
-      if (document.body.classList.contains("supposing")) {
-        if (card) {
-          const next = MARKS[(MARKS.indexOf(card.dataset.suppose) + 1) % MARKS.length];
-          if (next) card.dataset.suppose = next;
-          else delete card.dataset.suppose;
-          suppose();
-        }
-        return;
+    $("map").addEventListener("click", (event) => {
+      const id = event.target.closest(".node")?.dataset.id;
+      const chip = event.target.closest("button.task");
+      if (!document.body.classList.contains("supposing")) {
+        if (chip) chooseTask(chip.dataset.id);
+        else if (id) chooseNode(id);
+      } else if (id) {
+        const next = MARKS[(MARKS.indexOf(this.supposed.get(id)) + 1) % MARKS.length];
+        if (next) this.supposed.set(id, next);
+        else this.supposed.delete(id);
+        this.drawNode(id);
+        suppose();
       }
-      const square = event.target.closest("button.task");
-      if (square) chooseTask(square.dataset.id);
-      else if (card) chooseNode(card.dataset.id);
     });
-    area.addEventListener("keydown", (event) => this.step(event));
+    $("map").addEventListener("keydown", (event) => this.step(event));
   }
 
   /** Tab goes from node to node; arrow keys move between a node's name and its tasks. */
   step(event) {
     const move = { ArrowRight: 1, ArrowLeft: -1 }[event.key];
-    const card = event.target.closest?.(".node");
+    const card = event.target.closest(".node");
     if (!move || !card) return;
-    const buttons = [...card.querySelectorAll("button")];
+    const buttons = [...card.querySelectorAll("button:not([hidden])")];
     const next = buttons[buttons.indexOf(event.target) + move];
     if (!next) return;
     event.preventDefault();
-    event.target.tabIndex = -1;
-    next.tabIndex = 0;
     next.focus();
   }
 
   drawAll() {
-    this.offerGroups();
-    this.cards.clear();
-    this.squares.clear();
-    this.groups.clear();
-    $("nodes").replaceChildren();
-    $("waiting").querySelector(".tasks").replaceChildren();
-    const nodes = [...this.swarm.node.values()].sort((a, b) => a.name.localeCompare(b.name, undefined, { numeric: true }));
-    for (const node of nodes) this.drawNode(node.id);
-    const tasks = [...this.swarm.task.values()].sort((a, b) => (a.name < b.name ? -1 : 1));
-    this.drawTasks(tasks.map((task) => task.id));
+    const { swarm } = this;
+    const tasks = [...swarm.task.values()].sort((a, b) => byName(a.name, b.name) || a.slot - b.slot);
+    this.draw([...this.cards.keys(), ...swarm.node.keys()],
+      new Set([...tasks.map((task) => task.id), ...this.chips.keys()]));
   }
 
-  /** Offers the labels by which nodes can be grouped; true if the nodes must be grouped anew. */
-  offerGroups() {
-    const labels = new Set();
-    for (const node of this.swarm.node.values()) Object.keys(node.labels).filter(isOwners).forEach((label) => labels.add(label));
-    const offered = ["", ...[...labels].sort()];
-    if (offered.join("\n") === this.offered) return false;
-    this.offered = offered.join("\n");
-    const before = this.select.value;
-    const chosen = this.chosen ?? PLACES.find((label) => labels.has(label)) ?? "";
-    this.select.replaceChildren(...offered.map((label) => make("option", { value: label }, label || "(nothing)")));
-    this.select.value = labels.has(chosen) ? chosen : "";
-    this.select.parentNode.hidden = !labels.size;
-    return this.select.value !== before;
+  draw(nodes, tasks) {
+    for (const id of nodes) this.drawNode(id);
+    if (nodes.length) this.arrange();
+    for (const id of tasks) this.drawTask(id);
+    this.fit();
   }
 
-  groupOf(node) {
-    const label = this.select.value;
-    const name = label ? `${label} ${node.labels[label] ?? "(none)"}` : "";
-    let group = this.groups.get(name);
-    if (!group) {
-      group = make("div", { className: "group" }, name ? make("h3", {}, name) : null);
-      this.groups.set(name, group);
-      const later = [...this.groups.keys()].sort((a, b) => a.localeCompare(b, undefined, { numeric: true }));
-      $("nodes").insertBefore(group, this.groups.get(later[later.indexOf(name) + 1]) ?? null);
+  /** Shows only the nodes and tasks in `shown`, or all if it is null. */
+  restrict(shown) {
+    if (!shown && !this.shown) return;
+    this.shown = shown;
+    for (const [id, chip] of this.chips) chip.hidden = Boolean(shown) && !shown.task.has(id);
+    this.arrange();
+    this.fit();
+  }
+
+  /** Shows the names of the tasks on each node that has room for them. */
+  fit() {
+    for (const card of [$("waiting"), ...this.cards.values()]) {
+      const tasks = card.lastElementChild;
+      const count = this.shown ? tasks.querySelectorAll(":not([hidden])").length : tasks.childElementCount;
+      tasks.classList.toggle("dense", count > NAMED_MAX);
+      if (!card.dataset.id) card.hidden = !count;
     }
-    return group;
+  }
+
+  /** Offers the labels by which nodes can be grouped, and returns the selected one. */
+  groupLabel() {
+    const nodes = [...this.swarm.node.values()];
+    const labels = new Set(nodes.flatMap((node) => Object.keys(node.labels).filter(isUserLabel)));
+    const chosen = this.chosen ?? LOCATIONS.find((label) => labels.has(label));
+    update(this.select, ...["", ...[...labels].sort()].map((value) =>
+      make("option", { value }, value || "nothing")));
+    const label = labels.has(chosen) ? chosen : "";
+    if (this.select.value !== label) this.select.value = label;
+    this.select.parentNode.hidden = !labels.size;
+    return label;
+  }
+
+  /** Puts the cards into their groups, in order of name. */
+  arrange() {
+    const label = this.groupLabel();
+    const groups = new Map();
+    for (const node of [...this.swarm.node.values()].sort((a, b) => byName(a.name, b.name))) {
+      if (this.shown && !this.shown.node.has(node.id)) continue;
+      const value = Object.hasOwn(node.labels, label) ? node.labels[label] : "(none)";
+      const name = label ? `${label}: ${value}` : "";
+      if (!groups.has(name)) groups.set(name, []);
+      groups.get(name).push(node.id);
+    }
+    $("no-nodes").hidden = groups.size > 0;
+    const sorted = [...groups].sort(([a], [b]) => byName(a, b));
+    const order = JSON.stringify(sorted);
+    if (order === this.order) return;
+    this.order = order;
+    $("nodes").replaceChildren(...sorted.map(([name, ids]) => make("div", { className: "group" },
+      name ? make("h3", {}, name) : null, ...ids.map((id) => this.cards.get(id)))));
   }
 
   drawNode(id) {
-    const node = this.swarm.node.get(id);
-    let card = this.cards.get(id);
+    const { swarm } = this;
+    const node = swarm.node.get(id);
     if (!node) {
-      card?.remove();
       this.cards.delete(id);
+      this.supposed.delete(id);
       return;
     }
-    if (!card) {
-      card = make("div", { className: "node" }, make("h3", {}, make("button", { type: "button" })), make("small"), make("div", { className: "tasks" }));
-      card.dataset.id = id;
-      this.cards.set(id, card);
+    if (!this.cards.has(id)) {
+      this.cards.set(id, make("div", { dataset: { id } },
+        make("h3", {}, make("button", { type: "button" }), make("span", { className: "badges" })),
+        make("div", { className: "bars" }), make("div", { className: "tasks" })));
     }
-    const group = this.groupOf(node);
-    if (card.parentNode !== group) group.append(card);
-    const { leader, reach = {} } = this.swarm.status;
-    const role = id === leader ? "leader" : node.role;
-    const facts = [role, node.state === "ready" ? "" : node.state, AVAILABLE[node.availability]];
-    if (reach[id] === "unreachable") facts.push("does not answer");
-    card.className = `node ${node.state === "ready" ? "" : "down"} ${node.availability === "active" ? "" : "drained"}`;
-    card.children[0].firstChild.textContent = node.name;
-    card.children[1].textContent = facts.filter(Boolean).join(" · ");
-    card.children[1].title = node.message;
-  }
-
-  drawTasks(ids) {
-    for (const id of ids) this.drawTask(id);
-    $("waiting").hidden = !$("waiting").lastElementChild.firstChild;
+    const card = this.cards.get(id);
+    const [heading, bars] = card.children;
+    const mark = this.supposed.get(id);
+    const badges = nodeBadges(swarm, node);
+    const isDown = badges.some((one) => one?.classList.contains("failed"));
+    card.className = `node${isDown ? " down" : ""}${mark ? ` ${mark}` : ""}`;
+    update(heading.firstChild, node.name);
+    update(heading.lastChild, ...badges,
+      mark ? badge(mark === "drain" ? "if drained" : "if lost", mark === "drain" ? "waiting" : "failed") : null);
+    update(bars, ...node.offers.slice(0, 2).map((offer) => bar(offer, swarm.reservedOn(id, offer[0]))));
   }
 
   drawTask(id) {
-    const task = this.swarm.task.get(id);
-    let square = this.squares.get(id);
+    const { swarm } = this;
+    const task = swarm.task.get(id);
     if (!task) {
-      square?.remove();
-      this.squares.delete(id);
+      this.chips.get(id)?.remove();
+      this.chips.delete(id);
       return;
     }
+    if (!this.chips.has(id)) this.chips.set(id, make("button", { type: "button", dataset: { id } }));
+    const chip = this.chips.get(id);
     const card = this.cards.get(task.node) ?? $("waiting");
     const place = card.lastElementChild;
-    if (!square) {
-      square = make("button", { type: "button" });
-      square.dataset.id = id;
-      this.squares.set(id, square);
+    if (chip.parentNode !== place) {
+      chip.tabIndex = card.dataset.id || place.firstChild ? -1 : 0;
+      place.append(chip);
     }
-    if (square.parentNode !== place) {
-      square.tabIndex = card.dataset.id || place.firstChild ? -1 : 0;
-      place.append(square);
-    }
-    const service = this.swarm.service.get(task.service);
+    const service = swarm.service.get(task.service);
     const old = service && task.spec !== service.spec ? " old" : "";
     const mine = document.body.dataset.service === task.service ? " mine" : "";
-    const leaving = square.classList.contains("leaving") ? " leaving" : ""; // supposed to stop
-    square.className = `task ${look(task)}${old}${mine}${leaving}`;
-    square.title = `${this.swarm.label(task)}: ${task.state}${task.error ? ` – ${task.error}` : ""}`;
+    const leaving = chip.classList.contains("leaving") ? " leaving" : ""; // in a what-if
+    const [name, state] = [swarm.label(task), swarm.describe(task)];
+    chip.className = `task ${swarm.tone(task)}${old}${mine}${leaving}`;
+    chip.dataset.text = state === "running" ? name : `${name} · ${state}`;
+    chip.title = `${name}: ${state}${old ? ", with an earlier spec" : ""}${task.error ? ` – ${task.error}` : ""}`;
   }
 
-  /** Marks the tasks of a service. */
+  /** Highlights the tasks of a service. */
   mark(service) {
-    for (const [id, square] of this.squares) {
-      square.classList.toggle("mine", this.swarm.task.get(id)?.service === service);
+    for (const [id, chip] of this.chips) {
+      chip.classList.toggle("mine", this.swarm.task.get(id)?.service === service);
     }
-  }
-
-  /** The nodes that are supposed to be drained or lost, as a query. */
-  supposed() {
-    const query = new URLSearchParams();
-    for (const [id, card] of this.cards) if (card.dataset.suppose) query.append(card.dataset.suppose, id);
-    return query;
-  }
-
-  forgetSupposed() {
-    for (const card of this.cards.values()) delete card.dataset.suppose;
   }
 }

@@ -1,91 +1,98 @@
-// The list of services: those with a problem first.
+// The list of services, grouped by stack. Stacks and services with a problem come first.
 
-import { $, make } from "./elements.js";
+import { $, badge, byName, make, update } from "./elements.js";
 
-const MOVING = new Set(["updating", "rollback_started"]);
-const STOPPED = new Set(["paused", "rollback_paused"]);
+const TONES = {
+  failing: "failed", pending: "waiting", paused: "waiting", running: "running",
+  starting: "coming", updating: "coming", stopping: "coming", completed: "done",
+};
 
-/** What is wrong with a service, in a few words; "" if nothing is. */
-export function problem(swarm, service) {
-  const misses = (swarm.running.get(service.id) ?? 0) < swarm.wanted(service);
-  const error = misses || swarm.now() < service.until ? service.error : "";
-  if (!STOPPED.has(service.update)) return error;
-  return [service.update_message || "the update is paused", error].filter(Boolean).join(": ");
+export const isBroken = (service) => Boolean(service.problem);
+export const isMoving = (service) => TONES[service.state] === "coming" || service.state === "paused";
+const rankOf = (service) => (isBroken(service) ? 0 : isMoving(service) ? 1 : 2);
+
+/** The state of a service as a badge, in the past tense if it may be outdated. */
+export function stateBadge(swarm, service) {
+  return swarm.isStale && service.state !== "completed" ? badge(`was ${service.state}`, "unknown")
+    : badge(service.state, TONES[service.state]);
+}
+
+/** "2/3" running tasks of a service, or "5/5 done" for a job. */
+export function progress(service) {
+  if (service.state === "scheduled") return "";
+  if (service.state === "completed") return `${service.completed}/${service.wanted}`;
+  if (service.mode.endsWith("job")) return `${service.completed}/${service.wanted} done`;
+  return `${service.running}/${service.wanted}`;
 }
 
 export class Services {
   constructor(swarm, choose) {
     this.swarm = swarm;
     this.items = new Map();
-    this.recovering = new Set(); // services that run, but failed a moment ago
+    this.shown = null; // the ids that pass the search and the filter; null for all
+    this.order = "";
     this.list = $("services");
     this.isPointedAt = false;
-    this.list.addEventListener("pointerenter", (event) => { this.isPointedAt = event.pointerType === "mouse"; });
+    this.list.addEventListener("pointerenter", (event) => {
+      this.isPointedAt = event.pointerType === "mouse";
+    });
     this.list.addEventListener("pointerleave", () => {
       this.isPointedAt = false;
-      this.sort();
+      this.arrange();
     });
     this.list.addEventListener("click", (event) => {
       const button = event.target.closest("button");
       if (button) choose(button.dataset.id);
     });
+    $("stacks").addEventListener("change", () => this.arrange());
   }
 
-  draw(ids = this.swarm.service.keys()) {
+  draw(ids = [...this.swarm.service.keys(), ...this.items.keys()]) {
     for (const id of ids) this.drawOne(id);
-    for (const id of [...this.items.keys()]) if (!this.swarm.service.has(id)) this.drawOne(id);
-    if (!this.isPointedAt) this.sort();
+    this.arrange();
   }
 
-  /** Puts services with a problem first, but not while the pointer may be about to click on one. */
-  sort() {
-    if (!this.moved) return;
-    this.moved = false;
+  /** Groups and sorts the list. Rows keep their rank while the pointer may be about to click one. */
+  arrange() {
+    const all = [...this.items.values()];
+    if (!this.isPointedAt) for (const item of all) item.rank = rankOf(item.service);
+    $("stacks").hidden = !all.some((item) => item.service.stack);
+    const isGrouped = !$("stacks").hidden && $("stacks").firstChild.checked;
+    const items = all.filter((item) => this.shown?.has(item.service.id) ?? true)
+      .sort((a, b) => a.rank - b.rank || byName(a.service.name, b.service.name));
+    $("no-services").hidden = items.length > 0;
+    update($("no-services"), all.length ? "No service matches." : "There are no services yet.");
+    const groups = new Map();
+    for (const { service, button } of items) {
+      const stack = isGrouped ? service.stack : "";
+      if (!groups.has(stack)) groups.set(stack, []);
+      groups.get(stack).push(button);
+    }
+    const order = JSON.stringify([isGrouped, [...groups].map(([stack, buttons]) =>
+      [stack, buttons.map((button) => button.dataset.id)])]);
+    if (order === this.order) return;
+    this.order = order;
     const focused = this.list.contains(document.activeElement) ? document.activeElement : null;
-    const order = [...this.items.values()].sort((a, b) => a.rank - b.rank || a.name.localeCompare(b.name));
-    this.list.append(...order.map(({ item }) => item));
-    focused?.focus();
+    this.list.replaceChildren(...[...groups].map(([stack, buttons]) => make("div", { className: "stack" },
+      isGrouped ? make("h3", {}, stack ? `Stack ${stack}` : "No stack") : null,
+      make("ul", { className: "card" }, ...buttons.map((button) => make("li", {}, button))))));
+    focused?.focus({ preventScroll: true });
   }
 
   drawOne(id) {
     const service = this.swarm.service.get(id);
-    const known = this.items.get(id);
-    if (!service) {
-      known?.item.remove();
-      this.items.delete(id);
-      this.recovering.delete(id);
-      return;
-    }
-    const running = this.swarm.running.get(id) ?? 0;
-    const wanted = this.swarm.wanted(service);
-    const wrong = problem(this.swarm, service);
-    if (wrong && running >= wanted) this.recovering.add(id);
-    else this.recovering.delete(id);
-    const moves = MOVING.has(service.update) || (!wrong && running !== wanted);
-    const button = known?.item.firstChild ?? make("button", { type: "button" });
-    button.dataset.id = id;
-    button.className = wrong ? "broken" : moves ? "moving" : "";
-    button.setAttribute("aria-pressed", String(document.body.dataset.service === id));
-    button.replaceChildren(
+    if (!service) return void this.items.delete(id);
+    const item = this.items.get(id)
+      ?? { rank: rankOf(service), button: make("button", { type: "button", dataset: { id } }) };
+    this.items.set(id, Object.assign(item, { service }));
+    item.button.className = isBroken(service) ? `broken ${service.state}` : "";
+    item.button.ariaPressed = String(document.body.dataset.service === id);
+    update(item.button,
       make("strong", {}, service.name),
-      make("span", {}, `${running}/${wanted}`),
-      make("small", {}, wrong || service.note || service.image || service.mode),
-      ...(MOVING.has(service.update)
-        ? [make("progress", { max: wanted, value: this.updated(service) })]
-        : []),
-    );
-    const item = known?.item ?? make("li", {}, button);
-    const rank = wrong ? 0 : moves ? 1 : 2;
-    if (known?.rank !== rank) this.moved = true;
-    this.items.set(id, { item, name: service.name, rank });
-  }
-
-  /** How many tasks of the present spec run. */
-  updated(service) {
-    let count = 0;
-    for (const task of this.swarm.task.values()) {
-      if (task.service === service.id && task.spec === service.spec && task.state === "running") count += 1;
-    }
-    return count;
+      make("span", { className: "count" }, progress(service)),
+      stateBadge(this.swarm, service),
+      make("small", {}, service.problem || service.note || service.image || service.mode),
+      service.updated === null ? null
+        : make("progress", { max: service.wanted || 1, value: service.updated, ariaLabel: "Updated tasks" }));
   }
 }

@@ -1,89 +1,123 @@
-// The state of the swarm as the server sends it: all rows once, then those that changed.
+// The state of the swarm as the server sends it: all rows once, then the rows that changed.
 
-export const RUNNING = "running";
-const COMING = new Set(["assigned", "accepted", "preparing", "ready", "starting"]);
-const FAILED = new Set(["failed", "rejected", "orphaned"]);
+const KINDS = ["node", "service", "task"];
+const SILENCE_S = 10; // the server sends its status every 2 s
 
-/** The class of a task's state, which its colour follows. */
-export function look(task) {
-  if (FAILED.has(task.state) || task.retries) return "failed"; // one that waits for its next try, too
-  if (task.wanted === "shutdown" || task.wanted === "remove") return "ending";
-  if (task.state === RUNNING) return RUNNING;
-  return COMING.has(task.state) ? "coming" : task.state === "complete" ? RUNNING : "waiting";
-}
+const TONES = {
+  running: "running", complete: "ending", shutdown: "ending", remove: "ending", unknown: "unknown",
+  assigned: "coming", accepted: "coming", preparing: "coming", ready: "coming", starting: "coming",
+  failed: "failed", rejected: "failed", orphaned: "failed",
+};
 
-/** Whether a label of a node is its owner's, not one of pyswarm's own. */
-export const isOwners = (label) => !label.startsWith("pyswarm.");
+/** The CSS class that gives a task's state its colour. */
+export const toneOf = (state) => TONES[state] ?? "waiting";
+
+/** Whether a node's label was set by a user, rather than by pyswarm. */
+export const isUserLabel = (label) => !label.startsWith("pyswarm.");
+
+export const labelsOf = (node) =>
+  Object.entries(node.labels).filter(([name]) => isUserLabel(name)).map((pair) => pair.join("="));
 
 export class Swarm {
   constructor() {
-    this.node = new Map();
-    this.service = new Map();
-    this.task = new Map();
-    this.status = {};
-    this.running = new Map(); // id of a service -> number of its running tasks that shall run
-    this.present = new Map(); // id of a service -> number of its tasks that shall run
+    for (const kind of KINDS) this[kind] = new Map();
+    this.status = null;
+    this.failure = ""; // why the server cannot be reached, or cannot read the swarm
+    this.ahead = 0;
+    this.reserved = new Map(); // id of a node -> kind of resource -> amount
   }
 
   /** Replaces everything. */
   load(rows) {
-    for (const kind of ["node", "service", "task"]) {
-      this[kind] = new Map(rows[kind].map((row) => [row.id, row]));
-    }
+    for (const kind of KINDS) this[kind] = new Map(rows[kind].map((row) => [row.id, row]));
     this.status = rows.status;
+    this.failure = "";
     this.ahead = rows.now - Date.now() / 1000;
-    this.running = new Map();
-    this.present = new Map();
-    for (const task of this.task.values()) this.count(task, 1);
+    this.reserved = new Map();
+    for (const task of this.task.values()) this.reserve(task, 1);
   }
 
-  /** Applies changes; returns the ids of all changed rows by kind. */
+  /** Applies changes; returns the ids of all affected rows by kind. */
   change(rows) {
     const touched = { node: new Set(), service: new Set(), task: new Set() };
-    for (const kind of ["node", "service", "task"]) {
-      for (const row of rows[kind] ?? []) {
-        if (kind === "task") this.move(this.task.get(row.id), row, touched);
-        this[kind].set(row.id, row);
-        touched[kind].add(row.id);
-      }
-      for (const id of rows.gone?.[kind] ?? []) {
-        if (kind === "task") this.move(this.task.get(id), undefined, touched);
-        this[kind].delete(id);
+    for (const kind of KINDS) {
+      const gone = (rows.gone?.[kind] ?? []).map((id) => [id, undefined]);
+      for (const [id, row] of [...(rows[kind] ?? []).map((one) => [one.id, one]), ...gone]) {
+        const old = this[kind].get(id);
+        if (row) this[kind].set(id, row);
+        else this[kind].delete(id);
         touched[kind].add(id);
+        if (kind === "task") this.moveTask(old, row, touched);
+        else if (old && row && (kind === "node" ? old.state !== row.state : old.spec !== row.spec)) {
+          for (const task of this.task.values()) if (task[kind] === id) touched.task.add(task.id);
+        }
       }
     }
     return touched;
   }
 
-  move(before, after, touched) {
+  moveTask(before, after, touched) {
     for (const [task, sign] of [[before, -1], [after, 1]]) {
       if (!task) continue;
-      this.count(task, sign);
+      this.reserve(task, sign);
       touched.service.add(task.service);
+      if (task.reserves.length) touched.node.add(task.node);
     }
   }
 
-  count(task, sign) {
-    const state = look(task);
-    if (state !== "ending") add(this.present, task.service, sign);
-    if (state === RUNNING) add(this.running, task.service, sign);
+  reserve(task, sign) {
+    for (const [kind, amount] of task.reserves) {
+      if (!this.reserved.has(task.node)) this.reserved.set(task.node, new Map());
+      this.reserved.get(task.node).set(kind, this.reservedOn(task.node, kind) + sign * amount);
+    }
   }
 
-  /** The swarm's time in seconds since the epoch, whatever the viewer's clock says. */
+  reservedOn(node, kind) {
+    return this.reserved.get(node)?.get(kind) ?? 0;
+  }
+
+  /** The server's time in seconds since the epoch, whatever the viewer's clock says. */
   now() {
     return Date.now() / 1000 + this.ahead;
   }
 
-  /** The name of a task: web.3, or web.node-2 in a global service. */
-  label(task) {
-    const service = this.service.get(task.service)?.name;
-    return task.slot || !service ? task.name : `${service}.${this.node.get(task.node)?.name ?? task.node}`;
+  /** Whether the server has not reported for so long that it may have hung or vanished. */
+  get isSilent() {
+    return Boolean(this.status) && this.now() - this.status.at > SILENCE_S;
   }
 
-  /** How many tasks a service should have; a global one has a task on each node that takes any. */
-  wanted(service) {
-    return service.wanted ?? this.present.get(service.id) ?? 0;
+  /** Whether the rows may be outdated, so that they must not be presented as current. */
+  get isStale() {
+    return Boolean(this.failure) || this.isSilent || !this.status?.leader;
+  }
+
+  /** The time of the state that is shown. */
+  get shownAt() {
+    return this.status.stale_since || this.status.at;
+  }
+
+  /** Whether a task's state is only the last one known, because its node or the leader is gone. */
+  isUnknown(task) {
+    return this.isStale || (Boolean(task.node) && this.node.get(task.node)?.state !== "ready");
+  }
+
+  tone(task) {
+    if (this.isUnknown(task)) return "unknown";
+    if (task.retries) return "failed"; // it waits for its next attempt
+    const isStopping = task.wanted === "shutdown" || task.wanted === "remove";
+    return isStopping ? "ending" : toneOf(task.state);
+  }
+
+  /** A task's state in words: "running", or "was running" if that is no longer known. */
+  describe(task) {
+    if (this.isUnknown(task)) return `was ${task.state}`;
+    if (task.retries) return "waiting to restart";
+    return this.tone(task) === "ending" ? "stopping" : task.state;
+  }
+
+  /** The name of a task: web.3, or just web in a global service. */
+  label(task) {
+    const isNumbered = task.slot || this.service.get(task.service)?.mode === "replicated-job";
+    return isNumbered ? `${task.name}.${task.slot}` : task.name;
   }
 }
-
-const add = (counts, id, number) => counts.set(id, (counts.get(id) ?? 0) + number);

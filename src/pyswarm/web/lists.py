@@ -1,0 +1,129 @@
+"""The dashboard's tables of networks, secrets, configs, custom objects and locks.
+
+A browser asks for a table while it shows it. The tables never contain the payload of a secret or
+config, or the spec of a custom object.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any
+
+from pyswarm.errors import NotFound
+from pyswarm.model import Resource, TaskSpec
+from pyswarm.model.references import named, references
+from pyswarm.node.objects import object_name
+from pyswarm.sdk.object_requests import ObjectRequests
+from pyswarm.web.feed import ClusterView
+
+ROWS_MAX = 500  # more rows would slow the browser down; a search finds the others
+USERS_MAX = 10  # the services that are named as users of one object
+
+Row = list[str | float]
+"""The cells of a row. A number is a time, in seconds since the epoch."""
+
+
+async def table(cluster: ClusterView, kind: str, search: str, *, stale: bool) -> dict[str, Any]:
+    """Return the rows of a table that contain every word of ``search``. Raises ``NotFound``."""
+    if kind not in TABLES:
+        raise NotFound(f"there is no list of {kind!r}", hint=f"expected {', '.join(TABLES)}")
+    columns, read = TABLES[kind]
+    words = search.lower().split()
+
+    def matches(row: Row) -> bool:
+        text = " ".join(cell for cell in row if isinstance(cell, str)).lower()
+        return all(word in text for word in words)
+
+    rows = sorted(filter(matches, await read(cluster, stale)), key=lambda row: row[:2])
+    return {"columns": columns, "rows": rows[:ROWS_MAX], "total": len(rows)}
+
+
+async def _networks(cluster: ClusterView, stale: bool) -> list[Row]:
+    users = await _users(cluster, stale, lambda spec: (one.target for one in spec.networks))
+    rows: list[Row] = []
+    for handle in await cluster.networks.list(stale=stale):
+        network, spec = handle.value, handle.spec
+        flags = {
+            "ingress": spec.ingress,
+            "internal": spec.internal,
+            "attachable": spec.attachable,
+            "encrypted": network.is_encrypted,
+        }
+        driver = ", ".join([spec.driver, *(name for name, is_set in flags.items() if is_set)])
+        subnets = ", ".join(handle.subnets) or network.ipam_error
+        rows.append([spec.name, driver, subnets, users.get(network.id, "")])
+    return rows
+
+
+async def _secrets(cluster: ClusterView, stale: bool) -> list[Row]:
+    return await _names(cluster, await cluster.secrets.list(stale=stale), stale)
+
+
+async def _configs(cluster: ClusterView, stale: bool) -> list[Row]:
+    return await _names(cluster, await cluster.configs.list(stale=stale), stale)
+
+
+async def _names(cluster: ClusterView, handles: Iterable[Any], stale: bool) -> list[Row]:
+    users = await _users(cluster, stale, lambda spec: (named(one).id for one in references(spec)))
+    return [[one.name, users.get(one.id, ""), one.created_at] for one in handles]
+
+
+async def _users(
+    cluster: ClusterView, stale: bool, uses: Callable[[TaskSpec], Iterable[str]]
+) -> dict[str, str]:
+    """Return the names of the services that use each object, by the object's id."""
+    found: dict[str, list[str]] = {}
+    for service in await cluster.services.list(stale=stale):
+        for id in dict.fromkeys(uses(service.spec.task)):
+            found.setdefault(id, []).append(service.name)
+    return {
+        id: ", ".join(sorted(names)[:USERS_MAX])
+        + (f" and {len(names) - USERS_MAX} more" if len(names) > USERS_MAX else "")
+        for id, names in found.items()
+    }
+
+
+async def _objects(cluster: ClusterView, stale: bool) -> list[Row]:
+    return [
+        [
+            object_name(one) or one.spec.name,
+            one.spec.kind,
+            _object_state(one),
+            ", ".join(f"{key}={value}" for key, value in one.spec.labels.items()),
+            one.updated_at,
+        ]
+        for one in await ObjectRequests(cluster._member)._list_all(stale)
+    ]
+
+
+def _object_state(one: Resource) -> str:
+    if one.error:
+        return f"its controller failed: {one.error}"
+    if one.pending_delete:
+        return "being removed"
+    if not one.observed_generation:
+        return ""  # it may have no controller
+    return "reconciled" if one.observed_generation == one.generation else "being reconciled"
+
+
+async def _locks(cluster: ClusterView, stale: bool) -> list[Row]:
+    nodes = {one.id: one.hostname for one in await cluster.nodes.list(stale=stale)}
+    return [
+        [
+            one.name,
+            ("was " if stale else "") + (f"held, token {one.token}" if one.is_held else "waiting"),
+            f"{one.pid} on {nodes.get(one.node_id, one.node_id)}",
+            f"{one.ttl:g} s",
+            one.created_at,
+        ]
+        for one in await cluster.locks.list(stale=stale)
+    ]
+
+
+TABLES: dict[str, tuple[tuple[str, ...], Callable[[ClusterView, bool], Awaitable[list[Row]]]]] = {
+    "networks": (("Name", "Driver", "Subnets", "Used by"), _networks),
+    "secrets": (("Name", "Used by", "Created"), _secrets),
+    "configs": (("Name", "Used by", "Created"), _configs),
+    "objects": (("Name", "Kind", "State", "Labels", "Changed"), _objects),
+    "locks": (("Name", "State", "Process", "Lease", "Requested"), _locks),
+}

@@ -1,0 +1,59 @@
+// The banner that says why the state may be outdated, and the figures below it.
+
+import { $, counted, duration, make, moment, update } from "./elements.js";
+import { isBroken } from "./services.js";
+
+/** Returns [headline, explanation] if the state may be outdated, or else null. */
+export function warning(swarm) {
+  if (swarm.failure) return ["The swarm cannot be read", swarm.failure];
+  if (swarm.isSilent) return ["The server does not answer", "The dashboard keeps trying to reconnect."];
+  if (!swarm.status || swarm.status.leader) return null;
+  const named = (state) => Object.entries(swarm.status.reach)
+    .filter(([, one]) => one === state).map(([id]) => swarm.node.get(id)?.name ?? id).sort();
+  const [reachable, lost] = [named("reachable"), named("unreachable")];
+  const total = reachable.length + lost.length;
+  const needed = Math.floor(total / 2) + 1;
+  if (!total) return ["The swarm has no leader", "It is not known which managers are reachable."];
+  const managers = `${reachable.length} of ${counted(total, "manager")} reachable: ${reachable.join(", ")}.`
+    + (lost.length ? ` Unreachable: ${lost.join(", ")}.` : "");
+  if (reachable.length >= needed) return ["The swarm has no leader", `${managers} They are electing one.`];
+  return ["The swarm has lost quorum and has no leader",
+    `${managers} Nothing can be started or changed until ${needed} managers are connected.`];
+}
+
+export function drawBanner(swarm) {
+  const found = warning(swarm);
+  $("trouble").hidden = !found;
+  if (!found) return;
+  const [headline, explanation, time] = $("trouble").children;
+  update(headline, found[0]);
+  update(explanation, found[1]);
+  time.hidden = !swarm.status;
+  if (!swarm.status) return;
+  update(time.firstChild, "Showing the last known state, from ", moment(swarm.shownAt));
+  update(time.lastChild, `(${duration(swarm.now() - swarm.shownAt)} ago).`);
+}
+
+export function drawSummary(swarm) {
+  if (!swarm.status) return update($("summary"));
+  const nodes = [...swarm.node.values()];
+  const services = [...swarm.service.values()];
+  const sum = (count) => services.reduce((total, one) => total + count(one), 0);
+  const ready = nodes.filter((node) => node.state === "ready").length;
+  const running = sum((one) => one.running);
+  const wanted = sum((one) => (one.mode.endsWith("job") ? one.running : one.wanted - one.completed));
+  const broken = services.filter(isBroken).length;
+  const stale = swarm.isStale;
+  const tile = (figure, text, tone) => make("p", { className: `tile ${stale ? "unknown" : tone}` },
+    make("strong", {}, stale ? "Unknown" : figure), " ",
+    make("span", {}, stale ? `${figure} ${text[1]}` : text[0]));
+  const noun = broken === 1 ? "service" : "services";
+  update($("summary"),
+    tile(`${ready} of ${nodes.length}`, ["nodes ready", "nodes were ready"],
+      ready < nodes.length ? "failed" : "running"),
+    tile(`${running} of ${wanted}`, ["tasks running", "tasks were running"],
+      running < wanted ? "waiting" : "running"),
+    tile(String(broken), [`${noun} with a problem`, `${noun} had a problem`],
+      broken ? "failed" : "running"));
+  document.title = `${stale ? "(outdated) " : broken ? `(${broken}) ` : ""}pyswarm`;
+}

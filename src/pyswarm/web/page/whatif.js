@@ -1,0 +1,64 @@
+// Previews what would happen if the marked nodes were drained or lost.
+
+import { $, ask, counted, make } from "./elements.js";
+
+export class WhatIf {
+  constructor(swarm, nodes) {
+    this.swarm = swarm;
+    this.nodes = nodes;
+    this.question = 0;
+  }
+
+  get isOn() {
+    return !$("supposing").hidden;
+  }
+
+  turn(on) {
+    document.body.classList.toggle("supposing", on);
+    $("suppose").ariaPressed = String(on);
+    $("supposing").hidden = !on;
+    const marked = [...this.nodes.supposed.keys()];
+    this.nodes.supposed.clear();
+    marked.forEach((id) => this.nodes.drawNode(id));
+    this.ask();
+  }
+
+  async ask() {
+    const query = new URLSearchParams([...this.nodes.supposed].map(([id, mark]) => [mark, id]));
+    const mine = ++this.question;
+    const found = query.size
+      ? await ask(`whatif?${query}`).catch((error) => ({ error: error.message })) : null;
+    if (mine === this.question) this.draw(found);
+  }
+
+  draw(found) {
+    const { nodes, swarm } = this;
+    for (const chip of $("map").querySelectorAll(".task.new")) chip.remove();
+    for (const chip of $("map").querySelectorAll(".task.leaving")) chip.classList.remove("leaving");
+    $("outcome").replaceChildren();
+    if (!found) return;
+    const warning = found.error || found.warning;
+    if (warning) $("outcome").append(make("p", { className: "reason" }, warning));
+    if (found.error) return;
+    const moves = `${counted(found.stops.length, "task")} would stop, ${found.starts.length} would start`;
+    $("outcome").append(make("p", {}, make("strong", {}, `${moves}${found.warning ? " then" : ""}.`)));
+    for (const id of found.stops) nodes.chips.get(id)?.classList.add("leaving");
+    const ids = new Map([...swarm.node.values()].map((node) => [node.name, node.id]));
+    for (const row of found.starts) {
+      const name = row.slot ? `${row.service}.${row.slot}` : row.service;
+      nodes.cards.get(ids.get(row.node) ?? row.node)?.lastElementChild.append(make("i", {
+        className: "task new coming", title: `${name} would start on ${row.node}`, dataset: { text: name },
+      }));
+    }
+    $("outcome").append(make("ul", {}, ...found.waits.map((row) => {
+      const still = this.pendingCount(row.service) >= row.count ? "still " : "";
+      return make("li", {}, `${counted(row.count, "task")} of ${row.service} would ${still}be pending: ${row.reason}`);
+    })));
+  }
+
+  /** How many tasks of a service, by its name, are pending already. */
+  pendingCount(name) {
+    return [...this.swarm.task.values()]
+      .filter((task) => task.name === name && this.swarm.tone(task) === "waiting").length;
+  }
+}
