@@ -54,6 +54,12 @@ async def shows(tab, selector: str, *texts: str) -> None:
     assert not await tab.run("document.querySelectorAll('[onerror]').length")
 
 
+async def screenshot(tab, name: str) -> None:
+    """With ``PYSWARM_SCREENSHOTS=docs``, replace one of the manual's pictures."""
+    if folder := os.environ.get("PYSWARM_SCREENSHOTS"):
+        await tab.screenshot(Path(folder) / name)
+
+
 async def enter(tab, id: str, value: str) -> None:
     await tab.run(
         f"{{ const e = document.getElementById({id!r}); e.value = {value!r};"
@@ -62,7 +68,7 @@ async def enter(tab, id: str, value: str) -> None:
 
 
 @needs_chromium
-async def test_a_browser_follows_the_swarm(tmp_path) -> None:
+async def test_a_browser_follows_the_swarm() -> None:
     """One session for all views, because a browser takes seconds to start."""
     racks = {f"node-{number}": {"rack": str(number)} for number in (1, 2, 3)}
     images = {"web": web, "worker": worker, "migrate": migrate}
@@ -81,8 +87,7 @@ async def test_a_browser_follows_the_swarm(tmp_path) -> None:
             await tab.until(f"{CARD % 'node-1'}?.querySelectorAll('.task.running').length == 2")
             assert await tab.run("document.querySelector('#group').value") == "rack"
             await shows(tab, "#services", "needs 900 GiB", "1/1completed", "Stack shop", "code 3")
-            for_docs = os.environ.get("PYSWARM_SCREENSHOT")
-            await tab.screenshot(Path(for_docs) if for_docs else tmp_path / "page.png")
+            await screenshot(tab, "page.png")
             await check_details(tab)
             await check_search(tab)
             await check_phone(tab)
@@ -129,6 +134,7 @@ async def check_phone(tab) -> None:
     assert min(filter(None, await tab.run(f"{controls}.map(e => e.offsetHeight)"))) >= 44
     name = "getComputedStyle(document.querySelector('#waiting .task'), '::after').content"
     assert "search.1" in await tab.run(name)
+    await tab.do("Emulation.clearDeviceMetricsOverride")
 
 
 async def check_lists(tab, cluster) -> None:
@@ -148,8 +154,10 @@ async def check_lists(tab, cluster) -> None:
 
 
 async def check_changes(tab, cluster) -> None:
-    await (await cluster.nodes.get("node-3")).label(rack=HOSTILE)
+    node = await cluster.nodes.get("node-3")
+    await node.label(rack=HOSTILE)
     await shows(tab, "#nodes", HOSTILE)
+    await node.label(rack="3")
     await tab.run("document.querySelector('#suppose').click()")
     await tab.run(f"{CARD % 'node-1'}.click()")
     await shows(tab, "#outcome", "2 tasks would stop, 2 would start")
@@ -172,6 +180,7 @@ async def check_lost_quorum(tab, swarm) -> None:
         assert abs(shown_at / 1000 - crashed_at) < 10
         await shows(tab, "#summary", "Unknown 3 of 3 nodes were ready")
         assert not await tab.run("document.querySelectorAll('.task.running').length")
+        await screenshot(tab, "no-quorum.png")
         await tab.run(f"{CARD % 'node-2'}.querySelector('.task').click()")
         await shows(tab, "#details", "was running on node-2")
 

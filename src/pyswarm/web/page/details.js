@@ -179,7 +179,7 @@ export class Details {
 
   /** A task's state as [dot, text]. Its error is left out if one of `shownErrors` contains it. */
   state(task, shownErrors = []) {
-    const text = this.swarm.isStale ? task.last_known : task.text;
+    const text = this.swarm.isStale || this.shown.error ? task.last_known : task.text;
     const tone = text === task.text ? toneOf(task.state) : "unknown";
     const isNew = task.error && !shownErrors.some((one) => one.includes(task.error));
     return [make("i", { className: `dot ${tone}` }),
