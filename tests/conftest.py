@@ -32,6 +32,9 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 # Tasks share the network of their host as on most computers; `test_networks_hosts.py` has the rest.
 os.environ["PYSWARM_HOST_NETWORK"] = "1"
 
+# At the default of 700 allocations, garbage collections take up to a fifth of the tests' CPU time.
+gc.set_threshold(50_000)
+
 LONG = pytest.mark.long
 ASYNC_TEST_SECONDS_MAX = 600  # far above any of ours on a busy machine: a guard, not a measure
 

@@ -35,6 +35,7 @@ def test_of_another_kind():
 """
 
 
+@pytest.mark.long
 def test_each_failure_has_its_smallest_example_and_can_be_repeated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

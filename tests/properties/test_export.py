@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 
 import attrs
+import pytest
 from hypothesis import given
 
 from properties.test_api_convert import services
@@ -16,6 +17,7 @@ from pyswarm.model.differences import differences
 
 
 @given(services)
+@pytest.mark.long
 def test_what_a_file_cannot_say_is_told(spec: ServiceSpec) -> None:
     container = spec.task.container
     assert container is not None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import example, given, settings, strategies as st
 
 from pyswarm.templating import OUTPUT_MAX, TemplateError, expand
@@ -110,6 +111,7 @@ def test_any_characters(text: str) -> None:
 
 @settings(max_examples=100, deadline=None)
 @given(templates())
+@pytest.mark.long
 def test_what_can_mostly_be_read(text: str) -> None:
     assert outcome(text) == outcome(text)
 

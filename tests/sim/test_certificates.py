@@ -60,6 +60,7 @@ def test_rotations() -> None:
     assert wanted <= set(because)
 
 
+@pytest.mark.long
 def test_a_year() -> None:
     """Everyone renews several times, whoever was off for too long joins anew."""
     one, workload = simulated_swarm(A_YEAR, workers=1)

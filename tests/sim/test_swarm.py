@@ -114,6 +114,7 @@ def test_without_faults_nothing_is_counted() -> None:
     assert not any(history.faults.values())
 
 
+@pytest.mark.long
 def test_the_command_goes_on_where_it_was(tmp_path: Path) -> None:
     def simulate(*more: str) -> dict[str, Any]:
         words = ("simulate", "--seconds", "5", "--log", str(tmp_path / "log"), "--json", *more)

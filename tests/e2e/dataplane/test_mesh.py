@@ -186,6 +186,7 @@ TODAYS, *RELEASED = versions("examples/routing_mesh.py")
 @pytest.mark.parametrize(
     "example", [TODAYS, *(pytest.param(one, marks=pytest.mark.long) for one in RELEASED)]
 )
+@pytest.mark.long
 def test_the_example_has_one_port_answer_on_ten_nodes(example: Path) -> None:
     [port] = free_ports(1, "127.0.1.1")
     done = subprocess.run(

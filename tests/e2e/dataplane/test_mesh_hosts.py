@@ -6,10 +6,12 @@ import subprocess
 import time
 from pathlib import Path
 
+import pytest
+
 from hosts import NEEDS_HOSTS, hosts, on
 from swarms import WAIT_S
 
-pytestmark = NEEDS_HOSTS
+pytestmark = [pytest.mark.long, NEEDS_HOSTS]
 
 NODE = """
 import os, sys, trio

@@ -16,7 +16,7 @@ from hosts import NEEDS_HOSTS, hosts, on
 from pyswarm.dataplane.overlay import missing
 from swarms import WAIT_S
 
-pytestmark = [NEEDS_HOSTS, pytest.mark.skipif(bool(missing()), reason=missing())]
+pytestmark = [pytest.mark.long, NEEDS_HOSTS, pytest.mark.skipif(bool(missing()), reason=missing())]
 
 NODE = """
 import json, os, sys, trio

@@ -38,6 +38,8 @@ from registries import NEEDS_REGISTRY, REGISTRY, push, registry
 from sshserver import HAS_SSHD, NEEDS_SSHD, ssh_server
 from swarms import free_ports
 
+pytestmark = pytest.mark.long
+
 SLEEP: Any = {"image": IMAGE, "command": ["sleep", "600"], "stop_signal": "SIGKILL"}
 PATIENCE_S = 120
 

@@ -104,6 +104,7 @@ def test_it_tells_the_whole_story(example: Path, tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long
 def test_ctrl_c_in_the_middle_leaves_nothing(tmp_path: Path) -> None:
     program = start(tmp_path)
     read_until(program, "accepted by the new leader")
@@ -119,6 +120,7 @@ def test_ctrl_c_in_the_middle_leaves_nothing(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long
 def test_kill_9_leaves_no_process(tmp_path: Path) -> None:
     program = start(tmp_path)
     read_until(program, "web: node-1")

@@ -312,6 +312,7 @@ class Process:
 
 
 @pytest.mark.parametrize("program", [TODAYS, *OLDER])
+@pytest.mark.long
 def test_the_example_survives_kill_9_of_any_one(program: Path, tmp_path: Path) -> None:
     ports = free_ports(3)
     members = {id: Process(program, id, ports, tmp_path) for id in (1, 2, 3)}

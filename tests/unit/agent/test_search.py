@@ -77,6 +77,7 @@ class Swarm:
 @pytest.mark.parametrize("silent", [False, True], ids=["refused", "black-hole"])
 @pytest.mark.parametrize("period", [0.5, 1.0, 2.0, 5.0, 30.0])
 @pytest.mark.parametrize("count", [2, 3, 5, 7])
+@pytest.mark.long
 def test_the_new_leader_is_asked_within_its_grace(count: int, period: float, silent: bool) -> None:
     rng = Rng(count)
     for seed in range(30):

@@ -187,6 +187,12 @@ class World:
         self.now = end
         self.turn()
 
+    def run_to_next_event(self, end: float) -> None:
+        """Let time pass until something happens, but not beyond ``end``."""
+        self._settle()
+        at = self._next()
+        self.run(max(min(end, end if at is None else at) - self.now, 1e-6))
+
     def _settle(self) -> None:
         """Take turns until nothing is due now."""
         for _ in range(200):

@@ -42,14 +42,14 @@ def told(events: list[dict[str, Any]]) -> list[tuple[float, str, str]]:
 
 
 def seen(world: World, seconds: float) -> list[tuple[float, str, str]]:
-    """The same of ours, looking often."""
+    """Return the same for our world, which is inspected after every event."""
     start, found = world.now, []
     while world.now < start + seconds:
         status = world.status(WEB)
         line = (str(status.state), _without_id(status.message)) if status else None
         if line and (not found or found[-1][1:] != line):
             found.append((world.now - start, *line))
-        world.run(0.05)
+        world.run_to_next_event(start + seconds)
     return found
 
 

@@ -87,6 +87,10 @@ def operations(root: Path) -> int:
     return files.count
 
 
+QUICK_HOWS = [pytest.param(how, marks=pytest.mark.long) if how == "torn" else how for how in HOWS]
+"""A write can be torn at many places, so that case takes several times as long as the others."""
+
+
 @pytest.mark.parametrize("how", HOWS)
 def test_every_operation_cut_in_turn(tmp_path, how) -> None:
     total = operations(tmp_path / "whole")
@@ -216,7 +220,7 @@ class Locking:
         self.log.close_blocking()
 
 
-@pytest.mark.parametrize("how", HOWS)
+@pytest.mark.parametrize("how", QUICK_HOWS)
 def test_locking_and_a_new_data_key_cut_in_turn(tmp_path, how) -> None:
     """Nothing acknowledged is lost, and the next life ends what this one began: the data key that
     lay there in clear is in no file any more."""
@@ -273,7 +277,7 @@ def test_locking_and_a_new_data_key_cut_in_turn(tmp_path, how) -> None:
 
 
 @pytest.mark.parametrize("is_read", [False, True])
-@pytest.mark.parametrize("how", HOWS)
+@pytest.mark.parametrize("how", QUICK_HOWS)
 def test_small_state_cut_in_turn(tmp_path, how, is_read) -> None:
     """``is_read``: the process alone is killed, and the power is lost once another one has read."""
     changes: list[dict[str, bytes | None]] = [

@@ -20,7 +20,7 @@ from pyswarm.docker.client import EngineAddress, EngineClient
 from pyswarm.docker.client.engine import EngineRefusal
 from swarms import free_ports
 
-pytestmark = pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)
+pytestmark = [pytest.mark.long, pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)]
 
 
 class Daemon:

@@ -15,7 +15,10 @@ import pytest
 from pyswarm.ioutil.process_table import is_alive
 from swarms import WAIT_S, free_ports, until
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the likeness is made of Linux")
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(sys.platform != "linux", reason="the likeness is made of Linux"),
+]
 
 LIKENESS = [sys.executable, str(Path(__file__).parents[2] / "macos_likeness.py")]
 EXAMPLE = Path(__file__).parents[4] / "examples" / "routing_mesh.py"

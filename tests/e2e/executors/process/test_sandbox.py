@@ -676,6 +676,7 @@ def may_run(python: str) -> bool:
         return False
 
 
+@pytest.mark.long
 def test_an_ordinary_user(tmp_path: Path) -> None:
     """In a process of its own, which gives root up."""
     if os.geteuid() != 0:

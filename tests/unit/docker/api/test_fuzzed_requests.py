@@ -170,6 +170,7 @@ async def running(host: Host) -> str:
 
 @pytest.mark.hypothesis
 @pytest.mark.parametrize("in_a_swarm", [False, True])
+@pytest.mark.long
 def test_whatever_is_asked(
     in_a_swarm: bool, tmp_path_factory: pytest.TempPathFactory, caplog: pytest.LogCaptureFixture
 ) -> None:
