@@ -79,6 +79,11 @@ class Agent:
         return self._session.manager
 
     @property
+    def managers(self) -> tuple[ManagerAddress, ...]:
+        """The managers that this agent knows."""
+        return tuple(self._session.remotes)
+
+    @property
     def node(self) -> Node | None:
         """This node, as the leader last sent it."""
         return self._session.node

@@ -6,7 +6,7 @@ half. No weight reaches zero, so a manager that comes back is found again.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Iterator
 
 from pyswarm.env import Rng
 from pyswarm.model.session import ManagerAddress
@@ -28,6 +28,9 @@ class Remotes:
 
     def __len__(self) -> int:
         return len(self._managers)
+
+    def __iter__(self) -> Iterator[ManagerAddress]:
+        return iter(self._managers.values())
 
     def add(self, managers: Iterable[ManagerAddress]) -> None:
         for manager in managers:

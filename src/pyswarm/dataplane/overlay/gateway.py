@@ -33,7 +33,7 @@ BRIDGE, UPLINK = "gateway", "uplink"
 class Gateway:
     """The gateway of one node. Methods run in the fabric's thread."""
 
-    def __init__(self, fabric: Fabric, node_id: str) -> None:
+    def __init__(self, fabric: Fabric, node_id: str, peers: Iterable[str] = ()) -> None:
         self._fabric = fabric
         self.name: str = f"{filters.NAME}{crc32(node_id.encode()) & 0xFFFFFF:06x}"
         self._left_out: dict[int, None] = {}
@@ -45,7 +45,8 @@ class Gateway:
                     links.link("del", index=index)
             filters.sweep()
             pools = configured_pools(os.environ)
-            self._subnet = Subnet(str(free_subnet(pools, _used(links), crc32(node_id.encode()))))
+            used = _used(links, peers)
+            self._subnet = Subnet(str(free_subnet(pools, used, crc32(node_id.encode()))))
             peer = {"ifname": UPLINK, "net_ns_fd": fabric.namespace}
             links.link("add", ifname=self.name, kind="veth", peer=peer)
             index = links.link_lookup(ifname=self.name)[0]
@@ -90,9 +91,13 @@ class Gateway:
             forwarding.restore()
 
 
-def _used(links: IPRoute) -> list[IPv4Network]:
-    """Return the host's name servers, and the destinations of its routes except the default."""
-    found = [IPv4Network(host) for host, _ in ResolvFile().read().servers if ":" not in host]
+def _used(links: IPRoute, peers: Iterable[str]) -> list[IPv4Network]:
+    """Return the IPv4 addresses of peers and name servers, and the destinations of the host's
+    routes except the default."""
+    found = []
+    for host in (*peers, *(host for host, _ in ResolvFile().read().servers)):
+        with suppress(ValueError):  # a name or an IPv6 address
+            found.append(IPv4Network(host))
     for route in whole(lambda: links.get_routes(family=socket.AF_INET)):
         if (to := route.get("dst")) and route.get("dst_len"):
             found.append(IPv4Network(f"{to}/{route['dst_len']}", strict=False))

@@ -38,11 +38,11 @@ class Kernel:
     fabric's namespace; only ``pings`` is for any thread. All methods raise ``OSError``."""
 
     @_refused
-    def __init__(self, node_id: str, key: str) -> None:
+    def __init__(self, node_id: str, key: str, peers: Iterable[str] = ()) -> None:
         self._fabric = Fabric(key)
         self.pings: Pings = self._fabric.pings
         try:
-            self._gateway = Gateway(self._fabric, node_id)
+            self._gateway = Gateway(self._fabric, node_id, peers)
         except BaseException:
             self._fabric.close()
             raise

@@ -282,11 +282,17 @@ class TaskNetworks:
         """Return the kernel's side, which the first network or task creates."""
         if self._kernel is None:
             try:
-                self._kernel = await self._thread.run(_open, self._agent.node_id, self._key)
+                node_id, peers = self._agent.node_id, self._peers()
+                self._kernel = await self._thread.run(_open, node_id, self._key, peers)
             except OSError:
                 self.is_on = False  # the kernel lacks a feature: tasks share the host's network
                 raise
         return self._kernel
+
+    def _peers(self) -> list[str]:
+        """Return the hosts of the managers, and of the nodes that share a network with this one."""
+        managers = [one.addr.rpartition(":")[0] for one in self._agent.managers]
+        return [*managers, *(one.host for one in self._view.nodes().values())]
 
     async def _wait_known(self, task: Task) -> None:
         """Wait until all networks of a task are in force here."""
@@ -341,10 +347,10 @@ class TaskNetworks:
         self._observe("networks.failed", "warning", {"error": str(error), "hint": hint})
 
 
-def _open(node_id: str, key: str) -> Kernel:
+def _open(node_id: str, key: str, peers: Sequence[str]) -> Kernel:
     from pyswarm.dataplane.overlay.kernel import Kernel  # imports pyroute2, which is optional
 
-    return Kernel(node_id, key)
+    return Kernel(node_id, key, peers)
 
 
 def _clean_up_after_killed_nodes() -> None:
