@@ -8,7 +8,7 @@ because a daemon's sockets outlive its nodes.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -16,6 +16,7 @@ import attrs
 
 from pyswarm.agent import TaskContext
 from pyswarm.ioutil import private_paths
+from pyswarm.model.objects import Task
 from pyswarm.model.specs import Mount
 from pyswarm.model.states import MountType
 
@@ -57,26 +58,29 @@ def offering(sockets: ApiSockets) -> Iterator[None]:
 
 async def with_api_socket(task: TaskContext) -> TaskContext:
     """Return the task with its mounts of Docker's socket redirected to the daemon's."""
-    if not task.container.mounts:
+    mounts = await _redirected(task.container.mounts)
+    if mounts == task.container.mounts:
         return task
-    await private_paths.wait_complete()  # a restarted node prepares tasks before its daemon listens
-    if not _offered:
-        return task
-    sockets = _offered[-1]
-    mounts = [attrs.evolve(one, source=sockets.source_for(one)) for one in task.container.mounts]
-    return attrs.evolve(task, container=attrs.evolve(task.container, mounts=tuple(mounts)))
+    return attrs.evolve(task, container=attrs.evolve(task.container, mounts=mounts))
 
 
-async def has_own_socket(sources: Iterable[str]) -> bool:
-    """Return whether one of these mount sources is a socket at which this process listens.
+async def mounts_own_socket(task: Task) -> bool:
+    """Return whether a task mounts a socket at which this process listens.
 
-    A mount refers to the socket's inode. So a container that was started by an earlier process
-    keeps that process's dead socket, and can never reach the new one.
+    A mount refers to the socket's inode. So a task that an earlier process started keeps that
+    process's dead socket, and can never reach the new one.
     """
-    await private_paths.wait_complete()
-    return _has_own_socket(sources)
+    mounts = await _redirected(task.spec.container.mounts if task.spec.container else ())
+    return any(one.type is MountType.BIND and _is_own_socket(one.source) for one in mounts)
 
 
-def _has_own_socket(sources: Iterable[str]) -> bool:
-    own = private_paths.registered()
-    return any(os.path.realpath(one) in own and Path(one).is_socket() for one in sources)
+async def _redirected(mounts: tuple[Mount, ...]) -> tuple[Mount, ...]:
+    if mounts:
+        await private_paths.wait_complete()  # a restarted node runs before its daemon listens
+    if not _offered:
+        return mounts
+    return tuple(attrs.evolve(one, source=_offered[-1].source_for(one)) for one in mounts)
+
+
+def _is_own_socket(path: str) -> bool:
+    return os.path.realpath(path) in private_paths.registered() and Path(path).is_socket()

@@ -53,6 +53,7 @@ from pyswarm.dataplane.hosts_files import TaskNames
 from pyswarm.dataplane.port_discovery import port_failure
 from pyswarm.dataplane.rootless import NodeNetworks, obstacle
 from pyswarm.errors import SwarmError
+from pyswarm.executors.api_socket import mounts_own_socket, with_api_socket
 from pyswarm.executors.health import HealthWatch
 from pyswarm.executors.ownership import reserve_executor
 from pyswarm.executors.task_times import TaskTimesTable
@@ -87,6 +88,8 @@ DRAIN_MAX_S = 60.0
 the task."""
 
 REJOIN_S = 1.0  # the pause before another attempt to restore a task's networks
+
+LOST_SOCKET = Exited(137, "the socket that it mounts was replaced when its node restarted")
 
 _CANCELS: dict[Operation, tuple[Operation, ...]] = {
     Operation.PREPARE: (),
@@ -132,6 +135,7 @@ class ExecutorBridge:
         self._pending: dict[str, dict[Operation, _Pending]] = {}
         self._adopted: dict[str, AdoptedTask] = {}  # those that are not restored yet
         self._assigned = trio.Event()
+        self._prepared: set[str] = set()  # other tasks are from before a restart of the node
         self.health: HealthWatch = HealthWatch(executor)
         self.lives: TaskTimesTable = TaskTimesTable(SystemClock())
         self.host_ports: HostPorts | None = None
@@ -223,8 +227,9 @@ class ExecutorBridge:
         executor, task_id = self.executor, effect.task.id
         match effect.operation:
             case Operation.PREPARE:
-                context = self.context(await self._fetched(effect))
+                context = await with_api_socket(self.context(await self._fetched(effect)))
                 await executor.prepare(await self._joining(with_context_file(context)))
+                self._prepared.add(task_id)
             case Operation.START:
                 await self._restore(effect)
                 if self.make_way is not None:
@@ -240,6 +245,10 @@ class ExecutorBridge:
                 return started
             case Operation.WAIT:
                 await self._restore(effect)
+                if task_id not in self._prepared and await mounts_own_socket(effect.task):
+                    await self._shut_down(effect.task)
+                    await self._detach(task_id)
+                    return LOST_SOCKET
                 async with beside(partial(self._rejoin, effect)):
                     exited = await self.health.wait(
                         effect.task,
@@ -254,6 +263,7 @@ class ExecutorBridge:
             case Operation.TERMINATE:
                 await executor.terminate(task_id)
             case Operation.REMOVE:
+                self._prepared.discard(task_id)
                 await self._remove(task_id)
         return None
 
