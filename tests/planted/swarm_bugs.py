@@ -286,8 +286,8 @@ def preempts_its_equals(patch: Patch) -> None:
 @planted("policies", seed=5, finds="sticky slots")
 def forgets_where_slots_were(patch: Patch) -> None:
     """A sticky slot goes to any node."""
-    set_policy = Scheduler._set_policy
-    patch.setattr(Scheduler, "_set_policy", lambda self, id, one, _: set_policy(self, id, one, ()))
+    set_policy = Scheduler.set_policy
+    patch.setattr(Scheduler, "set_policy", lambda self, id, one, _: set_policy(self, id, one, ()))
 
 
 @planted("policies", seed=3, finds="affinities")

@@ -285,6 +285,15 @@ def test_decides_as_the_reference_after_any_changes(data: st.DataObject) -> None
         assert world.twin().schedule(world.now) == []
 
 
+@settings(max_examples=25)
+@given(st.data())
+def test_a_loaded_scheduler_decides_as_the_reference(data: st.DataObject) -> None:
+    world = World(data.draw)
+    for _ in steps(world):
+        world.real = Scheduler.load(world.real.dump())
+        world.decide()
+
+
 @pytest.mark.long
 @settings(max_examples=100)
 @given(st.data())

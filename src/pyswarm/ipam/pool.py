@@ -19,8 +19,8 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 
 from pyswarm.errors import InvalidArgument
+from pyswarm.model import saved
 
-from . import saved
 from .cidr import IPV4_BITS, IPV6_BITS, format_cidr, parse_cidr
 from .errors import InvalidPool, NotLeased, PoolExhausted, PoolOverlap
 from .journal import Journal

@@ -12,8 +12,8 @@ from collections.abc import Iterable, Iterator
 import attrs
 
 from pyswarm.errors import InvalidArgument
+from pyswarm.model import saved
 
-from . import saved
 from .errors import NotLeased, PortInUse, PortsExhausted
 from .journal import Journal
 from .serial import Serial

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from pyswarm.errors import InvalidArgument
+from pyswarm.model import saved
 
-from . import saved
 from .errors import NotLeased, VxlanIdsExhausted
 from .journal import Journal
 from .serial import Serial

@@ -86,12 +86,17 @@ class Failures:
     def record(self, task: Task) -> None:
         """Count a task's own failure, and those that it records."""
         version = (task.service_id, task.spec_version)
-        known = self.by_task.get(task.id, ())
         events = tuple([(version, one.node_id, one.task_id, one.at) for one in _recorded_by(task)])
-        self.by_task[task.id] = events
+        self.add(task.id, events)
+
+    def add(self, task_id: str, events: tuple[Event, ...]) -> None:
+        """Count the failures that a task records, unless they are counted for it already."""
+        known = self.by_task.get(task_id, ())
+        self.by_task[task_id] = events
         for event in events:
             if event in known:
                 continue
+            version = event[0]
             told = self.by_version.setdefault(version, {}).setdefault(event[1], {})
             if event not in told:
                 heappush(self.deadlines, (event[3] + FAILURE_SECONDS, event))

@@ -23,9 +23,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from pyswarm.errors import InvalidArgument
+from pyswarm.model import saved
 from pyswarm.model.objects import Service, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskState
+from pyswarm.scheduler import saving
 from pyswarm.scheduler.filters import FILTERS, Filter, FilterFunction
 from pyswarm.scheduler.group import GroupKey, TaskGroup
 from pyswarm.scheduler.placement import NO_LIMIT, Decision, GroupPlacement
@@ -82,6 +85,46 @@ class Scheduler(GroupPlacement):
         super().upsert_service(service)
         if self._has_plugins and labels != service.spec.labels:
             self.regroup(service.id)
+
+    def dump(self) -> bytes:
+        """Return the nodes, tasks, policies and recent failures, as JSON. It includes the tasks'
+        specs with their environment, and no code: custom plug-ins are passed to :meth:`load`."""
+        names = (name for name, one in STRATEGIES.items() if type(one) is type(self.strategy))
+        return saved.encode(
+            "Scheduler",
+            strategy=next(names, None),
+            has_filters=bool(self.filters),
+            may_evict=self.may_evict,
+            **saving.fields_of(self),
+        )
+
+    @classmethod
+    def load(
+        cls,
+        data: bytes,
+        *,
+        strategy: Strategy | str | None = None,
+        filters: Iterable[Filter | FilterFunction] | None = None,
+    ) -> Scheduler:
+        """Restore what :meth:`dump` saved. The result makes the same decisions as the original.
+
+        Raises ``InvalidArgument`` for other data, and if the original had a custom ``strategy`` or
+        ``filters`` and that argument is omitted.
+        """
+        with saved.decoding("Scheduler", data) as fields:
+            built_in, has_filters = fields["strategy"], fields["has_filters"]
+        strategy = built_in if strategy is None else strategy
+        if strategy is None or (has_filters and filters is None):
+            missing = "strategy" if strategy is None else "filters"
+            raise InvalidArgument(
+                f"the saved scheduler had its own {missing}, which a dump cannot contain",
+                hint=f"pass {missing}= to Scheduler.load()",
+            )
+        self = cls(strategy=strategy, filters=filters or ())
+        with saved.as_invalid("Scheduler"):
+            self.may_evict = fields["may_evict"]
+            saving.restore(self, fields)
+        return self
 
     def warm(self) -> None:
         """Rank the nodes for tasks without needs in advance, to save the first task the time."""

@@ -85,7 +85,7 @@ class ClusterState:
         self.slot_nodes: dict[str, tuple[str, ...]] = {}  # of sticky services
         self.service_labels: dict[str, Mapping[str, str]] = {}
         self.cluster: ClusterView = ClusterView(self.by_id, self.service_labels)
-        self._global_jobs: dict[str, None] = {}
+        self.global_jobs: dict[str, None] = {}
         self.by_task: bool = False  # whether every task is a group of its own
 
     # Services
@@ -94,19 +94,20 @@ class ClusterState:
         """Add or update a service, whose labels hold its scheduling policies."""
         self.service_labels[service.id] = service.spec.labels
         if isinstance(service.spec.mode, GlobalJob):
-            self._global_jobs[service.id] = None
+            self.global_jobs[service.id] = None
         policy = policy_of(service.spec)
         if policy is not NO_POLICY or service.id in self.policies:
-            self._set_policy(service.id, policy, service.slot_nodes if policy.is_sticky else ())
+            self.set_policy(service.id, policy, service.slot_nodes if policy.is_sticky else ())
 
     def remove_service(self, service_id: str) -> None:
         """Forget a service's labels and policies. Its tasks are removed separately."""
         self.service_labels.pop(service_id, None)
-        self._global_jobs.pop(service_id, None)
+        self.global_jobs.pop(service_id, None)
         if service_id in self.policies:
-            self._set_policy(service_id, NO_POLICY, ())
+            self.set_policy(service_id, NO_POLICY, ())
 
-    def _set_policy(self, service_id: str, policy: Policy, slot_nodes: tuple[str, ...]) -> None:
+    def set_policy(self, service_id: str, policy: Policy, slot_nodes: tuple[str, ...]) -> None:
+        """Replace the policies of a service, and the nodes of its sticky slots."""
         old = self.policies.pop(service_id, NO_POLICY), self.slot_nodes.pop(service_id, ())
         if policy != NO_POLICY:
             self.policies[service_id] = policy
@@ -126,7 +127,7 @@ class ClusterState:
         """Return whether a task can go elsewhere. That of a global service or job cannot."""
         if task.job_iteration is None:
             return task.slot > 0
-        return task.service_id not in self._global_jobs  # the slots of a job count from 0
+        return task.service_id not in self.global_jobs  # the slots of a job count from 0
 
     def active_tasks_of(self, service_id: str) -> list[Task]:
         """Return the tasks of a service that are on a node and should run, by slot."""

@@ -21,6 +21,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from pyswarm.env import Entropy, system_entropy
+from pyswarm.model import saved
 from pyswarm.model.objects import Sealed, SealingKey
 from pyswarm.secretstore.errors import PayloadDamaged, UnknownSealingKey
 
@@ -71,6 +72,19 @@ class Sealer:
     def key_id(self) -> int:
         """The id of the sealing key."""
         return next(reversed(self._keys))
+
+    def dump(self) -> bytes:
+        """Return the keys as JSON, unencrypted. Keep them apart from what they have sealed."""
+        return saved.encode("Sealer", keys={key.id: key.key.hex() for key in self.keys})
+
+    @classmethod
+    def load(cls, data: bytes, *, entropy: Entropy = system_entropy) -> Sealer:
+        """Restore what :meth:`dump` saved. Raises ``InvalidArgument`` for other data."""
+        with saved.decoding("Sealer", data) as fields:
+            keys = {int(id): bytes.fromhex(key) for id, key in fields["keys"].items()}
+            if not keys or any(id < 1 or len(key) != KEY_BYTES for id, key in keys.items()):
+                raise ValueError(f"expected keys of {KEY_BYTES} bytes, with positive ids")
+        return cls([SealingKey(id, key) for id, key in keys.items()], entropy)
 
     def seal(self, data: bytes) -> Sealed:
         """Encrypt ``data``."""

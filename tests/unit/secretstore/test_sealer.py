@@ -9,6 +9,7 @@ import attrs
 import pytest
 
 from pyswarm.env import Rng
+from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import Sealed, SealingKey
 from pyswarm.secretstore import PayloadDamaged, Sealer, UnknownSealingKey, new_sealing_key
 
@@ -95,3 +96,15 @@ def test_importing_the_package_loads_no_cryptography() -> None:
     code = "import sys, pyswarm.secretstore; print('cryptography' in sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout == "False\n"
+
+
+def test_a_sealer_is_saved_with_all_its_keys() -> None:
+    sealer = Sealer()
+    old = sealer.seal(b"old")
+    sealer.rotate()
+    loaded = Sealer.load(sealer.dump())
+    assert (loaded.keys, loaded.open(old)) == (sealer.keys, b"old")
+    short = sealer.dump().replace(sealer.keys[0].key.hex().encode(), b"00")
+    for data in b"", short, b'{"kind": "Sealer", "format": 1, "keys": {}}':
+        with pytest.raises(InvalidArgument, match="not a saved Sealer"):
+            Sealer.load(data)

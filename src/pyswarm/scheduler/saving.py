@@ -1,0 +1,54 @@
+"""The saved form of a scheduler: what it was told and has decided, without its caches.
+
+Loading reports the same objects to an empty scheduler, as a new leader does, so it decides like the
+original. Nodes keep their order, because that breaks ties.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import attrs
+
+from pyswarm.model import saved
+from pyswarm.model.objects import Node, Task
+from pyswarm.model.policies import Policy
+from pyswarm.scheduler.shape import PluginNeed
+from pyswarm.scheduler.state import ClusterState
+
+
+def fields_of(state: ClusterState) -> dict[str, object]:
+    """Return the state as JSON data."""
+    waiting = [task for group in state.groups.values() for task in group.tasks.values()]
+    tasks = [*state.tasks.values(), *waiting, *state.preassigned.values()]
+    return {
+        "networks": {id: list(map(attrs.astuple, needs)) for id, needs in state.drivers.items()},
+        "nodes": [saved.to_text(info.node) for info in state.nodes if info is not None],
+        "labels": {id: dict(labels) for id, labels in state.service_labels.items()},
+        "global_jobs": list(state.global_jobs),
+        "policies": {id: attrs.asdict(policy) for id, policy in state.policies.items()},
+        "slot_nodes": state.slot_nodes,
+        "failures": state.failures.by_task,
+        "tasks": [saved.to_text(task) for task in (*tasks, *state.to_shut_down.values())],
+    }
+
+
+def restore(state: ClusterState, fields: dict[str, Any]) -> None:
+    """Fill an empty state from the result of :func:`fields_of`."""
+    for id, needs in fields["networks"].items():
+        state.drivers[id] = tuple(PluginNeed(*one) for one in needs)
+    for text in fields["nodes"]:
+        state.upsert_node(saved.from_text(Node, text))
+    state.service_labels.update(fields["labels"])
+    state.global_jobs.update(dict.fromkeys(fields["global_jobs"]))
+    for id, settings in fields["policies"].items():
+        policy = Policy(**{name: _tuples(value) for name, value in settings.items()})
+        state.set_policy(id, policy, tuple(fields["slot_nodes"].get(id, ())))
+    for task_id, events in fields["failures"].items():
+        state.failures.add(task_id, _tuples(events))
+    for text in fields["tasks"]:
+        state.upsert_task(saved.from_text(Task, text))
+
+
+def _tuples(value: Any) -> Any:
+    return tuple(map(_tuples, value)) if isinstance(value, list) else value
