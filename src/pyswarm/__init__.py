@@ -154,8 +154,14 @@ if TYPE_CHECKING:
         TransportEndpoint as TransportEndpoint,
     )
     from pyswarm.runtime.node_options import JoinOptions as JoinOptions, NodeOptions as NodeOptions
-    from pyswarm.runtime.secret_drivers import DriverRequest as DriverRequest
-    from pyswarm.runtime.tls.external import SigningRequest as SigningRequest
+    from pyswarm.runtime.secret_drivers import (
+        DriverFunction as DriverFunction,
+        DriverRequest as DriverRequest,
+    )
+    from pyswarm.runtime.tls.external import (
+        SigningFunction as SigningFunction,
+        SigningRequest as SigningRequest,
+    )
     from pyswarm.runtime.tls.forming import new_secret as new_secret
     from pyswarm.runtime.tls.network import TlsNetwork as TlsNetwork
     from pyswarm.runtime.usage import TaskUsage as TaskUsage
@@ -267,8 +273,8 @@ _NAMES_BY_MODULE = {
     "pyswarm.runtime.codec": "decode_message encode_message",
     "pyswarm.runtime.network": "MemoryNetwork Transport TransportEndpoint",
     "pyswarm.runtime.node_options": "JoinOptions NodeOptions",
-    "pyswarm.runtime.secret_drivers": "DriverRequest",
-    "pyswarm.runtime.tls.external": "SigningRequest",
+    "pyswarm.runtime.secret_drivers": "DriverFunction DriverRequest",
+    "pyswarm.runtime.tls.external": "SigningFunction SigningRequest",
     "pyswarm.runtime.tls.forming": "new_secret",
     "pyswarm.runtime.tls.network": "TlsNetwork",
     "pyswarm.runtime.usage": "TaskUsage",

@@ -16,7 +16,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any
+from typing import Any, TypeAlias
 
 import attrs
 import trio
@@ -68,8 +68,9 @@ class DriverRequest:
 
 _NOTHING = TaskSpec()
 
-Answer = bytes | str
-DriverFunction = Callable[[DriverRequest], Answer | Awaitable[Answer]]
+DriverFunction: TypeAlias = Callable[[DriverRequest], bytes | str | Awaitable[bytes | str]]
+"""A driver of secrets or configs. It returns the payload. A coroutine runs in the application's
+event loop, and a plain function in a thread."""
 
 Send = Callable[[str, Any], None]
 

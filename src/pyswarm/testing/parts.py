@@ -23,8 +23,8 @@ from pyswarm.ipam import IpamDriver, SubnetRequest
 from pyswarm.ipam.driver import granted_subnets
 from pyswarm.model import IPAMOptions, NetworkSpec
 from pyswarm.runtime.network import Transport
-from pyswarm.runtime.secret_drivers import DRIVER_SECONDS_MAX, DriverRequest
-from pyswarm.runtime.tls.external import SigningRequest, probe
+from pyswarm.runtime.secret_drivers import DRIVER_SECONDS_MAX, DriverFunction, DriverRequest
+from pyswarm.runtime.tls.external import SigningFunction, probe
 from pyswarm.secretstore import check_payload_size
 from pyswarm.storage import Storage
 
@@ -136,15 +136,13 @@ async def check_transport(transport: Transport) -> None:
     await _run(check)
 
 
-async def check_external_ca(
-    sign: Callable[[SigningRequest], Awaitable[bytes]], root_cert: bytes
-) -> None:
+async def check_external_ca(sign: SigningFunction, root_cert: bytes) -> None:
     """Check that an external CA issues a node's certificate that leads to ``root_cert`` (PEM)."""
-    await _run(lambda: probe(lambda one: call_user(sign, one), root_cert, "check", time.time()))
+    await _run(lambda: probe(sign, root_cert, "check", time.time()))
 
 
 async def check_secret_driver(
-    driver: Callable[[DriverRequest], bytes | str | Awaitable[bytes | str]],
+    driver: DriverFunction,
     name: str,
     *,
     options: Mapping[str, str] | None = None,

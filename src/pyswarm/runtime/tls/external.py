@@ -8,6 +8,7 @@ its disks or in backups. The returned certificate is checked before a node gets 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from typing import TypeAlias
 
 import attrs
 import trio
@@ -18,6 +19,7 @@ from pyswarm.ca.certificate import names_of
 from pyswarm.ca.errors import CertificateRejected, InvalidCertificate
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.exports import exported_by
+from pyswarm.ioutil.loops import call_user
 from pyswarm.model import Identity, Role, RootCAState
 
 SIGN_S = 5.0  # the timeout of an external CA, the same as Docker Swarm's
@@ -49,8 +51,11 @@ class SigningRequest:
         return self.identity.role.organizational_unit
 
 
-ExternalCA = Callable[[SigningRequest], Awaitable[bytes]]
-"""Returns the certificate and its chain to the root, as PEM."""
+SigningFunction: TypeAlias = Callable[[SigningRequest], bytes | Awaitable[bytes]]
+"""An external CA. It returns the certificate and its chain to the root, as PEM. A coroutine runs in
+the application's event loop, and a plain function in a thread."""
+
+ExternalCA = SigningFunction  # the released name, which `pyswarm.model` also uses for a setting
 
 
 async def issue(
@@ -60,7 +65,7 @@ async def issue(
     *,
     now: float,
     expiry_s: float,
-    external: ExternalCA | None,
+    external: SigningFunction | None,
 ) -> bytes:
     """Return a certificate from the current authority, with its chain.
 
@@ -75,7 +80,7 @@ async def issue(
 
 
 async def ask(
-    external: ExternalCA,
+    external: SigningFunction,
     root: RootCA,
     csr: bytes,
     identity: Identity,
@@ -88,7 +93,7 @@ async def ask(
     chain = b""
     try:
         with trio.fail_after(SIGN_S):
-            chain = await external(wanted)
+            chain = await call_user(external, wanted, may_block=True)
         return root.accept(chain, csr, identity, now)
     except trio.TooSlowError:
         raise ExternalCAFailed(f"the external CA did not answer within {SIGN_S:g} s") from None
@@ -100,7 +105,7 @@ async def ask(
         raise ExternalCAFailed(f"the external CA failed: {type(error).__name__}") from error
 
 
-async def probe(external: ExternalCA, cert_pem: bytes, swarm_id: str, now: float) -> None:
+async def probe(external: SigningFunction, cert_pem: bytes, swarm_id: str, now: float) -> None:
     """Check that the external CA signs for the root ``cert_pem``. Raises ``ExternalCAFailed``."""
     nobody = Identity("probe", Role.WORKER, swarm_id)
     csr = create_csr(create_key())

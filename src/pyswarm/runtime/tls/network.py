@@ -19,7 +19,7 @@ from pyswarm.model import Identity
 from pyswarm.runtime.network import Receive
 from pyswarm.runtime.tls.credentials import Credentials
 from pyswarm.runtime.tls.endpoint import OnFormation, TlsEndpoint
-from pyswarm.runtime.tls.external import ExternalCA
+from pyswarm.runtime.tls.external import SigningFunction
 
 BACKLOG = 512  # connections that the kernel queues, enough for many nodes that reconnect at once
 
@@ -32,10 +32,10 @@ class TlsNetwork:
     nodes join by ``Cluster.join(["192.0.2.1:2377"], token, network=TlsNetwork())``.
 
     ``external_ca``, for managers, signs nodes' certificates if the swarm's root key is kept outside
-    the swarm: an async function from a :class:`~pyswarm.runtime.tls.SigningRequest` to PEM.
+    the swarm: a plain or async function from a :class:`~pyswarm.SigningRequest` to PEM.
     """
 
-    def __init__(self, *, external_ca: ExternalCA | None = None) -> None:
+    def __init__(self, *, external_ca: SigningFunction | None = None) -> None:
         self.external_ca = external_ca
 
     def attach(
@@ -95,7 +95,7 @@ class NodeNetwork:
         listener: socket.socket,
         listen: addresses.Address,
         advertised: addresses.Address,
-        external_ca: ExternalCA | None = None,
+        external_ca: SigningFunction | None = None,
     ) -> None:
         self.external_ca = external_ca
         self.listen = listen
