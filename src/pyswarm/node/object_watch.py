@@ -109,9 +109,9 @@ class ObjectCursor:
                 objects.pop(change.id, None)
             elif change.kind == "resource" and change.old.spec.kind == self._kind:
                 objects[change.id] = change.old
-        listed = [("list", tuple(objects)), *[("put", one) for one in objects.values()]]
+        present = [("list", tuple(objects)), *[("put", one) for one in objects.values()]]
         since = [update for change in changes for update in self._updates(store, change)]
-        return [*listed, self._bookmark(version), *since, self._bookmark(watch.version)]
+        return [*present, self._bookmark(version), *since, self._bookmark(watch.version)]
 
     def _bookmark(self, version: int) -> Update:
         self._reported = version
