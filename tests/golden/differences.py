@@ -47,6 +47,13 @@ DIFFERENCES: tuple[Difference, ...] = (
         "containers are made by services alone",
     ),
     Difference(
+        "service create: dns bad",
+        400,
+        "rpc error: code = InvalidArgument desc = "
+        "invalid name server 'notanip': expected an IP address without a port",
+        "newer docker CLIs cannot decode a list of services that has such a name server",
+    ),
+    Difference(
         "inactive POST /swarm/init",
         500,
         "subnet size is out of range: 31",

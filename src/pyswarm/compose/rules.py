@@ -30,6 +30,7 @@ KEYS: dict[str, tuple[str, ...]] = {
     "image": ("image",),
     "mounts": ("volumes",),
     "healthcheck": ("healthcheck",),
+    "dns": ("dns",),
     "update": ("deploy", "update_config"),
     "rollback": ("deploy", "rollback_config"),
     "ports": ("ports",),

@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from ipaddress import ip_address
 
 import attrs
 
@@ -103,7 +104,8 @@ def mistakes(spec: ServiceSpec, *, expand: Expand) -> Iterator[tuple[str, Invali
             spec = attrs.evolve(spec, task=attrs.evolve(spec.task, container=expand(container)))
         except InvalidArgument as error:
             yield "container", error
-    for part, check in _service_rules(spec, None, None):
+    name_servers: Rule = "dns", partial(check_name_servers, spec)
+    for part, check in (*_service_rules(spec, None, None), name_servers):
         try:
             check()
         except InvalidArgument as error:
@@ -153,6 +155,30 @@ def _task_rules(
         yield "mounts", partial(_check_mounts, container.mounts)
     if container.healthcheck is not None:
         yield "healthcheck", partial(_check_health, container.healthcheck)
+
+
+def is_ip_address(text: str) -> bool:
+    """Return whether ``text`` is an IPv4 or IPv6 address, without a port."""
+    try:
+        ip_address(text)
+    except ValueError:
+        return False
+    return True
+
+
+def check_name_servers(spec: ServiceSpec, stored: ServiceSpec | None = None) -> None:
+    """Raise ``InvalidArgument`` for a name server that is not an address. One that the ``stored``
+    spec already has passes, so that a service from an earlier version can still be updated."""
+    for server in _name_servers(spec):
+        if not is_ip_address(server) and (stored is None or server not in _name_servers(stored)):
+            raise InvalidArgument(
+                f"invalid name server {server!r}: expected an IP address without a port"
+            )
+
+
+def _name_servers(spec: ServiceSpec) -> tuple[str, ...]:
+    container = spec.task.container
+    return container.dns.nameservers if container and container.dns else ()
 
 
 def validate_swarm_spec(spec: SwarmSpec) -> None:

@@ -39,7 +39,7 @@ from pyswarm.model.references import names_in, with_names
 from pyswarm.model.requests import CreateService, RemoveService, RemoveTask, UpdateService
 from pyswarm.model.specs import NetworkAttachmentConfig, TaskSpec
 from pyswarm.model.states import EndpointMode, PublishMode
-from pyswarm.model.validate import validate_service_spec
+from pyswarm.model.validate import check_name_servers, validate_service_spec
 from pyswarm.node.batch import with_ids
 from pyswarm.node.context import Context
 from pyswarm.node.lookup import free_id
@@ -345,6 +345,8 @@ def _checked(tx: Transaction, spec: ServiceSpec, context: Context) -> ServiceSpe
     validate_service_spec(
         spec, check_constraints=lambda _: check_constraints(tx, spec), expand=check_container
     )
+    stored = tx.by_name("service", spec.name)
+    check_name_servers(spec, stored.spec if stored is not None else None)
     spec = _with_network_ids(tx, spec)
     _check_ingress(tx, spec, context)
     check_references(spec.task, tx.get)

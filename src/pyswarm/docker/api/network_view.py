@@ -17,6 +17,7 @@ from pyswarm.docker.api.local import container_id
 from pyswarm.docker.api.messages import ApiVersion
 from pyswarm.docker.api.operations import Live
 from pyswarm.model import Network, Node, Service, Task, TaskState
+from pyswarm.model.validate import is_ip_address
 from pyswarm.store import Reader
 
 PEER_DIGITS = 12
@@ -32,7 +33,7 @@ def show_network_here(
         return show_network(network, version)
     shown = show_to_worker(network, node, reader.tasks_of_node(node.id), version)
     shown["Peers"] = [
-        {"Name": _digest(one.id)[:PEER_DIGITS], "IP": host_of(one.addr)}
+        {"Name": _digest(one.id)[:PEER_DIGITS], "IP": _ip_of(one)}
         for one in reader.nodes()
         if is_on(network, one)
     ]
@@ -68,6 +69,12 @@ def _address(attachments: Any, network_id: str) -> str:
         if one.network_id == network_id and one.addresses:
             return str(one.addresses[0])
     return ""
+
+
+def _ip_of(node: Node) -> str:
+    """Return a node's IP address, or "" if it has only a name, which clients cannot decode."""
+    host = host_of(node.addr)
+    return host if is_ip_address(host) else ""
 
 
 def _digest(*words: str) -> str:
@@ -127,7 +134,7 @@ def _service(
 ) -> dict[str, Any]:
     endpoint = service.endpoint
     vips = endpoint.virtual_ips if endpoint is not None else ()
-    vip = next((one.address for one in vips if one.network_id == network.id), "<nil>")
+    vip = next((one.address for one in vips if one.network_id == network.id), "")
     ports = endpoint.ports if endpoint is not None and network.spec.ingress else ()
     return {
         "VIP": vip.partition("/")[0],

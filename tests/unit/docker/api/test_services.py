@@ -297,3 +297,17 @@ def test_objects_are_rendered_once(door: Door) -> None:
     from pyswarm.docker.api.convert import show_service
 
     assert live.rendered.of(service, show_service) is live.rendered.of(service, show_service)
+
+
+def test_a_name_server_must_be_an_address(door: Door, monkeypatch: pytest.MonkeyPatch) -> None:
+    request = body(container={"DNSConfig": {"Nameservers": ["10.0.0.2:53", "fe80::1%eth0"]}})
+    status, message = door.told("POST", "/services/create", request)
+    assert (status, "invalid name server '10.0.0.2:53'" in message) == (400, True)
+    with monkeypatch.context() as earlier_version:
+        earlier_version.setattr("pyswarm.node.services.check_name_servers", lambda *_: None)
+        door.post("/services/create", request)
+    [shown] = door.get("/services")
+    dns = shown["Spec"]["TaskTemplate"]["ContainerSpec"]["DNSConfig"]
+    assert dns == {"Nameservers": ["fe80::1%eth0"]}
+    request["Labels"] = {"still": "updatable"}
+    door.post(f"/services/web/update?version={shown['Version']['Index']}", request)

@@ -20,7 +20,13 @@ from pyswarm.docker.api.convert.parts import (
     seconds,
     version,
 )
-from pyswarm.docker.api.convert.tasks import PLUGIN, show_port, show_task_spec, task_spec_of
+from pyswarm.docker.api.convert.tasks import (
+    PLUGIN,
+    decodable,
+    show_port,
+    show_task_spec,
+    task_spec_of,
+)
 from pyswarm.docker.api.rendering import time_text
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import (
@@ -89,14 +95,19 @@ def show_service(service: Service) -> dict[str, Any]:
     previous = service.previous_spec
     return {
         **head(service),
-        "Spec": show_service_spec(service.spec),
-        **nonnull(PreviousSpec=None if previous is None else show_service_spec(previous)),
+        "Spec": _show_stored_spec(service.spec),
+        **nonnull(PreviousSpec=None if previous is None else _show_stored_spec(previous)),
         "Endpoint": _show_endpoint(service),
         **nonnull(
             UpdateStatus=_show_update_status(service.update_status),
             JobStatus=_show_job_status(service.job_status),
         ),
     }
+
+
+def _show_stored_spec(spec: ServiceSpec) -> dict[str, Any]:
+    task = decodable(spec.task)
+    return show_service_spec(spec if task is spec.task else attrs.evolve(spec, task=task))
 
 
 def show_service_with_defaults(service: Service) -> dict[str, Any]:

@@ -9,6 +9,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
+import attrs
+
 from pyswarm.docker.api.convert.containers import container_of, show_container
 from pyswarm.docker.api.convert.mounts import empty_driver
 from pyswarm.docker.api.convert.parts import (
@@ -50,6 +52,7 @@ from pyswarm.model.backoff import retry_note
 from pyswarm.model.host_ports import published_on_host
 from pyswarm.model.specs import LIMITS, PLACEMENT, RESERVATIONS, RESOURCES, WINDOW
 from pyswarm.model.step_notes import split
+from pyswarm.model.validate import is_ip_address
 
 PLUGIN = "plugin"
 PLUGIN_PAYLOAD = "types.docker.com/RuntimePlugin"
@@ -324,12 +327,23 @@ def show_log_driver(log: LogDriver | None) -> dict[str, Any] | None:
 # -- tasks
 
 
+def decodable(spec: TaskSpec) -> TaskSpec:
+    """Return a stored spec without the invalid name servers that earlier versions accepted. The
+    docker CLI decodes addresses strictly, so one of them would make a whole list unreadable."""
+    container = spec.container
+    if container is None or container.dns is None:
+        return spec
+    servers = tuple(filter(is_ip_address, container.dns.nameservers))
+    dns = attrs.evolve(container.dns, nameservers=servers)
+    return attrs.evolve(spec, container=attrs.evolve(container, dns=dns))
+
+
 def show_task(task: Task) -> dict[str, Any]:
     """Convert the first part of a task, up to its desired state."""
     return {
         **head(task),
         "Labels": {},
-        "Spec": show_task_spec(task.spec, runtime=False),
+        "Spec": show_task_spec(decodable(task.spec), runtime=False),
         **omitempty(ServiceID=task.service_id, Slot=task.slot, NodeID=task.node_id),
         "Status": _show_status(task),
         "DesiredState": str(task.desired_state),
