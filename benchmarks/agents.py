@@ -43,7 +43,7 @@ from pyswarm.runtime import TlsNetwork
 from pyswarm.runtime.tls import joining
 
 AGENTS_A_PROCESS = 250
-JOINING_AT_ONCE = 2  # a process; together less than a manager lets in at once
+JOINING_AT_ONCE = 2  # per process; in total fewer than a manager accepts at once
 RESOURCES = Resources(nano_cpus=4_000_000_000, memory_bytes=8 << 30)
 ADDR = "127.0.0.2:24477"
 LOOK_S = 0.2
@@ -104,7 +104,7 @@ class Player:
 
 
 async def insist(root: bytes, wanted: JoinRequest, key: bytes) -> tuple[Any, Any]:
-    """Join, however busy the manager is."""
+    """Join the swarm, retrying while the manager is busy."""
     while True:
         try:
             return await joining.join([ADDR], root, wanted, key)

@@ -52,7 +52,7 @@ def run(*commands: str, script: str = "") -> None:
 
 
 def connects(client: int, server: int, host: str, count: int = 50) -> float:
-    """The least time of a new connection in microseconds."""
+    """Return the minimum time to open a connection, in microseconds."""
     times = []
     with namespaces.inside(server):
         listener = socket.create_server(("", PORT + 1), backlog=count)
@@ -67,7 +67,7 @@ def connects(client: int, server: int, host: str, count: int = 50) -> float:
 
 
 def bulk(client: int, server: int, host: str, chunks: int = 32) -> float:
-    """The least time of a MiB in microseconds."""
+    """Return the minimum time to transfer 1 MiB, in microseconds."""
     with namespaces.inside(server):
         listener = socket.create_server(("", PORT + 1))
     with namespaces.inside(client):
@@ -91,7 +91,7 @@ def measure_path(way: str, ends: tuple[int, int, str]) -> Row:
 
 
 def virtual_ips(services: int) -> Iterator[Row]:
-    """A virtual IP among others, by a map of nftables and by IPVS."""
+    """Measure one virtual IP among many, with an nftables map and with IPVS."""
     with hosts(rules(0, services), rules(1, 0)) as (tasks, *_):
         client, server = (tasks[one] for one in TASKS)
         last = vip(services - 1)
@@ -100,7 +100,7 @@ def virtual_ips(services: int) -> Iterator[Row]:
     plain = [one for one in rules(0, services) if not isinstance(one, Balance)]
     with hosts(plain, rules(1, 0)) as (tasks, [(thread, _), _], _):
         client, server = (tasks[one] for one in TASKS)
-        thread.submit(run, "ipvsadm --clear").result()  # has the kernel load it
+        thread.submit(run, "ipvsadm --clear").result()  # makes the kernel load the module
         thread.submit(namespaces.set_sysctls, {"ipv4/vs/conntrack": "1"}).result()
         masquerade = "add rule inet pyswarm leaving ip saddr 10.0.0.0/16 masquerade"
         chains = "delete chain inet pyswarm own\ndelete chain inet pyswarm passing\n"
@@ -127,7 +127,7 @@ def tunnelled(own: int, keys: Sequence[str]) -> list[Rule]:
 
 
 def encryption() -> Iterator[Row]:
-    """A network between two hosts, in clear and encrypted."""
+    """Measure a network between two hosts, with and without encryption."""
     private = [X25519PrivateKey.generate() for _ in HOSTS]
     public = [b64encode(one.public_key().public_bytes_raw()).decode() for one in private]
     keys = tuple([b64encode(one.private_bytes_raw()).decode() for one in private])

@@ -48,7 +48,7 @@ def theirs(directory: Path) -> list[str]:
 
 
 def per_second(path: Path, clients: int, requests: list[bytes], status: int) -> float:
-    """All requests, each connection with one under way."""
+    """Send all requests, with one in flight on each connection."""
     crowd = [Client(path) for _ in range(clients)]
     began = time.perf_counter()
     (_one_by_one if clients == 1 else _together)(crowd, requests, status)
@@ -104,7 +104,7 @@ def service(name: str) -> dict[str, Any]:
 
 
 class Run:
-    """The rows of one daemon."""
+    """Measures one daemon and collects its rows."""
 
     def __init__(self, who: str, path: Path, pid: int) -> None:
         self.rows: list[Row] = []
@@ -124,7 +124,7 @@ class Run:
         self.row(f"{what} by {clients}", speed, "/s", workload, daemon_cpu_us=round(used))
 
     def found(self) -> None:
-        """The daemon becomes a swarm's first manager."""
+        """Make the daemon the first manager of a new swarm."""
         wish = {"ListenAddr": "127.0.0.1:0", "AdvertiseAddr": "127.0.0.1"}
         if self._who == "dockerd":
             wish["ListenAddr"] = "127.0.0.1:2377"
@@ -133,7 +133,7 @@ class Run:
             raise RuntimeError(said.decode())
 
     def everything(self, count: int, services: int) -> None:
-        """All of it, in an order that lets each find what it needs."""
+        """Run all workloads, ordered so that each finds the objects that it needs."""
         self.found()
         self._speed("ping", [request("GET", "/_ping")] * count, 200, "GET /_ping")
         self._listed(500)
@@ -149,7 +149,8 @@ class Run:
             self._timed(what, clients, requests, status, workload)
 
     def created(self, kind: str, spec: Any, count: int, first: int = 0) -> None:
-        """So many of them, by one client and by eight; their names have numbers from ``first``."""
+        """Create ``count`` objects with one client and with eight, numbering them from
+        ``first``."""
         numbers = range(first, first + count)
         for clients in CLIENTS:
             bodies = [spec(f"{kind[:-1]}-{clients}-{number}") for number in numbers]
@@ -158,7 +159,7 @@ class Run:
             self._timed(f"{kind} created", clients, requests, 201, workload)
 
     def _listed(self, count: int) -> None:
-        """A list of so many services, all there are; missing ones are created."""
+        """Measure listing ``count`` services, after creating any that are missing."""
         client = Client(self._path)
         total = len(json.loads(_plain(client.ask("GET", "/services")[1])))
         for number in range(total, count):
@@ -173,7 +174,7 @@ class Run:
         self.row(f"list of {count} services", statistics.median(times) * 1000, "ms", workload)
 
     def docker_py(self, count: int) -> None:
-        """What its users see: docker-py adds some 0.7 ms a call itself."""
+        """Measure through docker-py, which itself adds about 0.7 ms to each call."""
         import docker
 
         client = docker.DockerClient(base_url=f"unix://{self._path}", version="1.41")
@@ -186,7 +187,7 @@ class Run:
 
 
 def _plain(body: bytes) -> bytes:
-    """A list, also of a chunked answer."""
+    """Return a list response, which may be chunked."""
     return body[body.index(b"[") : body.rindex(b"]") + 1]
 
 

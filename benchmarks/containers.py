@@ -29,7 +29,7 @@ PORT = 24377
 
 
 def cpu_seconds(address: EngineAddress) -> float:
-    """Of the engine, of what it started, and of this process."""
+    """Return the CPU time of the engine, its child processes and this process."""
     with socket.socket(socket.AF_UNIX) as sock:
         sock.connect(address.socket)
         size = struct.calcsize("3i")
@@ -48,7 +48,7 @@ def cpu_seconds(address: EngineAddress) -> float:
 
 
 async def by_pyswarm(address: EngineAddress, image: str, replicas: int) -> tuple[float, float]:
-    """Seconds until all run, and CPU seconds."""
+    """Return the elapsed and CPU seconds until all containers are running."""
     async with Cluster.init(executor=ContainerExecutor(address)) as cluster:
         cpu, began = cpu_seconds(address), time.perf_counter()
         spec = service_spec(
@@ -64,7 +64,7 @@ async def by_pyswarm(address: EngineAddress, image: str, replicas: int) -> tuple
 
 
 async def by_dockerd(address: EngineAddress, image: str, replicas: int) -> tuple[float, float]:
-    """The same, by the engine's own swarm mode."""
+    """Measure the same start with the engine's own swarm mode."""
     client = EngineClient(address)
     place = {"ListenAddr": f"127.0.0.1:{PORT}", "AdvertiseAddr": "127.0.0.1"}
     await client.ask("POST", "/swarm/init", None, place)
@@ -85,7 +85,7 @@ async def by_dockerd(address: EngineAddress, image: str, replicas: int) -> tuple
         return time.perf_counter() - began, cpu_seconds(address) - cpu
     finally:
         await client.ask("POST", "/swarm/leave", {"force": True}, timeout_s=300)
-        while await client.ask("GET", "/containers/json"):  # noqa: ASYNC110 (the engine's news)
+        while await client.ask("GET", "/containers/json"):  # noqa: ASYNC110 (the engine is polled)
             await trio.sleep(0.5)
 
 

@@ -50,17 +50,17 @@ SPEED = "virtual s/CPU s"
 
 
 class Figure(NamedTuple):
-    """What one turn of one package gave."""
+    """The result of one turn of one version."""
 
     what: str
     value: float
     unit: str
     outcome: str = ""
-    """What was computed, where that can be compared."""
+    """A fingerprint of the result, if the two versions can be compared by it."""
 
     @property
     def cost(self) -> float:
-        """Less is better, whatever the unit."""
+        """The cost, in any unit. Lower is better."""
         return 1 / self.value if self.unit == SPEED else self.value
 
 
@@ -69,7 +69,7 @@ class Figure(NamedTuple):
 
 @contextmanager
 def source_of(version: str) -> Iterator[Path]:
-    """``src`` of another checkout, or as a commit had it, until the block ends."""
+    """Provide the ``src`` directory of another checkout or of a commit during the block."""
     if (checkout := Path(version) / "src").is_dir():
         yield checkout.resolve()
         return
@@ -85,7 +85,7 @@ def source_of(version: str) -> Iterator[Path]:
 
 @contextmanager
 def imported_from(source: Path) -> Iterator[None]:
-    """Processes that are started meanwhile import this package, before any that is installed."""
+    """Make processes started in the block import this version instead of the installed one."""
     before = os.environ.get("PYTHONPATH")
     os.environ["PYTHONPATH"] = str(source)
     try:
@@ -96,7 +96,7 @@ def imported_from(source: Path) -> Iterator[None]:
             os.environ["PYTHONPATH"] = before
 
 
-# -- the parts: each starts its processes, and gives what does one turn with them
+# -- the workloads: each starts its processes and yields a function that runs one turn
 
 Turn = Callable[[int], list[Figure]]
 
@@ -205,7 +205,7 @@ PARTS: dict[str, Callable[[], AbstractContextManager[Turn]]] = {
 
 
 def compare(part: str, other: Path, turns: int) -> list[Row]:
-    """A row for each figure of the part."""
+    """Return a row for each figure of one workload."""
     with ExitStack() as stack:
         with imported_from(other):
             there = stack.enter_context(PARTS[part]())

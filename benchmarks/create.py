@@ -22,7 +22,7 @@ WORKERS = 4
 
 
 async def idle(task: TaskContext) -> None:
-    """A task that does nothing, for ever."""
+    """Idle until the task is stopped."""
     await trio.sleep_forever()
 
 
@@ -49,7 +49,7 @@ async def one_round(swarm: LocalSwarm, name: str, replicas: int) -> dict[str, fl
 
 
 async def measure(replicas: int = 1000, rounds: int = 5) -> list[Row]:
-    """The rows: the median of the rounds, the first one (cold) apart."""
+    """Return the median of the rounds, and the first (cold) round separately."""
     async with LocalSwarm(managers=1, workers=WORKERS, images={"idle": idle}) as swarm:
         results = [
             await one_round(swarm, f"service-{number}", replicas) for number in range(rounds + 1)

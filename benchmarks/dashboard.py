@@ -1,7 +1,7 @@
 """The dashboard's drawing time with 10,000 tasks, and its cost without viewers.
 
 The benchmark serves a synthetic swarm of 100 nodes, in which 100 tasks change every tenth of a
-second. It opens the dashboard in a headless Chromium, and reports the time that the page's code
+second. It opens the dashboard in a headless Chromium, and reports the time that its JavaScript
 takes for each message.
 
 With ``--unseen``, three daemons run side by side, each a manager with 10 tasks. One serves the

@@ -27,7 +27,7 @@ from pyswarm.model.build import service_spec
 
 
 def answers(services: int, tasks: int) -> dict[str, bytes]:
-    """What the engine says, by path."""
+    """Return the engine's responses by path."""
     description = NodeDescription(hostname="node-1")
     node = show_node(Node("n", description=description, state=NodeState.READY), True, "reachable")
     node["ManagerStatus"] = {"Leader": True, "Reachability": "reachable", "Addr": "192.0.2.1:2377"}

@@ -50,7 +50,7 @@ RACKS, DISKS = ("a", "b", "c"), ("ssd", "hdd")
 
 @contextmanager
 def engines(count: int) -> Iterator[list[str]]:
-    """The addresses of so many dockerds in one swarm; the first is its manager."""
+    """Start a swarm of dockerds and yield their addresses. The first is the manager."""
     started: list[subprocess.Popen[bytes]] = []
     with TemporaryDirectory(prefix="pyswarm-placement-", ignore_cleanup_errors=True) as folder:
         try:
@@ -107,7 +107,7 @@ async def answering(engine: EngineClient) -> None:
 
 @contextmanager
 def silent_registry() -> Iterator[str]:
-    """An image that every node pulls for ever."""
+    """Provide an image whose pull never finishes."""
     with socket.create_server(("127.0.0.1", 0), backlog=1000) as server:
         yield f"127.0.0.1:{server.getsockname()[1]}/image:latest"
 
@@ -156,7 +156,7 @@ def random_spec(name: str, image: str, random: Random) -> ServiceSpec:
 
 
 def counted(tasks: list[Task]) -> Counter[str]:
-    """Tasks by node; "" for those that no node can take."""
+    """The number of tasks by node. The key "" counts the tasks that no node can take."""
     return Counter(task.node_id for task in tasks)
 
 
@@ -194,7 +194,7 @@ async def placed(swarm: Cluster, name: str, wanted: int) -> list[Task]:
 
 
 async def compare(address: str, swarms: int, seed: int) -> Counter[str]:
-    """The number of tasks by what became of them."""
+    """Count the tasks by outcome."""
     random, results = Random(seed), Counter[str]()
     async with Cluster.connect(address, write=True) as swarm:
         with silent_registry() as image:

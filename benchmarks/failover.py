@@ -84,7 +84,7 @@ async def obey(cluster: Cluster, command: str, argument: str) -> Any:
 
 
 async def first_write(cluster: Cluster, name: str) -> float:
-    """When the first write was accepted, on the clock that all processes share."""
+    """Return the time of the first accepted write, on a clock that all processes share."""
     while True:
         try:
             await cluster.configs.create(name, b"x")
@@ -95,7 +95,7 @@ async def first_write(cluster: Cluster, name: str) -> float:
 
 
 async def moved(cluster: Cluster, node_id: str) -> float:
-    """When no task that should run is left on ``node_id``, and all have a node."""
+    """Return the time at which all tasks have left ``node_id`` and have another node."""
     with trio.fail_after(GIVE_UP_S):
         while True:
             tasks = [task.value for task in await cluster.tasks.list(service="web")]
@@ -130,7 +130,7 @@ class Process:
 
 @contextmanager
 def swarm(rows: list[Row]) -> Iterator[tuple[list[Process], Process]]:
-    """Three managers and a worker; how long joining took goes into ``rows``."""
+    """Start three managers and a worker, and add the time that joining took to ``rows``."""
     joins: dict[str, list[float]] = {"manager": [], "worker": []}
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
@@ -151,7 +151,7 @@ def swarm(rows: list[Row]) -> Iterator[tuple[list[Process], Process]]:
 
 
 def one_round(managers: list[Process], number: int) -> float:
-    """Kill the leader; seconds until the next write is accepted."""
+    """Kill the leader, and return the seconds until the next write is accepted."""
     leader = next(one for one in managers if one.ask("leads"))
     witness = next(one for one in managers if one is not leader)
     began = time.clock_gettime(time.CLOCK_MONOTONIC)

@@ -72,7 +72,7 @@ def proxy(kind: str, port: int, target: int) -> None:
 
 @contextmanager
 def running(*line: object) -> Iterator[subprocess.Popen[bytes]]:
-    """A process, until the block ends."""
+    """Run a process during the block."""
     with subprocess.Popen([str(one) for one in line], stdout=subprocess.PIPE) as process:
         try:
             yield process
@@ -81,7 +81,7 @@ def running(*line: object) -> Iterator[subprocess.Popen[bytes]]:
 
 
 def turn(port: int, pids: list[int], seconds: int) -> tuple[float, ...]:
-    """The figures of :data:`COLUMNS`, once."""
+    """Measure each of :data:`COLUMNS` once."""
     start = sum(map(cpu_seconds, pids))
     rate, _, _ = ask(f"http://{LOCAL}:{port}/", seconds, 32)
     between = sum(map(cpu_seconds, pids))
@@ -92,7 +92,7 @@ def turn(port: int, pids: list[int], seconds: int) -> tuple[float, ...]:
 
 
 def take_turns(folder: Path, seconds: int, rounds: int) -> dict[str, dict[str, float]]:
-    """The figures of each way."""
+    """Return the figures of each variant."""
     (folder / "bulk").write_bytes(bytes(BULK_BYTES))
     target, proxies = free_port(), {}
     with ExitStack() as stack:

@@ -33,9 +33,9 @@ from pyswarm import CallableExecutor, Cluster, Converged, ProcessExecutor, TaskC
 
 MANAGER, WORKER = "127.0.3.1", "127.0.3.2"
 FIRST_PORT = 12_000
-CALLERS = 16  # that fill the swarm at the same time
+CALLERS = 16  # concurrent callers that fill the swarm
 ROUNDS, OPERATIONS = 5, 4  # the value is the median of the rounds
-QUIET_S, QUIET_SHARE = 0.05, 0.1  # a swarm is quiet if it uses a tenth of a core for so long
+QUIET_S, QUIET_SHARE = 0.05, 0.1  # a swarm is quiet if it uses a tenth of a core for this long
 TIMEOUT_S = 600.0
 LOG_LINE_BYTES = 100
 

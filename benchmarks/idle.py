@@ -84,7 +84,8 @@ def ask(place: tuple[str, int]) -> float:
 
 
 def said(client: socket.socket, word: bytes) -> bool:
-    """Whether a client has heard this; the node gives up those that read nothing for long."""
+    """Return whether a client has received this. The node disconnects clients that do not read for
+    a long time."""
     try:
         return client.recv(1) == word
     except ConnectionResetError:
@@ -98,7 +99,7 @@ def kernel_memory() -> int:
 
 
 def crowd(place: tuple[str, int], pid: int, word: bytes, count: int) -> Row:
-    """Connect so many clients that say ``word`` and nothing more."""
+    """Connect ``count`` clients that send ``word`` and nothing else."""
     before, queued = memory_bytes(pid, "Private_Dirty"), kernel_memory()
     with ExitStack() as stack:
         began = time.monotonic()
@@ -127,7 +128,7 @@ def crowd(place: tuple[str, int], pid: int, word: bytes, count: int) -> Row:
 
 
 def measure(clients: int = 10_000, other_node: bool = False) -> list[Row]:
-    """Both kinds of clients, one after the other."""
+    """Measure both kinds of clients in turn."""
     raise_open_files_limit()
     with socket.socket() as probe:
         probe.bind((HERE, 0))

@@ -81,12 +81,12 @@ def fill(store: Store, tasks: int, services: int) -> None:
 
 
 def some_node(slot: int, first: int, count: int) -> int:
-    """Some node for a slot, spread evenly."""
+    """Return a node for a slot, so that the tasks are spread evenly."""
     return (slot * 7919 + first) % count
 
 
 def leader(tasks: int, services: int) -> float:
-    """MiB by which a process that made the tasks has grown."""
+    """Return how many MiB the process grows by when it creates the tasks."""
     gc.collect()
     before = resident()
     store = Store()

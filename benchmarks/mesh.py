@@ -73,7 +73,7 @@ WAYS = ("direct", "nginx", "mesh, own node", "two nginx, TLS", "mesh, other node
 
 @contextmanager
 def proxied(folder: Path, target: int, name: str = "proxy", text: str = PROXY) -> Iterator[int]:
-    """nginx as a TCP proxy before the task; its port."""
+    """Start nginx as a TCP proxy in front of the task, and return its port."""
     port = free_port()
     path = configure(folder, name, MODULE + COMMON + text, port=port, target=target)
     process = subprocess.Popen(["nginx", "-c", str(path)])
@@ -85,7 +85,7 @@ def proxied(folder: Path, target: int, name: str = "proxy", text: str = PROXY) -
 
 
 def send(place: str, seconds: float) -> float:
-    """Bytes a second of one stream, as iperf3's server received them."""
+    """Return the bytes per second of one stream, as received by iperf3's server."""
     host, _, port = place.partition(":")
     command = ["iperf3", "--json", "-c", host, "-p", port, "-t", f"{seconds:g}"]
     said = json.loads(subprocess.run(command, capture_output=True, check=False).stdout)
@@ -95,7 +95,7 @@ def send(place: str, seconds: float) -> float:
 
 
 async def publish(cluster: Cluster, folder: Path, name: str, stack: ExitStack) -> dict[str, str]:
-    """Run the image ``name`` with proxies before it; its address by each way."""
+    """Run the image ``name`` behind the proxies, and return its address for each path."""
     port = free_port()
     service = await cluster.services.create(
         name, image=name, ports=[f"{port}:80"], constraints=["node.role==manager"]
@@ -142,7 +142,7 @@ async def throughput(folder: Path, count: int, seconds: float, connections: int)
 
 
 async def during_changes(folder: Path, connections: int) -> list[Row]:
-    """A row for each change of a service under load."""
+    """Change a service under load, and return a row for each change."""
     template = configure(folder, "PORT", COMMON + WEB, port="PORT")
     script = f"P=$PYSWARM_PORT_80_TCP; sed s/PORT/$P/g {template} > {folder}/$P.conf; "
     image = Image(entrypoint=("sh", "-c", f"{script}exec nginx -c {folder}/$P.conf"))
@@ -177,7 +177,7 @@ async def during_changes(folder: Path, connections: int) -> list[Row]:
 async def loaded(
     host: str, port: int, connections: int, what: str
 ) -> AsyncIterator[dict[str, Any]]:
-    """``wrk`` asks during the block, and a second before and after; then the row is filled."""
+    """Run ``wrk`` from a second before the block until a second after it, then fill in the row."""
     command = ["wrk", "-t1", f"-c{connections}", f"-d{CHANGE_S}s", "--timeout", "10s", "--latency"]
     command += ["-H", "Connection: close", f"http://{host}:{port}/"]
     found = row(what, 0, "failed")
@@ -188,7 +188,7 @@ async def loaded(
                 yield found
                 await trio.sleep(1)
         finally:
-            wrk.send_signal(signal.SIGINT)  # it then reports
+            wrk.send_signal(signal.SIGINT)  # makes wrk print its report
         said, _ = await trio.to_thread.run_sync(wrk.communicate)
     errors = " ".join(re.findall(r"(?:Socket errors|responses):(.*)", said))
     found["requests"] = int(re.search(r"(\d+) requests in", said)[1])  # type: ignore[index]
@@ -198,7 +198,7 @@ async def loaded(
 def take_turns(
     ways: dict[str, str], sink: dict[str, str], count: int, seconds: float, connections: int
 ) -> list[Row]:
-    """Each way in turn, several times; medians."""
+    """Measure the paths in turn several times, and return the medians."""
     small: dict[str, list[tuple[float, float, float]]] = {way: [] for way in ways}
     bulk: dict[str, list[tuple[float, float, float]]] = {way: [] for way in ways}
     sent: dict[str, list[float]] = {way: [] for way in ways}

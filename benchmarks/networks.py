@@ -27,7 +27,8 @@ SHARE = 10
 def timed(
     leader: LoneLeader, make: Callable[[int], Any], count: int
 ) -> tuple[list[Any], float, float]:
-    """Create ``count``: what was written, µs each in the first tenth and in the last."""
+    """Create ``count`` objects. Return them, and the µs per object in the first and the last
+    tenth."""
     written: list[Any] = []
     spent: list[float] = []
     for first in range(0, count, BATCH):
@@ -44,7 +45,7 @@ def _median(values: list[float]) -> float:
 
 
 def compare(rows: list[Row], what: str, first: float, last: float, workload: str) -> None:
-    """Three rows: the beginning, the end, their ratio."""
+    """Add rows for the first tenth, the last tenth and their ratio."""
     for label, value, unit in (
         ("at the beginning", first, "us"),
         ("at the end", last, "us"),

@@ -51,7 +51,7 @@ def vip(number: int) -> str:
 
 
 def rules(own: int, services: int) -> list[Rule]:
-    """What the host number ``own`` has, with so many services of one task."""
+    """Return the rules of host number ``own``, for services with one task each."""
     other = 1 - own
     found: list[Rule] = [
         Segment("net", 4097, HOSTS[own], 4789),
@@ -66,7 +66,7 @@ def rules(own: int, services: int) -> list[Rule]:
 
 
 def cabled() -> list[int]:
-    """The namespaces of two hosts with a cable."""
+    """Create the namespaces of two hosts, connected by a veth pair."""
     places = [namespaces.new(), namespaces.new()]
     with namespaces.inside(places[0]), IPRoute() as links:
         links.link(
@@ -82,7 +82,7 @@ def cabled() -> list[int]:
 
 
 def by_hand() -> tuple[int, int]:
-    """Two tasks on two hosts with nothing between them but what VXLAN needs."""
+    """Connect two tasks on two hosts with only a bridge and VXLAN."""
     tasks = namespaces.new(), namespaces.new()
     for own, place in enumerate(cabled()):
         task, there = f"/proc/{os.getpid()}/fd/{tasks[own]}", HOSTS[1 - own]
@@ -106,8 +106,8 @@ def by_hand() -> tuple[int, int]:
 
 @contextmanager
 def hosts(*given: list[Rule], keys: tuple[str, ...] = ("", "")) -> Iterator[tuple[Any, ...]]:
-    """Two hosts with these rules, and tasks: their namespaces by address, and for each host what
-    applies rules, with the thread for that; and the hosts' own namespaces."""
+    """Set up two hosts with these rules and their tasks. Provides the tasks' namespaces by address,
+    each host's rule installer with its thread, and the hosts' namespaces."""
     tasks: dict[str, int] = {}
     kernels = []
     with ExitStack() as stack:
@@ -127,7 +127,7 @@ def hosts(*given: list[Rule], keys: tuple[str, ...] = ("", "")) -> Iterator[tupl
 
 @contextmanager
 def serving(folder: Path, places: dict[str, int]) -> Iterator[None]:
-    """nginx in each of these namespaces."""
+    """Run nginx in each of these namespaces."""
     with ExitStack() as stack:
         for name, place in places.items():
             path = configure(folder, name, COMMON + WEB, port=PORT)
@@ -142,7 +142,7 @@ def serving(folder: Path, places: dict[str, int]) -> Iterator[None]:
 def round_trips(
     client: int, server: int, host: str, count: int = 200, clock: Clock = time.thread_time
 ) -> float:
-    """The least time in microseconds, of twenty measurements."""
+    """Return the minimum of twenty measurements, in microseconds."""
     with namespaces.inside(server):
         listener = socket.create_server(("", PORT + 1))
     with namespaces.inside(client):

@@ -24,7 +24,7 @@ TIMES = 10
 def seconds(parser: Parser, parts: int) -> float:
     assert parser.many is not None
     best = float("inf")
-    for more in range(5):  # no input comes twice: some results are kept
+    for more in range(5):  # each input is new, because some parsers cache results
         data = parser.many(parts + more)
         started = time.process_time()
         parser.read(data)

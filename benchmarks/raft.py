@@ -38,7 +38,7 @@ from harness.raft.members import Members
 INFLIGHT = (1, 16, 64, 256, 1024)
 BYTES = 256
 REQUESTS_MAX = 400_000
-"""Of one measurement, whatever its time: keeps logs and memory small."""
+"""The most proposals in one measurement, which keeps logs and memory small."""
 IDLE_SECONDS = 10.0
 LONG_LOG_ROUNDS = 6
 
@@ -65,7 +65,7 @@ def etcd(directory: Path, inflight: list[int], seconds: float) -> list[Row]:
 
 
 def idle(directory: Path, inflight: list[int], seconds: float) -> list[Row]:
-    """CPU of three members that have nothing to do."""
+    """Measure the CPU time of three idle members."""
     with Members("harness.raft.pyswarm_member:main", directory, {}) as members:
         members.measure(16, 0.5, REQUESTS_MAX, BYTES)
         spent = members.rest(max(seconds, IDLE_SECONDS))
@@ -81,7 +81,7 @@ def idle(directory: Path, inflight: list[int], seconds: float) -> list[Row]:
 
 
 def long_log(directory: Path, inflight: list[int], seconds: float) -> list[Row]:
-    """The same work on one group whose log gets longer: snapshots and new segments included."""
+    """Repeat the workload on one group as its log grows, including snapshots and new segments."""
     rows: list[Row] = []
     done = 0
     with Members("harness.raft.pyswarm_member:main", directory, {}) as members:

@@ -70,7 +70,7 @@ class World:
         return self.store.begin(self.version, NOW + self.version)
 
     def add(self, tasks: list[Task]) -> list[Any]:
-        """Put tasks into the store; the changes of it."""
+        """Write tasks to the store, and return the changes."""
         tx = self.begin()
         for task in tasks:
             tx.create(task, WHY)
@@ -79,7 +79,7 @@ class World:
         return changes
 
     def settle(self, changed: list[Any]) -> int:
-        """Turns until nothing is left to do; how many."""
+        """Run turns until no work is left, and return their number."""
         turns = 0
         rng = Rng(1)
         while True:
@@ -98,7 +98,8 @@ class World:
                 return turns
 
     def timed(self, changed: list[Any]) -> tuple[float, float, int, int]:
-        """Seconds on the clock and of the CPU, turns and full collections of settling."""
+        """Run turns until no work is left. Return the elapsed and CPU seconds, and the numbers of
+        turns and full garbage collections."""
         gc.collect()
         with Collections() as pauses:
             start, cpu = perf_counter(), process_time()
@@ -127,7 +128,7 @@ def _node(number: int, plugin: bool, levels: int, cpus: int) -> Node:
 def make_tasks(
     number: int, services: int, spec: TaskSpec | None = None, *, plugin: bool = False, base: int = 0
 ) -> list[Task]:
-    """Pending tasks; ``services`` 0: each its own service with a spec of its own."""
+    """Return pending tasks. If ``services`` is 0, each has its own service and spec."""
     networks = (NetworkAttachment("weave"),) if plugin else ()
     return [
         Task(
@@ -238,7 +239,7 @@ def failure_row() -> Row:
 
 
 def single_row() -> Row:
-    """One more task in a full cluster; the median of many."""
+    """Measure the median time to place one more task in a large cluster."""
     world = World(100_000)
     world.settle(world.add(make_tasks(100_000, 0)))
     times = []
@@ -258,7 +259,7 @@ def single_row() -> Row:
 
 
 def memory_rows() -> list[Row]:
-    """What the scheduler itself keeps; nodes and tasks belong to the store."""
+    """Measure the scheduler's own memory, without the nodes and tasks in the store."""
     number = 20_000
     nodes = [_node(at, False, 0, 0) for at in range(number)]
     tasks = make_tasks(number, 100)
@@ -288,7 +289,7 @@ def memory_rows() -> list[Row]:
 
 
 def decide_row(nodes: int, tasks: int) -> Row:
-    """The scheduler alone: no store."""
+    """Measure the scheduler without a store."""
     scheduler = Scheduler()
     for number in range(nodes):
         scheduler.upsert_node(_node(number, False, 0, 0))
@@ -311,7 +312,7 @@ def decide_row(nodes: int, tasks: int) -> Row:
 
 
 def binpack_row() -> Row:
-    """The other strategy, which goes by what is left of a node."""
+    """Measure the binpack strategy, which ranks nodes by their free resources."""
     scheduler = Scheduler(strategy=BinPack())
     for number in range(10_000):
         scheduler.upsert_node(_node(number, False, 0, 16))
@@ -363,7 +364,7 @@ def filter_row() -> Row:
 
 
 def retry_row() -> Row:
-    """10,000 tasks wait for what no node has, while others come and go."""
+    """Measure turns while 10,000 other tasks cannot be placed."""
     world = World(1_000, cpus=4)
     large = TaskSpec(resources=ResourceRequirements(reservations=Resources(8 * NANO)))
     world.settle(world.add(make_tasks(10_000, 100, large)))
@@ -382,7 +383,7 @@ def retry_row() -> Row:
 
 
 def explain_row() -> Row:
-    """Why a hundred tasks of a service are where they are."""
+    """Measure explaining the placement of a hundred tasks."""
     world = World(1_000)
     world.settle(world.add(make_tasks(10_000, 100)))
     tasks = world.store.tasks_of_service("service0")[:100]
@@ -402,7 +403,7 @@ def explain_row() -> Row:
 
 
 def write_row(tasks: int) -> Row:
-    """Writing the assignments alone: what no scheduler could save."""
+    """Measure only writing the assignments, which is the lower bound for any scheduler."""
     world = World(0)
     changes = world.add(make_tasks(tasks, 0))
     gc.collect()

@@ -31,7 +31,7 @@ from pyswarm.cli.stack import requests_of
 from pyswarm.compose import Stack, load_stack
 from pyswarm.compose.stack import NAMESPACE
 
-LINES = 2800  # as long as people's longest
+LINES = 2800  # about the size of the longest real files
 SERVICE = """
   web-{n}:
     image: registry.example.com/team/web:${{TAG:-{n}}}
@@ -69,7 +69,7 @@ services:"""
 
 
 def stack_text(lines: int) -> str:
-    """A stack file of about so many lines."""
+    """Return a stack file with about this many lines."""
     count = lines // SERVICE.count("\n")
     return HEAD + "".join(SERVICE.format(n=n) for n in range(1, count + 1))
 
@@ -88,14 +88,14 @@ def cpu_ms(read: Callable[[], object], runs: int) -> float:
 
 
 def small_stack(count: int) -> str:
-    """A stack of so many services on one network."""
+    """Return a stack with this many services on one network."""
     lines = [f"  web-{number}: {{image: 'nginx:1.{number}'}}" for number in range(count)]
     return "services:\n" + "\n".join(lines)
 
 
 def by_requests(client: Client, stack: Stack) -> None:
-    """As the docker CLI does it with ``--detach --resolve-image never``: it looks, then creates one
-    thing after the other."""
+    """Deploy as the docker CLI does with ``--detach --resolve-image never``: list the existing
+    objects, then create the new ones one by one."""
     label = json.dumps({"label": {f"{NAMESPACE}={stack.name}": True}})
     for kind in ("networks", "services"):
         assert client.ask("GET", f"/{kind}?filters={quote(label)}")[0] == 200
@@ -105,7 +105,7 @@ def by_requests(client: Client, stack: Stack) -> None:
 
 
 def deployments(services: int, runs: int) -> list[Row]:
-    """Milliseconds of a first deployment, each way, and of one that changes nothing."""
+    """Measure a first deployment by both methods, and a deployment that changes nothing."""
     directory = Path(mkdtemp(prefix="pyswarm-stacks-"))
     daemon = [sys.executable, "-m", "pyswarm", "daemon", "--state-dir", str(directory / "d")]
     times: dict[str, list[float]] = {}

@@ -87,13 +87,13 @@ class Steady:
                 )
 
     def settle(self) -> None:
-        """Until nothing is under way."""
+        """Run until no turn is in flight."""
         self.leader.tick(0.0)
         while not self.leader.leadership.is_idle:
             self.leader.tick(0.001)
 
     def keep_alive(self) -> None:
-        """Every node is heard, so that none is silent for too long while others are measured."""
+        """Send a heartbeat for every node, so that none times out during a measurement."""
         for node_id in self.nodes:
             self.heartbeat(node_id)
 
@@ -108,7 +108,7 @@ class Steady:
         leader.sent.clear()
 
     def identity(self, node_id: str) -> Identity:
-        """As its certificate says."""
+        """Return a node's identity, as its certificate would state it."""
         return Identity(node_id, Role.WORKER, "swarm")
 
     def heartbeat(self, node_id: str) -> None:
@@ -144,7 +144,7 @@ class Steady:
 
 
 def each(steady: Steady, work: Callable[[int], None], times: int) -> float:
-    """CPU µs of one of ``times``."""
+    """Return the mean CPU time of ``times`` calls, in µs."""
     steady.keep_alive()
     start = process_time()
     for number in range(times):
@@ -193,7 +193,7 @@ def measure_size(tasks: int, nodes: int) -> dict[str, float]:
 
 
 def is_up(node: Node) -> bool:
-    """Whether the node's session lives; the manager's own has no executor behind it here."""
+    """Return whether the node has a session. The manager's own agent has no executor here."""
     return node.state is NodeState.READY or node.role is Role.MANAGER
 
 

@@ -38,7 +38,7 @@ CREATE, PLACE, REPORT = Reason("scale-up"), Reason("place"), Reason("status")
 
 
 class Pauses:
-    """The collector's pauses, and a clock that stands still during them."""
+    """Records garbage collection pauses, and provides a clock that excludes them."""
 
     def __init__(self) -> None:
         self.total = self.longest = 0.0
@@ -122,7 +122,7 @@ class World:
 
 
 def parts(ids: list[str]) -> Iterator[list[str]]:
-    """What fits into a turn each."""
+    """Split the items into batches that each fit into one turn."""
     for first in range(0, len(ids), TURN_CHANGES_MAX):
         yield ids[first : first + TURN_CHANGES_MAX]
 
@@ -183,7 +183,7 @@ def snapshot_rows(store: Store) -> Iterator[tuple[str, float, str]]:
 
 
 def read_rows(store: Store) -> Iterator[tuple[str, float, str]]:
-    """Single questions, in microseconds."""
+    """Measure single queries, in microseconds."""
     service, node = next(store.services()), next(store.nodes())
     task = next(store.tasks())
     tx = store.fork(1.0)

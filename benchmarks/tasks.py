@@ -49,7 +49,7 @@ async def start(executor: ProcessExecutor, one: TaskContext) -> None:
 
 
 def memory_of(pid: int) -> int:
-    """Bytes that would be free without this process (shared pages in proportion)."""
+    """Return the proportional set size (PSS) of a process, in bytes."""
     for line in Path(f"/proc/{pid}/smaps_rollup").read_text(encoding="ascii").splitlines():
         if line.startswith("Pss:"):
             return int(line.split()[1]) * 1024
@@ -57,7 +57,7 @@ def memory_of(pid: int) -> int:
 
 
 async def starts(*, full: bool) -> list[Row]:
-    """One after the other."""
+    """Measure starting tasks one at a time."""
     took = []
     async with ProcessExecutor() as executor:
         for number in range(STARTS):
@@ -85,7 +85,7 @@ async def at_once() -> list[Row]:
 
 
 async def replicas() -> list[Row]:
-    """The whole way: a service of a swarm of one node, whose replicas are seen to run."""
+    """Measure end to end, from creating a service on one node until its replicas are running."""
 
     address = "127.0.0.1"
     async with Cluster.init(

@@ -24,13 +24,13 @@ WORKER = Identity("worker000000000000000000", Role.WORKER, "swarm000000000000000
 
 
 def credentials(root: RootCA, identity: Identity, trusted: bytes) -> Credentials:
-    """A node's, as a manager would sign it."""
+    """Issue a node's certificate as a manager would."""
     key = create_key()
     return Credentials(key, root.sign(create_csr(key), identity, time()), trusted)
 
 
 def handshake(server: ssl.SSLContext, client: ssl.SSLContext) -> bytes:
-    """One connection, in memory; what the client's certificate says to the server."""
+    """Perform one handshake in memory, and return the identity in the client's certificate."""
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     here = client.wrap_bio(down, up)
     there = server.wrap_bio(up, down, server_side=True)
@@ -48,7 +48,7 @@ def handshake(server: ssl.SSLContext, client: ssl.SSLContext) -> bytes:
 
 
 def rate(job: Callable[[], object], seconds: float) -> float:
-    """How often a second."""
+    """Return the number of calls per second."""
     job()
     count, begin = 0, perf_counter()
     while (spent := perf_counter() - begin) < seconds:

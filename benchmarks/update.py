@@ -84,7 +84,8 @@ class Swarm:
 
 
 class Measured:
-    """Virtual and real seconds, turns and bytes of a block; the collector's pauses apart."""
+    """Measure the virtual and real seconds, turns and bytes of a block. Garbage collection pauses
+    are reported separately."""
 
     def __init__(self, swarm: Swarm) -> None:
         self.swarm = swarm

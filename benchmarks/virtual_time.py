@@ -31,7 +31,7 @@ async def speed(seconds: float, seed: int, faults: bool) -> float:
 
 
 def measure(seconds: float = 600, seeds: int = 5) -> list[Row]:
-    """A calm swarm, then the median of the seeds under faults."""
+    """Measure a swarm without faults, then the median over the seeds with faults."""
     faulty = [trio.run(speed, seconds, seed, True) for seed in range(seeds)]
     return [
         row("speed", trio.run(speed, seconds, 0, False), "x real time", "no faults"),

@@ -32,7 +32,7 @@ async def main(engine: str | None = None, image: str = "busybox:latest") -> None
         for task in await service.running():
             print(f"{task.name} is container {task.container_id[:12]}")
         async with service.logs(follow=True) as lines:
-            for _ in range(2):  # each says one
+            for _ in range(2):  # each task prints one line
                 print((await anext(lines)).data.decode())
         archive = b"".join([part async for part in executor.copy_out(task.id, "/etc/hosts")])
         with tarfile.open(fileobj=io.BytesIO(archive)) as files:

@@ -20,7 +20,7 @@ READ_BYTES = 1 << 17
 
 @contextmanager
 def running(command: list[str], directory: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """A daemon that answers, until the block ends."""
+    """Run a daemon during the block, which begins once the daemon responds."""
     with (directory / "log").open("wb") as log:
         process = subprocess.Popen(command, stdout=log, stderr=log)
     try:
@@ -60,17 +60,17 @@ class Client:
         self.socket.connect(str(path))
         self._data = bytearray()
         self._head = self._end = 0
-        """Where the body begins, and where it ends (0: not known yet; -1: with the last chunk)."""
+        """The offsets of the body. The end is 0 while unknown, and -1 for a chunked body."""
 
     def ask(self, method: str, path: str, body: Any = None) -> tuple[int, bytes]:
-        """One request, and its answer."""
+        """Send one request and return its response."""
         self.socket.sendall(request(method, path, body))
         while (found := self.take()) is None:
             pass
         return found
 
     def take(self) -> tuple[int, bytes] | None:
-        """Read what is there; the answer once it is whole."""
+        """Read the available bytes, and return the response once it is complete."""
         got = self.socket.recv(READ_BYTES)
         if not got:
             raise OSError("the daemon closed the connection")
@@ -86,7 +86,7 @@ class Client:
         return found
 
     def _read_head(self) -> bool:
-        """Note where the body is; False while the head is not whole."""
+        """Record the body's offsets. Return False while the headers are incomplete."""
         blank = self._data.find(b"\r\n\r\n")
         if blank < 0:
             return False

@@ -33,13 +33,13 @@ EPOCH_S = 1_700_000_000.0
 
 
 def description(name: str) -> NodeDescription:
-    """A node with plenty of everything."""
+    """Return a node with ample resources."""
     resources = Resources(nano_cpus=64_000_000_000, memory_bytes=256 << 30)
     return NodeDescription(hostname=name, platform=Platform("linux", "x86_64"), resources=resources)
 
 
 class LoneLeader:
-    """The machine, and what it asked of the world."""
+    """A manager's state machine, and the effects that it has emitted."""
 
     def __init__(self) -> None:
         self.now = 1024.0
@@ -74,7 +74,7 @@ class LoneLeader:
         self.step(Wake(EPOCH_S + self.now))
 
     def step(self, input: Any) -> None:
-        """One input, and the disk's answers to what follows from it."""
+        """Process one input, and acknowledge the disk writes that it causes."""
         waiting = [input]
         while waiting:
             for effect in self.machine.step(self.now, waiting.pop(0)):
@@ -90,17 +90,17 @@ class LoneLeader:
                     self.sent.append(effect)
 
     def hold_disk(self) -> None:
-        """From now on the disk does not answer: what comes waits for the turn in flight."""
+        """Stop acknowledging disk writes, so that new requests queue behind the current turn."""
         self._held = []
 
     def release_disk(self) -> None:
-        """The disk answers again, first what it was asked meanwhile."""
+        """Acknowledge disk writes again, beginning with the pending ones."""
         held, self._held = self._held or [], None
         for answer in held:
             self.step(answer)
 
     def ask(self, bodies: Iterable[Any]) -> list[Any]:
-        """Requests of many callers at once, in one turn if they fit; what they wrote."""
+        """Submit many requests together, in one turn if they fit, and return their results."""
         tokens = []
         for body in bodies:
             token = next(self._tokens)
@@ -120,14 +120,14 @@ class LoneLeader:
         return keep
 
     def fill(self, run: Callable[[Transaction], None]) -> None:
-        """Write anything, in one turn of its own."""
+        """Write arbitrary objects in a separate turn."""
         done: list[None] = []
         self.leadership._queue.append(Work(run, lambda value, error: done.append(None)))
         while not done:
             self.tick(0.001)
 
     def says(self, identity: Identity, addr: str, message: Any) -> None:
-        """A message from a peer."""
+        """Deliver a message from a peer."""
         self.step(FromPeer(identity, addr, message))
 
     def call(self, body: Any) -> None:

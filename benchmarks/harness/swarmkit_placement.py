@@ -15,7 +15,8 @@ from pyswarm.scheduler.constraint import Constraint
 from pyswarm.store import Store
 
 DRAWS = 400
-"""Different orders of at most four nodes in nine branches: rare ones are found too."""
+"""The number of random orders to sample. It finds even the rare placements of four nodes in nine
+branches."""
 
 
 class Group:
@@ -38,7 +39,7 @@ class Group:
                 self.memory[task.node_id] += task.spec.resources.reservations.memory_bytes
 
     def fits(self, node: Node) -> bool:
-        """Whether the node takes one more."""
+        """Return whether the node can take another task."""
         needs, most = self.spec.task.resources.reservations, self.spec.task.placement.max_replicas
         assert node.description is not None
         has = node.description.resources
@@ -67,7 +68,7 @@ class Group:
     # -- one level of preferences, and the nodes below the last
 
     def place(self, nodes: list[Node], count: int, level: int = 0) -> int:
-        """Place up to ``count`` tasks; how many found a node."""
+        """Place up to ``count`` tasks, and return how many found a node."""
         if level == len(self.levels):
             return self.place_on([node for node in nodes if self.fits(node)], count)
         label = self.levels[level]
@@ -93,7 +94,7 @@ class Group:
         return placed
 
     def place_on(self, nodes: list[Node], count: int) -> int:
-        """Level the nodes, then go round."""
+        """Even out the nodes' task counts, then continue round-robin."""
         self.random.shuffle(nodes)
         nodes.sort(key=self.rank)
         at, placed = 0, 0
@@ -113,7 +114,7 @@ class Group:
 
 
 Placement = tuple[tuple[str, int], ...]
-"""Tasks by node, "" for those that wait."""
+"""The number of tasks by node. The key "" counts pending tasks."""
 
 
 def outcomes(store: Store, spec: ServiceSpec, replicas: int, seed: int) -> set[Placement]:

@@ -36,13 +36,14 @@ http {{
 
 
 class OnHost(ProcessExecutor):
-    """Its tasks share the host's network, also where the kernel could carry one."""
+    """An executor whose tasks share the host's network, even where overlay networking is
+    available."""
 
     joins_networks = False
 
 
 def free_port() -> int:
-    """A port that nobody has."""
+    """Return an unused port."""
     with socket.socket() as probe:
         probe.bind(("", 0))
         return int(probe.getsockname()[1])
@@ -56,7 +57,7 @@ def configure(folder: Path, name: str, text: str, **values: object) -> Path:
 
 
 def ask(url: str, seconds: float, connections: int) -> tuple[float, float, float]:
-    """Requests a second, the 99th percentile in ms, and bytes a second."""
+    """Return requests per second, the 99th percentile in ms, and bytes per second."""
     command = ["wrk", "-t1", f"-c{connections}", f"-d{seconds:g}s", "--latency", url]
     said = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     if "Socket errors" in said or "Non-2xx" in said:
@@ -69,7 +70,7 @@ def ask(url: str, seconds: float, connections: int) -> tuple[float, float, float
 
 
 async def answering(host: str, port: int) -> None:
-    """Until somebody listens there."""
+    """Wait until the address accepts connections."""
     while True:
         with suppress(OSError):
             await (await trio.open_tcp_stream(host, port)).aclose()
@@ -78,7 +79,7 @@ async def answering(host: str, port: int) -> None:
 
 
 async def join(addr: str, token: str) -> None:
-    """The other node, a process of its own."""
+    """Run the second node. This runs in a separate process."""
     options = {"network": TlsNetwork(), "listen_addr": f"{THERE}:0"}
     async with Cluster.join([addr], token, executor=CallableExecutor({}), **options):
         answer("joined")

@@ -15,11 +15,12 @@ from harness.raft.members import make_certificate, summary
 
 FILE_BYTES = 16 * 1024 * 1024
 BESIDE_SECONDS = 0.4
-"""By how much those beside whom a disk is measured begin earlier and end later."""
+"""How much earlier the competing writers start than the measured one, and how much later they
+stop."""
 
 
 def tls_contexts(directory: Path) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """(server, client): TLS 1.3, both sides verified by the benchmark's certificate."""
+    """Return the server's and the client's context for mutual TLS 1.3."""
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     for context in (server, client):
@@ -31,8 +32,8 @@ def tls_contexts(directory: Path) -> tuple[ssl.SSLContext, ssl.SSLContext]:
 
 
 def disk(directory: Path, seconds: float, size: int, writers: int = 1) -> dict[str, Any]:
-    """Appends and syncs, one after the other, in a preallocated file; beside ``writers - 1`` other
-    processes that do the same."""
+    """Measure sequential appends and syncs in a preallocated file, while ``writers - 1`` other
+    processes do the same."""
     others = []
     for number in range(1, writers):
         if (child := os.fork()) == 0:
@@ -70,8 +71,8 @@ def append(path: Path, seconds: float, size: int) -> dict[str, Any]:
 
 
 def round_trip(directory: Path, seconds: float, size: int) -> dict[str, Any]:
-    """There and back over TLS, to a process of its own that echoes; each on a core of its own, as
-    members are: two on one core wake each other up in a tenth of the time."""
+    """Measure a round trip over TLS to an echo process. Each process has its own core, as members
+    do, because two processes on one core wake each other ten times faster."""
     make_certificate(directory)
     server, client = tls_contexts(directory)
     listener = socket.create_server(("127.0.0.1", 0))
@@ -107,7 +108,7 @@ def ping(stream: ssl.SSLSocket, seconds: float, size: int) -> dict[str, Any]:
 
 
 def echo(listener: socket.socket, context: ssl.SSLContext, size: int) -> None:
-    """The other process: until the connection ends."""
+    """Echo in the other process until the connection ends."""
     try:
         plain, _ = listener.accept()
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

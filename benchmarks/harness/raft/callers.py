@@ -18,7 +18,7 @@ class Member(Protocol):
 
 
 async def load(member: Member, job: dict[str, Any]) -> dict[str, Any]:
-    """So many callers, each proposing again when its proposal is answered."""
+    """Run concurrent callers, each of which proposes again when its last proposal completes."""
     latencies: list[float] = []
     data = os.urandom(job["size"])
     began = perf_counter()

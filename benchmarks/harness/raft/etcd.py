@@ -23,7 +23,7 @@ from harness.raft.baselines import tls_contexts
 from harness.raft.members import START_SECONDS, make_certificate, report, summary
 
 CALLS_OF_CONNECTION = 64
-"""In flight on one: their requests stay within the 64 KiB that HTTP/2 allows at first."""
+"""The most calls in flight on one connection, so that they fit HTTP/2's initial 64 KiB window."""
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
 END_STREAM, END_HEADERS, ACK = 1, 4, 1
 
@@ -90,7 +90,7 @@ class Etcd:
             process.wait()
 
     def find_leader(self) -> int:
-        """The member that leads, by its own metrics' word."""
+        """Return the member whose metrics report that it is the leader."""
         deadline = time.monotonic() + START_SECONDS
         while time.monotonic() < deadline:
             for number, port in enumerate(self.clients):
@@ -112,7 +112,7 @@ class Etcd:
             return b""
 
     def measure(self, inflight: int, seconds: float, requests: int, size: int) -> dict[str, Any]:
-        """Puts to the leader by a client process, after a little warming up."""
+        """Measure puts to the leader from a client process, after a short warm-up."""
         pids = [process.pid for process in self.processes]
         job = (str(self.directory), self.clients[self.leader], inflight, requests, size)
         in_new_process(run_client, *job, min(0.5, seconds))
@@ -123,7 +123,7 @@ class Etcd:
 
 
 def die_with_parent() -> None:
-    """In the child, before it becomes etcd: end when the benchmark does (Linux)."""
+    """Make the child process exit with the benchmark (Linux). Called before it executes etcd."""
     import ctypes
 
     ctypes.CDLL(None).prctl(1, signal.SIGKILL)
@@ -177,13 +177,13 @@ class Connection2:
         self.stream.sendall(data)
 
     def call(self, message: bytes) -> bytes:
-        """The frames of one more call, to be sent."""
+        """Return the frames of the next call."""
         stream, self.next = self.next, self.next + 2
         self.begun[stream] = perf_counter()
         return frame(HEADERS, END_HEADERS, stream, CALL) + frame(DATA, END_STREAM, stream, message)
 
     def ended(self, latencies: list[float]) -> int:
-        """Take in what has arrived; how many calls ended."""
+        """Parse the received data, and return the number of calls that ended."""
         data = self.stream.recv(1 << 18)
         while self.stream.pending():
             data += self.stream.recv(1 << 18)
@@ -214,7 +214,7 @@ class Connection2:
 
 
 class Client:
-    """So many calls in flight; each that ends begins the next."""
+    """Keeps a fixed number of calls in flight."""
 
     def __init__(
         self, directory: str, port: int, inflight: int, requests: int, size: int, seconds: float
@@ -242,7 +242,7 @@ class Client:
 
 
 def varint(number: int) -> bytes:
-    """Protobuf's form of a number."""
+    """Encode a number as a protobuf varint."""
     out = bytearray()
     while number > 0x7F:
         out.append(number & 0x7F | 0x80)

@@ -41,7 +41,7 @@ class Log:
         self.count = self.offset = 0
 
     def write(self, items: list[bytes]) -> None:
-        """On the disk's thread."""
+        """Write and sync. This runs on the disk's thread."""
         self.count += 1
         data = self.seal(self.count.to_bytes(12, "big"), b"".join(items), None)
         if self.offset + len(data) > FILE_BYTES:
@@ -52,7 +52,7 @@ class Log:
 
 
 class Leader:
-    """Batches on their way: (number, who waits for it, copies)."""
+    """Tracks the batches in flight, as (number, waiters, copies)."""
 
     def __init__(self, log: Log, disk: DiskThread, followers: list[Channel]) -> None:
         self.log, self.disk, self.followers = log, disk, followers
@@ -79,7 +79,7 @@ class Leader:
             self.send()
 
     def send(self) -> None:
-        """One batch of all that was made since the last."""
+        """Send all proposals since the previous batch as one batch."""
         if not self.made:
             return
         self.number += 1
@@ -105,7 +105,7 @@ class Leader:
             for _ in data:
                 seen += 1
                 ahead = seen - self.batches[0][0] if self.batches else -1
-                if ahead >= 0:  # else the others had it, and it is gone
+                if ahead >= 0:  # otherwise the other two have already committed it
                     self.stored(self.batches[ahead])
 
 

@@ -41,7 +41,7 @@ class Members:
             process.kill()
 
     def find_leader(self) -> int:
-        """The number of the process that leads."""
+        """Return the index of the leader's process."""
         deadline = time.monotonic() + START_SECONDS
         while time.monotonic() < deadline:
             for number in range(3):
@@ -51,14 +51,14 @@ class Members:
         raise Unavailable("no leader was elected")
 
     def ask(self, number: int, question: dict[str, Any], timeout: float = START_SECONDS) -> Any:
-        """One question to one member, and its answer."""
+        """Send a question to one member and return its answer."""
         answer = self.processes[number].ask(question, timeout)
         if "error" in answer:
             raise Unavailable(answer["error"])
         return answer
 
     def measure(self, inflight: int, seconds: float, requests: int, size: int) -> dict[str, Any]:
-        """Proposals on the leader for ``seconds``, after a little warming up."""
+        """Propose on the leader for ``seconds``, after a short warm-up."""
         job = {"do": "load", "inflight": inflight, "requests": requests, "size": size}
         timeout = seconds + START_SECONDS
         self.ask(self.leader, {**job, "seconds": min(0.5, seconds)}, timeout)
@@ -69,7 +69,7 @@ class Members:
         return report(inflight, answer, spent, self.leader)
 
     def rest(self, seconds: float) -> list[float]:
-        """CPU seconds of each member while nobody asks anything of it."""
+        """Return each member's CPU seconds while it is idle."""
         pids = [process.pid for process in self.processes]
         before = [cpu_seconds(pid) for pid in pids]
         time.sleep(seconds)
@@ -79,7 +79,7 @@ class Members:
 def report(
     inflight: int, answer: dict[str, Any], spent: Sequence[float], leader: int
 ) -> dict[str, Any]:
-    """What was measured, as fields of a row."""
+    """Return the measurements as fields of a row."""
     commits = answer["commits"]
     return {
         "inflight": inflight,
@@ -93,7 +93,8 @@ def report(
 
 
 def summary(latencies: list[float], seconds: float) -> dict[str, Any]:
-    """The answer to ``load``. ``early`` and ``late``: the first and the last third."""
+    """Return the answer to ``load``. ``early`` and ``late`` describe the first and the last third
+    of the run."""
     third = len(latencies) // 3
     return {
         "commits": len(latencies),
@@ -111,7 +112,8 @@ def percentile(latencies: list[float]) -> float:
 
 
 def make_certificate(directory: Path) -> None:
-    """One self-signed certificate for all, which all trust: ``cert.pem`` and ``key.pem``."""
+    """Write ``cert.pem`` and ``key.pem``, a self-signed certificate that all members use and
+    trust."""
     from ipaddress import ip_address
 
     from cryptography import x509

@@ -24,7 +24,7 @@ except ModuleNotFoundError:  # an earlier release, which `cpu.py` compares with
 
 
 class Counter:
-    """The state machine: counts."""
+    """A state machine that counts commands."""
 
     value = 0
 

@@ -23,7 +23,7 @@ except ModuleNotFoundError:
 
 
 class Counter(SyncObj):  # type: ignore[misc]
-    """The state machine: counts."""
+    """A state machine that counts commands."""
 
     def __init__(self, id: str, addresses: dict[str, str], conf: Any) -> None:
         others = [address for other, address in addresses.items() if other != id]
@@ -37,7 +37,7 @@ class Counter(SyncObj):  # type: ignore[misc]
 
 
 class Load:
-    """So many proposals in flight; the next one is made where one is answered."""
+    """Keeps a fixed number of proposals in flight: each completion callback makes the next one."""
 
     def __init__(self, counter: Counter, job: dict[str, Any]) -> None:
         self.counter = counter
