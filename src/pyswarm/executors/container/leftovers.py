@@ -28,15 +28,18 @@ class Leftovers:
         self._client = client
         self._node_id = ""
         self.tasks: set[str] = set()
+        self._inherited: set[str] = set()  # tasks of earlier runs that were not prepared again
 
     def belong_to(self, node_id: str, tasks: Iterable[str]) -> None:
         """Set the node that owns the containers, and the tasks that it knows."""
         self._node_id, self.tasks = node_id, set(tasks)
+        self._inherited = set(self.tasks)
 
     def is_new(self, task_id: str) -> bool:
-        """Note that the node knows a task. Return whether it certainly has no container yet."""
+        """Note that a task is being prepared. Return whether it certainly has no container yet."""
         is_known = task_id in self.tasks or not self._node_id
         self.tasks.add(task_id)
+        self._inherited.discard(task_id)
         return not is_known
 
     async def remove(self) -> None:
@@ -44,7 +47,10 @@ class Leftovers:
         query = {"all": True, "filters": {"label": [NODE_LABEL]}}
         try:
             response = await self._client.ask("GET", "/containers/json", query, timeout_s=LATE_S)
-            for container_id in abandoned_containers(items(response), self._node_id, self.tasks):
+            found = items(response)
+            for container_id in abandoned_containers(
+                found, self._node_id, self.tasks, self._inherited
+            ):
                 await delete(self._client, container_id)
         except SwarmError as error:
             logger.warning(

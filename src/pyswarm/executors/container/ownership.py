@@ -66,14 +66,18 @@ def is_abandoned(labels: Mapping[str, str], node_id: str, tasks: Collection[str]
 
 
 def abandoned_containers(
-    found: Iterable[Mapping[str, Any]], node_id: str, tasks: Collection[str]
+    found: Collection[Mapping[str, Any]],
+    node_id: str,
+    tasks: Collection[str],
+    inherited: Collection[str] = (),
 ) -> Iterable[str]:
     """Yield the ids of the containers, as the engine lists them, that the node ``node_id`` has to
-    remove. These include holders of the networks of tasks that do not run."""
+    remove. These include the holders of ``inherited`` tasks that do not run. The holder of any
+    other task stays, because that task may be about to start."""
     live = {fields(one, "Labels").get(TASK_LABEL) for one in found if one.get("State") in RUNNING}
     for one in found:
         labels = fields(one, "Labels")
         holds = labels.get(HOLDER_LABEL)
-        known = [one for one in tasks if one in live] if holds else tasks
-        if is_abandoned(labels, node_id, known):
+        is_idle = holds in inherited and holds not in live
+        if is_abandoned(labels, node_id, () if is_idle else tasks):
             yield str(one["Id"])

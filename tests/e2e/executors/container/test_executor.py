@@ -24,14 +24,15 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from e2e.container_cuts import outlive
+from e2e.container_cuts import NODE, outlive, task as task_on_networks
 from engines import IMAGE, NAMES_AS_PARAMS, EngineProcess, engine
 from pyswarm import Healthcheck
 from pyswarm.agent import Exited, TaskFailed, TaskFile, TemporaryFailure, task_context
 from pyswarm.agent.abilities import Execution
 from pyswarm.docker.client import EngineClient, engine as client, find_engine
 from pyswarm.errors import Unavailable
-from pyswarm.executors.container import ContainerExecutor
+from pyswarm.executors.container import ContainerExecutor, watch
+from pyswarm.executors.container.leftovers import Leftovers
 from pyswarm.executors.directories import MEMORY_PLACE
 from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
 from pyswarm.model.engine import Command
@@ -269,6 +270,36 @@ async def test_an_engine_that_hangs_is_named_and_costs_no_task(
         monkeypatch.setattr(client, "PING_TIMEOUT_S", 60.0)
         await executor.terminate(id)
         assert (await executor.wait(id)).code == 137
+
+
+async def test_a_prepared_task_keeps_its_networks_when_the_engine_is_back(
+    an_engine: EngineProcess, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An engine that answers again is cleaned up, here between ``prepare`` and ``start``."""
+    prepared, lost, cleaned = trio.Event(), trio.Event(), trio.Event()
+    remove = Leftovers.remove
+
+    async def lose_once(_: object) -> None:
+        if lost.is_set():
+            await trio.sleep_forever()
+        await prepared.wait()
+        lost.set()
+        raise TemporaryFailure("the engine does not answer")
+
+    async def clean(leftovers: Leftovers) -> None:
+        await remove(leftovers)
+        if lost.is_set():
+            cleaned.set()
+
+    monkeypatch.setattr(Leftovers, "remove", clean)
+    monkeypatch.setattr(watch.EngineWatch, "_look_after", lose_once)
+    async with ContainerExecutor(an_engine.address) as executor:
+        await executor.take_up(NODE, (), is_lasting=False)
+        await executor.prepare(task_on_networks())
+        prepared.set()
+        await cleaned.wait()
+        assert (await executor.start("t1")).pid
+    assert an_engine_is_empty(an_engine)
 
 
 @pytest.mark.long
