@@ -694,7 +694,7 @@ class Cluster(ClusterWork, Block[Cluster]):
         """Leave the swarm; the node stops and deletes its state. A manager needs ``force``."""
     def crash(self) -> None:
         """Stop this node and its tasks at once, as if its process had died, to test failures. Its
-        state directory can be opened again.
+        state directory can be opened again. Under live restore, the tasks keep running.
         """
     def swarm(self) -> Swarm:
         """Return the swarm object: its settings and pools, without keys and tokens."""

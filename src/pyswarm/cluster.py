@@ -288,7 +288,7 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
     @writes
     async def crash(self) -> None:
         """Stop this node and its tasks at once, as if its process had died, to test failures. Its
-        state directory can be opened again."""
+        state directory can be opened again. Under live restore, the tasks keep running."""
         await self._member.crash()
 
     # -- the swarm
