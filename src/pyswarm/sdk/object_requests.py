@@ -41,6 +41,17 @@ from pyswarm.sdk.streams import Stream
 REOPEN_FIRST_S, REOPEN_MAX_S = 0.05, 2.0  # the pauses before a watch that failed is opened again
 
 
+def check_not_worker(member: Member, feature: str) -> None:
+    """Raise ``FailedPrecondition`` on a worker. Every replica of an application runs the same code,
+    so its author may not know that some of them are workers."""
+    if not member.is_manager:
+        raise FailedPrecondition(
+            f"{feature} need a manager, but this node is a worker",
+            hint="promote this node, or use them only where cluster.is_manager is true; with "
+            "Cluster.form, list every replica in peers and let managers be their number",
+        )
+
+
 class ObjectRequests(ApiObject, target="objects"):
     """Reads and writes objects as resources."""
 
@@ -51,10 +62,12 @@ class ObjectRequests(ApiObject, target="objects"):
 
     @reads
     async def _find(self, kind: str, name: str, stale: bool = False) -> Resource | None:
+        check_not_worker(self._member, "objects")
         return await self._member.read(lambda store: find_object(store, kind, name), stale=stale)
 
     @reads
     async def _list(self, kind: str, labels: Sequence[str], stale: bool) -> list[Resource]:
+        check_not_worker(self._member, "objects")
         found = await self._member.read(lambda store: objects_of(store, kind), stale=stale)
         if not labels:
             return found
@@ -79,6 +92,7 @@ class ObjectRequests(ApiObject, target="objects"):
         return await self._write(UpdateObject(id, generation, payload, labels))
 
     async def _write(self, body: CreateObject | UpdateObject) -> Resource:
+        check_not_worker(self._member, "objects")
         written: Resource | None = await self._member.request(body)
         if written is None:  # the answer to a retry, after another request
             raise NotFound("the object was written, but another writer has removed it since")
@@ -110,6 +124,7 @@ class _StoreUpdates:
         self._cursor = cursor
 
     async def open(self) -> None:
+        check_not_worker(self._member, "objects")
         await self._member.barrier()
 
     async def take(self) -> list[Update] | None:

@@ -21,6 +21,7 @@ from pyswarm.node.stacks import keeping_force_count
 from pyswarm.sdk.handles import CHANGE_TRIES, Handle
 from pyswarm.sdk.member import Member
 from pyswarm.sdk.networks import NetworkHandle, network_spec
+from pyswarm.sdk.object_requests import check_not_worker
 from pyswarm.sdk.objects import ObjectHandle, Objects, S, checked_name
 from pyswarm.sdk.options import NetworkOptions
 from pyswarm.sdk.payloads import ConfigHandle, Configs, SecretHandle, Secrets
@@ -209,6 +210,7 @@ class TransactionRequests(ApiObject, target="transactions"):
 
     @writes
     async def _commit(self, changes: Sequence[Write]) -> None:
+        check_not_worker(self._member, "transactions")
         # The swarm itself changes a service's version, for example as an update proceeds. That is
         # no conflict, so the request is repeated for as long as the spec is the one that was read.
         for tries_left in reversed(range(CHANGE_TRIES)):

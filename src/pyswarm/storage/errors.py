@@ -67,7 +67,8 @@ class DirectoryInUse(FailedPrecondition):
     def __init__(self, path: str) -> None:
         super().__init__(
             f"{path} is in use by another process",
-            hint="stop the other node, or give this one its own state_dir",
+            hint="stop the other node, or give this one its own state_dir; the workers of a "
+            "web server can share one node with Cluster.open_or_init(..., shared=True)",
             details={"path": path},
         )
 

@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import os
+import re
+import shlex
 import subprocess
 import sys
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
+import psutil
 import pytest
 import trio
 
 import pyswarm
+from documented import BLOCK, ROOT
 from pyswarm import Cluster, blocking
 from pyswarm.daemon.frames import Frames, Op
 from pyswarm.storage import DirectoryInUse, MemoryDirectory
-from swarms import WAIT_S, executor
+from swarms import WAIT_S, executor, free_ports, until
 
 
 async def own(path: Path, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
@@ -79,6 +85,46 @@ def test_writes_continue_when_the_owner_is_killed(tmp_path: Path) -> None:
                     owner.kill()
                 cluster.configs.create(f"config-{number}", b"x")
             assert (cluster.node_id, len(cluster.configs.list())) == (node_id, 20)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("preload", [True, False])
+async def test_the_recipe_for_gunicorn_survives_its_owner(tmp_path: Path, preload: bool) -> None:
+    pytest.importorskip("gunicorn")
+    recipe = (ROOT / "docs" / "recipes.md").read_text().split("## Several worker processes")[1]
+    (tmp_path / "app.py").write_text(BLOCK.findall(recipe)[0])
+    (port,) = free_ports(1)
+    command = shlex.split(re.findall(r"```sh\n(.*)", recipe)[0].replace("8000", str(port)))
+    if not preload:
+        command.remove("--preload")
+    answers: list[list[bytes]] = []
+
+    def holders(name: str) -> list[psutil.Process]:
+        workers = psutil.Process(server.pid).children()
+        return [one for one in workers if any(it.path.endswith(name) for it in one.open_files())]
+
+    def request() -> bool:
+        try:
+            with urlopen(f"http://127.0.0.1:{port}/", timeout=WAIT_S) as answer:
+                answers.append(answer.read().split())
+        except OSError:  # it is starting, or the killed worker took the connection
+            return False
+        return True
+
+    env = os.environ | {"HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path)}  # for its socket
+    with subprocess.Popen([sys.executable, "-m", *command], cwd=tmp_path, env=env) as server:
+        try:
+            for number in range(20):
+                await until(request)
+                if number == 10:
+                    (owner,) = holders("shared.lock")
+                    owner.kill()
+        finally:
+            server.terminate()
+    assert server.returncode == 0
+    assert len({node_id for node_id, _ in answers}) == 1
+    tokens = [int(token) for _, token in answers]
+    assert tokens == sorted(set(tokens))
 
 
 @pytest.mark.long

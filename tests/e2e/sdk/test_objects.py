@@ -235,6 +235,27 @@ async def test_a_watch_continues_when_another_process_takes_over(tmp_path) -> No
             assert await changes(stream, 3) == [("remove", "c", "1"), *updates]
 
 
+async def test_a_worker_is_told_that_it_needs_a_manager() -> None:
+    async with LocalSwarm(managers=1, workers=1, virtual_time=True) as swarm:
+        (worker,) = swarm.workers
+        databases = worker.objects(Database)
+
+        async def transact() -> None:
+            async with worker.transaction() as tx:
+                tx.objects(Database).create("orders", Database("16"))
+
+        for call in (
+            lambda: databases.create("orders", Database("16")),
+            lambda: databases.get("orders"),
+            lambda: anext(databases.watch()),
+            databases.list,
+            transact,
+        ):
+            with pytest.raises(FailedPrecondition, match="need a manager") as caught:
+                await call()
+            assert "Cluster.form" in caught.value.hint
+
+
 async def test_objects_are_in_events_and_backups(tmp_path) -> None:
     async with start(state_dir=tmp_path / "state") as cluster:
         async with cluster.events(kinds=["resource"]) as events:
