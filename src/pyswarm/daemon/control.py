@@ -53,7 +53,7 @@ ITEMS_MAX = 500
 GONE = (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError)
 """The errors by which a connection ends that the client did not close."""
 
-OTHER_VERSION = "the daemon may be of another version than this client"
+OTHER_VERSION = "the daemon and this client may have different versions"
 
 MakeCluster = Callable[[sdk.Member], Any]
 """Creates a member's ``pyswarm.Cluster``. It is passed in: this package must not import it."""
@@ -117,7 +117,7 @@ class _Client:
         self._client_id = str(handshake[3]) if len(handshake) > 3 else ""
         await self._frames.write([MAGIC, VERSION, self._about(), FORMAT])
         if handshake[:2] != [MAGIC, VERSION]:
-            raise BadFrame("a handshake of another version")
+            raise BadFrame("the handshake is for a different protocol version")
         async with trio.open_nursery() as nursery:
             try:
                 while (frame := await self._frames.read()) is not None:

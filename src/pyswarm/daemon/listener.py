@@ -222,7 +222,7 @@ def _remove_stale(path: str) -> None:
     except FileNotFoundError:
         return
     if not is_socket:
-        raise OSError(errno.EADDRINUSE, "there is a file that is not a socket")
+        raise OSError(errno.EADDRINUSE, "the path exists and is not a socket")
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.setblocking(False)
         try:

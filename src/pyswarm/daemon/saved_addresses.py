@@ -47,7 +47,7 @@ class AddressFile:
         except ValueError as problem:
             raise InvalidArgument(f"{self._path} cannot be read: {problem}") from None
         if not isinstance(raw, dict) or raw.pop("format", None) != FORMAT:
-            raise InvalidArgument(f"{self._path} has another format than {FORMAT}")
+            raise InvalidArgument(f"{self._path} is not in format {FORMAT}")
         known = {field.name for field in attrs.fields(Addresses)}
         if not raw.keys() <= known or not all(isinstance(one, str) for one in raw.values()):
             raise InvalidArgument(f"{self._path} has fields that this version does not know")

@@ -97,7 +97,7 @@ class SharedNode:
                             raise Unavailable(
                                 f"the process that runs the node of {self.directory} has not "
                                 f"started it within {timeout:g} s",
-                                hint="its log says what it is waiting for",
+                                hint="its log shows what it is waiting for",
                             )
                     await trio.sleep(RETRY_S)
 

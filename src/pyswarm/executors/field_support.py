@@ -1,9 +1,6 @@
 """Tables of how each executor treats every field of a service's spec, and their enforcement.
 
-``HONOURED``: supported. ``AS_ROOT``: supported on a node that runs as root, and rejected on others.
-``CARRIED``: stored and shown, but ignored; no task can depend on it. ``REFUSED``: a task that sets
-it is rejected with an error that names the field. ``docs/executors.md`` shows these tables; a test
-compares them with the model's fields.
+``docs/executors.md`` shows these tables, and a test compares them with the model's fields.
 """
 
 from __future__ import annotations
@@ -31,10 +28,24 @@ from pyswarm.model.states import MountType
 
 @exported_by("pyswarm.executors")
 class Support(Enum):
-    HONOURED = "honoured"
+    """How an executor treats a field of a spec.
+
+    The values, which ``str()`` returns, are fixed: released programs compare them, and custom
+    executors may declare them as plain strings.
+    """
+
+    SUPPORTED = "honoured"
     AS_ROOT = "as root"
-    CARRIED = "carried"
-    REFUSED = "refused"
+    """Supported on a node that runs as root, and rejected on other nodes."""
+    IGNORED = "carried"
+    """Stored and shown, but without effect on the task."""
+    REJECTED = "refused"
+    """A task that sets the field is rejected, with an error that names the field."""
+
+    # The names in earlier releases.
+    HONOURED = SUPPORTED
+    CARRIED = IGNORED
+    REFUSED = REJECTED
 
     def __str__(self) -> str:
         return self.value
@@ -67,7 +78,7 @@ def _table(groups: Mapping[Support, str]) -> Mapping[str, Support]:
 
 PROCESSES = _table(
     {
-        Support.HONOURED: """
+        Support.SUPPORTED: """
             image command args env dir user groups hostname secrets configs stop_signal
             stop_grace_period healthcheck tty init registry_auth ulimits oom_score_adj
             capability_drop pids_limit
@@ -87,10 +98,10 @@ PROCESSES = _table(
             resources.limits.nano_cpus resources.swap_bytes
             resources.memory_swappiness
         """,
-        Support.CARRIED: """
+        Support.IGNORED: """
             labels open_stdin isolation mounts.consistency privileges.apparmor_mode
         """,
-        Support.REFUSED: """
+        Support.REJECTED: """
             privileges.credential_spec
             privileges.selinux_context privileges.seccomp_mode privileges.seccomp_profile
         """,
@@ -99,19 +110,19 @@ PROCESSES = _table(
 
 FUNCTIONS = _table(
     {
-        Support.HONOURED: """
+        Support.SUPPORTED: """
             image args env secrets configs stop_grace_period healthcheck registry_auth
             resources.reservations.nano_cpus resources.reservations.memory_bytes
             resources.reservations.generic
         """,
-        Support.CARRIED: """
+        Support.IGNORED: """
             command dir hostname labels stop_signal open_stdin init isolation oom_score_adj
             pids_limit hosts dns privileges.no_new_privileges privileges.apparmor_mode
             capability_drop ulimits
             resources.limits.nano_cpus resources.limits.memory_bytes resources.limits.pids
             resources.swap_bytes resources.memory_swappiness
         """,
-        Support.REFUSED: """
+        Support.REJECTED: """
             user groups tty read_only sysctls capability_add
             mounts.target mounts.source mounts.type mounts.read_only mounts.consistency
             mounts.bind.propagation mounts.bind.non_recursive mounts.bind.create_mountpoint
@@ -127,8 +138,8 @@ FUNCTIONS = _table(
 
 WITHOUT_LINUX = _table(
     {
-        Support.CARRIED: "oom_score_adj resources.limits.memory_bytes",
-        Support.REFUSED: "privileges.no_new_privileges",
+        Support.IGNORED: "oom_score_adj resources.limits.memory_bytes",
+        Support.REJECTED: "privileges.no_new_privileges",
     }
 )
 """The differences for processes on other systems than Linux. Memory would be limited through the
@@ -153,7 +164,7 @@ def as_ordinary_user(table: Mapping[str, Support]) -> Mapping[str, Support]:
 
 
 def _without_root(name: str) -> Support:
-    return Support.CARRIED if name.startswith("resources.") else Support.REFUSED
+    return Support.IGNORED if name.startswith("resources.") else Support.REJECTED
 
 
 UNKNOWN_MOUNTS = (MountType.NPIPE, MountType.CLUSTER, MountType.IMAGE)
@@ -173,7 +184,7 @@ def refuse(
         if entry.startswith("="):
             raise TaskRejected(f"invalid environment variable: {entry}")
     for name, how in table.items():
-        if how is Support.REFUSED and _is_asked(container, name):
+        if how is Support.REJECTED and _is_asked(container, name):
             raise TaskRejected(f"{name} is not supported by this node's executor")
         if how is Support.AS_ROOT and not confined and _is_asked(container, name):
             raise TaskRejected(f"{name} is asked for: {NEEDS_ROOT}")

@@ -118,7 +118,9 @@ class Volumes:
         except (OSError, ValueError):
             return {}
         if about.get("format") != FORMAT:
-            raise FailedPrecondition(f"volume {name} is of another version: {about.get('format')}")
+            raise FailedPrecondition(
+                f"volume {name} has an unsupported format: {about.get('format')}"
+            )
         found: dict[str, Any] = about
         return found
 

@@ -149,5 +149,5 @@ async def _next_event(connection: h11.Connection, stream: trio.abc.Stream, peer:
     except _BROKEN as error:
         raise Unavailable(f"the connection to {peer} broke: {error.__cause__ or error}") from error
     except h11.RemoteProtocolError as error:
-        raise Unavailable(f"the answer of {peer} is not HTTP, or broke off: {error}") from error
+        raise Unavailable(f"the answer of {peer} is not HTTP, or is incomplete: {error}") from error
     return event

@@ -485,7 +485,7 @@ def _check(
         if key in removal_key and (form.is_value or item in present or _same(item, key, present)):
             raise InvalidArgument(
                 f"{form.what} {_shown(key)} is both removed and added",
-                hint="to change it, add it alone; to rotate a secret, add one of another name",
+                hint="to change it, only add it; to rotate a secret, add one with a different name",
             )
         seen.append(item)
     if form.what == "network":

@@ -97,7 +97,7 @@ def check_settings(spec: ServiceSpec) -> None:
 
 def _check_schedule(spec: ServiceSpec) -> None:
     if SCHEDULE not in spec.labels:
-        raise InvalidArgument(f"{TIMEZONE} and {OVERLAP} belong to a schedule, and there is none")
+        raise InvalidArgument(f"{TIMEZONE} and {OVERLAP} require a schedule, but none is set")
     if not isinstance(spec.mode, _JOBS):
         raise InvalidArgument(
             f"{SCHEDULE}: only jobs run on a schedule",

@@ -92,7 +92,7 @@ def parse_schedule(cron: str, timezone: str = "UTC") -> Schedule:
         near = get_close_matches(timezone, sorted(available_timezones()), n=1)
         raise InvalidArgument(
             f"unknown time zone {timezone[:LENGTH_MAX]!r}",
-            hint=f"name it as in {near[0] if near else 'Europe/Berlin'}",
+            hint=f"use a name such as {near[0] if near else 'Europe/Berlin'}",
         ) from None
     schedule = Schedule(cron, timezone)
     fields = _five_fields(cron).split()

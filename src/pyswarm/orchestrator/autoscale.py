@@ -125,7 +125,7 @@ class Limits:
         chosen = max(self.min, min(self.max, wanted))
         if chosen == load.replicas or since_change < self.cooldown:
             return None
-        why = str(why) or f"the rule says {wanted}"
+        why = str(why) or f"the rule returned {wanted}"
         if chosen != wanted:
             why += f", and {'max' if chosen == self.max else 'min'} is {chosen}"
         return chosen, why[:REASON_MAX]

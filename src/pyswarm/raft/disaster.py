@@ -73,7 +73,7 @@ def force_new_cluster(
     assert epoch != hard_state.epoch, "a new cluster needs a new epoch"
     before = latest_configuration(snapshot, entries)
     if not before.members:
-        raise FailedPrecondition("raft: there is no cluster here to force a new one from")
+        raise FailedPrecondition("raft: cannot force a new cluster, because this disk has no state")
     kept = surviving_entries(snapshot, entries)
     last = kept[-1].index if kept else 0
     last = max(last, snapshot.index if snapshot else 0)

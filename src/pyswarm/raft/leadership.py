@@ -141,7 +141,7 @@ def not_leader(s: State) -> Unavailable:
     """Return the error of a member that is not the leader; it names the leader if it is known."""
     details = {"leader": s.leader}
     if s.leader is None:
-        text = "raft: this member is not the leader, and knows of none"
+        text = "raft: this member is not the leader, and knows of no leader"
         return Unavailable(text, hint="retry after the election", details=details)
     return Unavailable(
         f"raft: this member is not the leader: member {s.leader} is", details=details

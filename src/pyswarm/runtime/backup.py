@@ -174,7 +174,7 @@ def read_note(path: Path) -> Backup:
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as problem:
         raise NotABackup(
             f"{path} is not a complete backup",
-            hint="`pyswarm backup` and cluster.backup() make one",
+            hint="`pyswarm backup` and cluster.backup() create backups",
         ) from problem
 
 

@@ -74,7 +74,7 @@ JOIN_ANSWER_S = 3.0  # how long one manager may take to answer before the next o
 JOIN_PAUSE_S = 0.2  # the interval between two rounds through all managers
 ALREADY_PART = (
     "This node is already part of a swarm. Leave it first, or open its state directory "
-    "(Cluster.open) to go on."
+    "(Cluster.open) to resume."
 )
 
 

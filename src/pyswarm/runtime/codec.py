@@ -36,6 +36,6 @@ def decode_message(data: bytes) -> tuple[Identity | None, str, object]:
             node_id, role, swarm_id = (wire.check_plain(one, str) for one in stated)
             sender = Identity(node_id, Role[role], swarm_id)
     except (ValueError, TypeError, KeyError, msgpack.UnpackException):
-        raise InvalidArgument("the data is not a message that encode_message() made") from None
+        raise InvalidArgument("the data is not a message from encode_message()") from None
     _, message = wire.decode(wire.check_plain(content, bytes))
     return sender, wire.check_plain(addr, str), message

@@ -30,7 +30,7 @@ from pyswarm.runtime.tls import Credentials, NodeNetwork, TlsNetwork, joining, w
 from pyswarm.runtime.tls.external import issue
 from pyswarm.runtime.usage import UsageRequest, UsageResponse
 
-NO_CERTIFICATE = "this node has no certificate: its swarm lived in memory"
+NO_CERTIFICATE = "this node has no certificate: its swarm used an in-memory network"
 ADDRESSES = "addresses"  # the name of the blob with the addresses of the node's last run
 
 
@@ -313,7 +313,7 @@ def _decode_response(content: Any) -> LogsResponse:
 
 def _decode_line(stream: Any, time: Any, data: Any) -> LogLine:
     if stream not in _STREAMS:
-        raise InvalidArgument("a line of an unknown stream")
+        raise InvalidArgument("a log line has an unknown stream")
     return LogLine(stream, wire.check_plain(time, float, int), wire.check_plain(data, bytes))
 
 

@@ -57,7 +57,7 @@ def check_not_backup(state_dir: object) -> None:
     if is_backup:
         raise FailedPrecondition(
             f"{os.fspath(state_dir)} is a backup",
-            hint="`pyswarm restore` makes a state directory of it",
+            hint="`pyswarm restore` converts it to a state directory",
         )
 
 

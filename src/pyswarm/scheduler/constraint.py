@@ -235,7 +235,10 @@ def _parse(text: str) -> Constraint:
         is_long = len(text) > _ADVICE_CHARS_MAX
         both = [] if is_long else [part.strip() for part in _AND.split(text)]
         if len(both) > 1 and all(map(_is_right, both)):
-            advice, is_swarms = f"give each by itself: {', '.join(map(repr, both))}", False
+            advice, is_swarms = (
+                f"pass each constraint separately: {', '.join(map(repr, both))}",
+                False,
+            )
         elif not is_long and (form := nearest(text, _is_right)):
             advice = f"did you mean {form}"
             is_swarms = is_swarms and (_MORE.search(text) is None or _read(form).is_swarms)

@@ -261,7 +261,7 @@ def _unordered(member: Member, stack: Stack) -> Iterator[str]:
 
 def _kept(stack: Stack, name: str, setting: Difference) -> str:
     place = stack.places.get(("network", name))
-    problem = f"network {name} is there and stays as it is, without {setting}"
+    problem = f"network {name} already exists and is left unchanged, without {setting}"
     description = place.refuse(problem).message if place is not None else problem
     return f"{description}; give it another name, or remove the stack first"
 
@@ -338,7 +338,7 @@ async def unknown_secrets(member: Member, stack: Stack) -> tuple[str, ...]:
             problem = f"whether secret {name} changes is not known before it is deployed"
             place = stack.places.get(("secret", name))
             description = place.refuse(problem).message if place is not None else problem
-            warnings.append(f"{description}; Docker shows no secrets")
+            warnings.append(f"{description}; Docker never returns secret data")
     return tuple(warnings)
 
 

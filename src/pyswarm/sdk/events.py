@@ -79,7 +79,7 @@ def version_of(after: After, epoch: int) -> int | None:
         return after
     if after.epoch != epoch:
         raise Compacted(
-            "the position is of an earlier cluster: the swarm was restored, or restarted "
+            "the position is from an earlier cluster: the swarm was restored, or restarted "
             "with force_new_cluster",
             hint="list the objects and start a new watch",
         )
@@ -310,5 +310,5 @@ def events(member: Member, after: After, kinds: Collection[str] | None) -> Strea
     wanted = EVENT_KINDS if kinds is None else tuple(kinds)
     for kind in wanted:
         if kind not in EVENT_KINDS:
-            raise InvalidArgument(f"there are no events of '{kind}'", hint=", ".join(EVENT_KINDS))
+            raise InvalidArgument(f"unknown kind of event: '{kind}'", hint=", ".join(EVENT_KINDS))
     return Stream(member.loop, _Watching(member, after, wanted, called_at))

@@ -89,7 +89,8 @@ class Autoscaler(ApiObject):
         service = await self.service.refresh()
         if not isinstance(service.spec.mode, Replicated):
             raise InvalidArgument(
-                f"{self.service.name} has no number of replicas", hint="its mode is not replicated"
+                f"{self.service.name} has no replica count to scale",
+                hint="its mode is not replicated",
             )
         running = await self.service.running()
         try:

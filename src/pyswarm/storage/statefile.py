@@ -88,7 +88,7 @@ class StateFile:
         if not scan.records:  # the first group was synced before the file got its name
             raise cut_short(name, scan.end)
         if scan.torn:
-            self.notes.append(f"{name}: {scan.torn} at byte {scan.end} is cut")
+            self.notes.append(f"{name}: {scan.torn} at byte {scan.end} is truncated")
         for record in scan.records:
             if record.type != RecordType.BLOBS:
                 raise damaged(name, record.offset, f"a record of unknown type {record.type}")

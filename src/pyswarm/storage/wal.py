@@ -229,7 +229,7 @@ class WriteAheadLog:
             raise cut_short(name, scan.end)
         if scan.torn:
             self.torn = (name, scan.end)
-            self.notes.append(f"{name}: {scan.torn} at byte {scan.end} is cut")
+            self.notes.append(f"{name}: {scan.torn} at byte {scan.end} is truncated")
         if not scan.records:
             raise damaged(name, HEADER_BYTES, "it does not begin with a state")
         for number, record in enumerate(scan.records):

@@ -304,7 +304,7 @@ async def test_a_stack_is_deployed_rolled_back_exported_and_removed(
         assert await used() == ("c", "shop_key_v2")
         file.write_text("services: {other: {image: other, deploy: {replicas: 0}}}")
         await swarm.stacks.deploy("shop", [file], prune=True, resolve_image="never")
-        with pytest.raises(FailedPrecondition, match="Docker shows no secrets"):
+        with pytest.raises(FailedPrecondition, match="Docker never returns secret data"):
             await shop.rollback()
         assert [one.name for one in await swarm.services.list()] == ["shop_other"]
         file.write_text(STACK.replace("a: b", "a: c"))
@@ -439,7 +439,7 @@ async def test_what_docker_cannot_do_is_refused_by_name(dockerd: EngineProcess) 
             swarm.transaction()
         with pytest.raises(Unimplemented, match=r"objects\(\) is not supported"):
             swarm.controller(Converged, print)
-        with pytest.raises(Unimplemented, match="functions as drivers"):
+        with pytest.raises(Unimplemented, match="cannot be secret drivers"):
             swarm.secrets.register_driver("vault", lambda *_: b"")
         status = await swarm.status()
         assert (status.is_leader, status.nodes) == (True, {"ready": 1})

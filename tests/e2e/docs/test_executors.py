@@ -14,10 +14,10 @@ from pyswarm.executors.process.logfiles import LOG_FILES_MAX, LOG_SIZE_BYTES_MAX
 PAGE = Path(__file__).parents[3] / "docs" / "executors.md"
 TEXT = PAGE.read_text(encoding="utf-8")
 TERMS = {
-    Support.HONOURED: "supported",
+    Support.SUPPORTED: "supported",
     Support.AS_ROOT: "root only",
-    Support.CARRIED: "ignored",
-    Support.REFUSED: "rejected",
+    Support.IGNORED: "ignored",
+    Support.REJECTED: "rejected",
 }
 
 
@@ -29,7 +29,7 @@ def table() -> str:
         rows.append([f"`{name}`", *(TERMS[one[name]] for one in EXECUTORS.values())])
         if name == "mounts.type":
             rows += [
-                [f"`{name}` `{kind}`", *(TERMS[Support.REFUSED] for _ in EXECUTORS)]
+                [f"`{name}` `{kind}`", *(TERMS[Support.REJECTED] for _ in EXECUTORS)]
                 for kind in UNKNOWN_MOUNTS
             ]
     lines = [heads, ["---"] * len(heads), *rows]

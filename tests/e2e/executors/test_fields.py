@@ -1,4 +1,4 @@
-"""Every field of a container, its mounts and its resources is honoured, carried or refused."""
+"""Every field of a container, its mounts and its resources is supported, ignored or rejected."""
 
 from __future__ import annotations
 
@@ -35,9 +35,9 @@ def test_every_field_is_in_every_table_and_has_a_sample() -> None:
 def test_an_ordinary_user_gets_nothing_as_root() -> None:
     table = as_ordinary_user(PROCESSES)
     assert Support.AS_ROOT not in table.values()
-    assert table["read_only"] is Support.REFUSED
-    assert table["resources.limits.nano_cpus"] is Support.CARRIED
-    assert table["image"] is Support.HONOURED
+    assert table["read_only"] is Support.REJECTED
+    assert table["resources.limits.nano_cpus"] is Support.IGNORED
+    assert table["image"] is Support.SUPPORTED
 
 
 @pytest.mark.parametrize("name", EXECUTORS)

@@ -99,7 +99,7 @@ class ForgetsLimits(ProcessExecutor):
 class PromisesTooMuch(ProcessExecutor):
     @property
     def honours(self) -> Mapping[str, Support]:
-        return dict.fromkeys(names(), Support.HONOURED)
+        return dict.fromkeys(names(), Support.SUPPORTED)
 
 
 class HalfAble(ProcessExecutor):

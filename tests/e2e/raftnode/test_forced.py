@@ -74,7 +74,7 @@ async def test_it_is_on_disk_and_the_lost_ones_stay_out() -> None:
 
 
 async def test_a_new_group_needs_something_to_be_made_of() -> None:
-    with pytest.raises(FailedPrecondition, match="there is no cluster here"):
+    with pytest.raises(FailedPrecondition, match="this disk has no state"):
         RaftNode(Log(), MemoryStorage(), MemoryTransport({}, "a"), id=1, force_new_cluster=True)
 
 

@@ -220,7 +220,7 @@ async def test_events(tmp_path: Path) -> None:
             while (await anext(again)).name != "two":
                 pass
         await events.aclose()
-        with pytest.raises(InvalidArgument, match="there are no events of"):
+        with pytest.raises(InvalidArgument, match="unknown kind of event"):
             await anext(cluster.events(kinds=["nothing"]))
 
 

@@ -70,7 +70,7 @@ def test_what_is_due_is_run_if_it_is_not_too_late_and_counted_otherwise() -> Non
             {"schedule": "@daily", "overlap": "allow", "replicas": 3, "max_concurrent": 1},
             "all tasks of a run start together",
         ),
-        ({"timezone": "UTC", "mode": "global-job"}, "there is none"),
+        ({"timezone": "UTC", "mode": "global-job"}, "none is set"),
         ({"schedule": "@daily", "mode": "global"}, "only jobs run on a schedule"),
         ({"schedule": "@daily", "pause_after": 1}, "a job has no rolling update"),
     ],

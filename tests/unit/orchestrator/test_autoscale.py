@@ -46,12 +46,12 @@ def test_the_share_is_of_what_a_task_may_use() -> None:
     [
         (4, None),
         (None, None),
-        (6, (6, "the rule says 6")),
-        (5.2, (6, "the rule says 6")),
+        (6, (6, "the rule returned 6")),
+        (5.2, (6, "the rule returned 6")),
         ((7, "900 wait"), (7, "900 wait")),
         ((99, "900 wait"), (8, "900 wait, and max is 8")),
-        (0, (2, "the rule says 0, and min is 2")),
-        (10**400, (8, f"the rule says {10**400}, and max is 8"[:REASON_MAX])),
+        (0, (2, "the rule returned 0, and min is 2")),
+        (10**400, (8, f"the rule returned {10**400}, and max is 8"[:REASON_MAX])),
     ],
 )
 def test_answers(answer: object, expected: object) -> None:

@@ -124,7 +124,7 @@ def test_who_does_not_lead_says_who_does() -> None:
         lambda: cluster[2].propose(b"x"),
         cluster[2].transfer_leadership,
     )
-    for leader, text in ((None, "is not the leader, and knows of none"), (3, "member 3 is$")):
+    for leader, text in ((None, "is not the leader, and knows of no leader"), (3, "member 3 is$")):
         if leader is not None:
             cluster.elect(leader)
         for ask in refused:

@@ -192,7 +192,11 @@ def test_the_forms_that_are_not_swarms(text: str, holds: bool) -> None:
         ("node.labels.ram >= 16g", 19, "did you mean node.labels.ram == 16g"),
         ("node.labels.ram => 16", 16, "did you mean node.labels.ram >= 16"),
         ("node.id==a || node.id==b", 21, "did you mean node.id==a or node.id==b"),
-        ("node.id!=a and node.id!=b", 22, "give each by itself: 'node.id!=a', 'node.id!=b'"),
+        (
+            "node.id!=a and node.id!=b",
+            22,
+            "pass each constraint separately: 'node.id!=a', 'node.id!=b'",
+        ),
         ("services >= 3", 12, "did you mean services == 3"),
         ("node.hostname =~ web-*", 14, "did you mean node.hostname in (web-*)"),
         ("node.labels.x == 'a'", 17, "did you mean node.labels.x == a"),

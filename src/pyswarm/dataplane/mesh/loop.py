@@ -171,7 +171,7 @@ class PollLoop:
         try:
             function()
         except Exception:
-            logger.exception("the routing mesh: something went wrong")
+            logger.exception("the routing mesh: unexpected error")
 
     def _take_in(self, _: int) -> None:
         with suppress(BlockingIOError):

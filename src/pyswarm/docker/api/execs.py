@@ -147,7 +147,7 @@ def _usable(request: HttpRequest, id: str) -> Generator[Any, Any, Exec]:
 def _size(body: dict[str, Any]) -> tuple[int, int]:
     size = body.get("ConsoleSize") or (0, 0)
     if len(size) != 2 or not all(0 <= (side or 0) <= SIDE_MAX for side in size):
-        raise Refused(400, "invalid ConsoleSize: rows and columns are wanted")
+        raise Refused(400, "invalid ConsoleSize: expected rows and columns")
     return size[0] or 0, size[1] or 0
 
 

@@ -45,7 +45,7 @@ class EngineAddress:
     def __attrs_post_init__(self) -> None:
         parts = self._parts()
         if not (parts.path if parts.scheme == "unix" else parts.hostname):
-            raise InvalidArgument(f"not an address of an engine: {self.text!r}")
+            raise InvalidArgument(f"invalid engine address: {self.text!r}")
         if parts.scheme == "ssh":
             ssh_command(parts)  # validates the address
         if parts.scheme == "unix" and "://" not in self.text:
@@ -109,7 +109,8 @@ class EngineAddress:
             cause = error.__cause__ or error
             hint = "check that it is running, and that this user may open its socket"
             if isinstance(cause, ssl.SSLError):
-                hint = f"is {self.certificates or 'the system'}/ca.pem the one of its certificate?"
+                trusted = f"{self.certificates}/ca.pem" if self.certificates else "the system"
+                hint = f"check that {trusted} has the CA that signed the engine's certificate"
             raise Unavailable(
                 f"Cannot connect to the engine at {self.text}: {cause}", hint=hint
             ) from error
@@ -189,7 +190,7 @@ def find_engine(
         if (found := _of_context(name, env)) is not None:
             return found
         raise InvalidArgument(
-            f"there is no docker context {name!r}", hint="docker context ls names them"
+            f"there is no docker context {name!r}", hint="list them with ``docker context ls``"
         )
     tried = list(_usual(env))
     there = [path for path in tried if _is_socket(path)]

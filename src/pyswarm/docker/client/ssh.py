@@ -26,7 +26,8 @@ def ssh_command(parts: SplitResult) -> list[str]:
     """
     if parts.password is not None:
         raise InvalidArgument(
-            "an ssh:// address has no password", hint="use a key, as the docker CLI asks for"
+            "an ssh:// address cannot contain a password",
+            hint="use an SSH key, as the docker CLI requires",
         )
     if parts.query or parts.fragment:
         raise InvalidArgument("an ssh:// address ends with the host, or a socket's path there")

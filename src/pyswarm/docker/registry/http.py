@@ -81,7 +81,7 @@ async def _once(
     if parts.scheme not in ("http", "https") or not parts.hostname:
         raise FailedPrecondition(f"unsupported address: {url.partition('?')[0]}")
     if parts.scheme == "http" and not may_be_plain:
-        raise FailedPrecondition(f"{parts.netloc} would be asked without TLS")
+        raise FailedPrecondition(f"{parts.netloc} would be contacted without TLS")
     from pyswarm.ioutil.httpclient import exchange
 
     proxy = proxy_for(parts, os.environ)

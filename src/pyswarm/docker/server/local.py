@@ -132,7 +132,7 @@ class LocalNode:
             await executor.terminate(task_id)
             return
         if not isinstance(executor, TakesSignals):
-            raise Unimplemented("tasks of this node take no signals")
+            raise Unimplemented("this node's executor cannot send signals to tasks")
         try:
             executor.signal(task_id, name)
         except TaskRejected as unknown:

@@ -48,7 +48,7 @@ class Plugins:
     def register(self, name: str, function: Any) -> None:
         """Raise ``Unimplemented``: Docker's managers cannot call a function of this process."""
         raise Unimplemented(
-            "a Docker swarm takes no functions as drivers of secrets",
+            "functions cannot be secret drivers on a Docker swarm",
             hint="install a plugin on its managers: docker plugin install",
         )
 

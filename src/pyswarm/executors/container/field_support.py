@@ -44,9 +44,9 @@ UNKNOWN = ("privileges.credential_spec",)
 """Fields that engines on Linux do not know."""
 
 FIELD_SUPPORT: Mapping[str, Support] = {
-    **dict.fromkeys(names(), Support.HONOURED),
-    **dict.fromkeys(WITHOUT_EFFECT, Support.CARRIED),
-    **dict.fromkeys(UNKNOWN, Support.REFUSED),
+    **dict.fromkeys(names(), Support.SUPPORTED),
+    **dict.fromkeys(WITHOUT_EFFECT, Support.IGNORED),
+    **dict.fromkeys(UNKNOWN, Support.REJECTED),
 }
 """The table for an engine with the newest API version."""
 
@@ -83,7 +83,7 @@ def honours(api: Sequence[int], *, is_podman: bool = False) -> Mapping[str, Supp
     late = [
         name for name in (*late, *(IGNORED_BY_PODMAN if is_podman else ())) if name in FIELD_SUPPORT
     ]
-    return {**FIELD_SUPPORT, **dict.fromkeys(late, Support.REFUSED)}
+    return {**FIELD_SUPPORT, **dict.fromkeys(late, Support.REJECTED)}
 
 
 def check(container: ContainerSpec, api: Sequence[int], *, is_podman: bool = False) -> None:

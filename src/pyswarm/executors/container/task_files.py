@@ -134,7 +134,7 @@ def _give_within(user: tuple[int, int], is_root: bool, file: TaskFile, path: Pat
     identity: Any = {"user": user[0], "group": user[1], "extra_groups": ()} if is_root else {}
     try:
         if not user[0]:
-            raise OSError("only a node that runs as root can")
+            raise OSError("only a node that runs as root can change a file's owner")
         done = run_program(command, **identity)
         if done.returncode:
             raise OSError(done.stderr.strip() or f"exit code {done.returncode}")

@@ -80,7 +80,7 @@ def _copied(use: VolumeMount) -> int:
         return sandbox.clone(use.path, use.subpath)
     except OSError as error:
         where = f"cannot access path {use.subpath} in volume {use.name}"
-        why = "it leads out of it" if error.errno == errno.EXDEV else _reason(error)
+        why = "the path leads outside the volume" if error.errno == errno.EXDEV else _reason(error)
         raise TaskFailed(f"starting container failed: {where}: {why}") from None
 
 

@@ -44,7 +44,7 @@ def check_clock(remote: str, leaf: bytes, root: bytes, *, theirs: float, ours: f
         message += f": they begin in {span(begin - ours)}"
     raise ClockRefused(
         message,
-        hint="set the clocks of both hosts right (date -u shows them), and join again",
+        hint="correct the clocks of both hosts (date -u shows them), and join again",
         details={"ours": ours, "theirs": theirs},
     )
 

@@ -23,7 +23,9 @@ from pyswarm.ioutil.loops import call_user
 from pyswarm.model import Identity, Role, RootCAState
 
 SIGN_S = 5.0  # the timeout of an external CA, the same as Docker Swarm's
-NOBODY_SIGNS = "the swarm's root key is not here, and this manager has no external CA to sign with"
+NOBODY_SIGNS = (
+    "the swarm does not hold its root key, and this manager has no external CA to sign with"
+)
 
 
 class ExternalCAFailed(Unavailable):

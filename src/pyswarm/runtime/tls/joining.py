@@ -183,10 +183,10 @@ def check_given(credentials: Credentials, node_id: str, swarm_id: str) -> None:
     try:
         credentials.client_context()
     except ssl.SSLError:
-        raise Unauthenticated("the certificate is not of the key that was asked for") from None
+        raise Unauthenticated("the certificate does not match the requested key") from None
     identity = credentials.identity
     if identity.node_id != node_id or identity.swarm_id != swarm_id:
-        raise Unauthenticated("the certificate is another node's")
+        raise Unauthenticated("the certificate belongs to another node")
 
 
 def new_request() -> tuple[bytes, bytes]:

@@ -55,7 +55,7 @@ ANSWERING_MAX = 64
 JOIN_REQUEST_S = 7.0
 """How long a join waits for the leader: less than the joining node waits for this manager."""
 
-TOO_MANY = "too many nodes ask for certificates"
+TOO_MANY = "too many nodes are requesting certificates"
 
 RENEW_ANSWER_S = 5.0
 LOOK_S = 0.2  # the interval between two checks of this node's own role

@@ -294,7 +294,7 @@ class Fleet:
         """
         mode = self._service(name).mode
         if not isinstance(mode, Replicated) or not mode.replicas:
-            raise InvalidArgument(f"service {name} has no number of replicas to fall short of")
+            raise InvalidArgument(f"service {name} has no replica count to compare with")
         return self._losses(name).weakest_point()
 
     def assert_rolls_out(self, spec: ServiceSpec, *more: ServiceSpec) -> None:

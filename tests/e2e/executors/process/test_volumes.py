@@ -75,7 +75,8 @@ async def test_tasks_of_the_same_time_share_what_is_mounted(tmp_path: Path) -> N
         for subpath, inside in (("d", ["f"]), ("/d/.", ["f"]), ("/", ["d", "out"])):
             task = using(f"t3-{len(subpath)}{len(inside)}", "ls /mnt/v", {}, subpath=subpath)
             assert await told(executor, task) == inside
-        why = "starting container failed: cannot access path {} in volume vol: it leads out of it"
+        why = "starting container failed: cannot access path {} in volume vol: "
+        why += "the path leads outside the volume"
         for subpath in ("out", "../.."):
             task = using(f"t-{subpath.strip('./')}x", "true", {}, subpath=subpath)
             assert await failure(executor, task) == why.format(subpath)

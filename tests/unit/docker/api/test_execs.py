@@ -85,7 +85,7 @@ def test_creating_one() -> None:
         (
             "/containers/t1/exec",
             {"Cmd": ["x"], "ConsoleSize": [1]},
-            (400, "invalid ConsoleSize: rows and columns are wanted"),
+            (400, "invalid ConsoleSize: expected rows and columns"),
         ),
     ],
 )

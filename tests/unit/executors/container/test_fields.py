@@ -30,7 +30,7 @@ from pyswarm.model.specs import (
 from pyswarm.model.states import MountType
 
 PAGE = Path(__file__).parents[4] / "docs" / "containers.md"
-TERMS = {Support.HONOURED: "supported", Support.CARRIED: "ignored", Support.REFUSED: "rejected"}
+TERMS = {Support.SUPPORTED: "supported", Support.IGNORED: "ignored", Support.REJECTED: "rejected"}
 
 
 def table() -> str:
@@ -91,7 +91,7 @@ def test_a_newer_engine_has_more() -> None:
     name = "mounts.bind.create_mountpoint"
     bind = Mount("/m", "/x", type=MountType.BIND, bind=BindOptions(create_mountpoint=True))
     check(ContainerSpec("x", mounts=(bind,)), (1, 42))
-    assert (honours((1, 41))[name], honours((1, 42))[name]) == (Support.REFUSED, Support.HONOURED)
+    assert (honours((1, 41))[name], honours((1, 42))[name]) == (Support.REJECTED, Support.SUPPORTED)
 
 
 @pytest.mark.parametrize(
@@ -120,7 +120,7 @@ def test_podman_is_not_judged_by_its_api_version_alone() -> None:
     with pytest.raises(TaskRejected, match=r"^healthcheck\.start_interval .* Podman"):
         check(container, (1, 44), is_podman=True)
     table = honours((1, 44), is_podman=True)
-    assert table["mounts.bind.read_only_force_recursive"] is Support.REFUSED
+    assert table["mounts.bind.read_only_force_recursive"] is Support.REJECTED
 
 
 def test_options_that_engines_read_only_in_binds() -> None:

@@ -132,7 +132,8 @@ def _create_network(request: requests.CreateNetwork, mirror: Mirror) -> Call:
 def _create_payload(request: requests.CreateSecret | requests.CreateConfig, mirror: Mirror) -> Call:
     if request.payload is None and request.spec.driver is None:
         raise FailedPrecondition(
-            f"the previous content of {request.spec.name} cannot be read: Docker shows no secrets",
+            f"the previous content of {request.spec.name} cannot be read: "
+            "Docker never returns secret data",
             hint="deploy the files that contain it",
         )
     data = b"" if request.payload is None else payload_of(request.payload)
@@ -205,7 +206,8 @@ def _remove_node(request: requests.RemoveNode, mirror: Mirror) -> Call:
 def _update_swarm(request: requests.UpdateSwarm, mirror: Mirror) -> Call:
     if request.root_ca is not None:
         raise Unimplemented(
-            "the root of a Docker swarm is not replaced from here", hint="docker swarm ca --rotate"
+            "rotating the root CA is not supported on a Docker swarm",
+            hint="docker swarm ca --rotate",
         )
     swarm = mirror.store.swarm
     said = _current(mirror, "swarm", swarm.id, request.version)

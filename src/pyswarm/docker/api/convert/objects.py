@@ -84,7 +84,7 @@ def decode_part(shape: Struct, data: Any) -> GoStruct:
     try:
         return GoStruct(shape.take(data or {}, ""))
     except WrongType as problem:
-        raise InvalidArgument(f"not an answer of an engine: {problem}") from None
+        raise InvalidArgument(f"invalid response from the engine: {problem}") from None
 
 
 def _head(data: Json) -> dict[str, Any]:
