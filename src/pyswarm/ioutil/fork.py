@@ -34,6 +34,11 @@ D = TypeVar("D", bound=int | Socket)
 _sockets: WeakSet[Socket] = WeakSet()
 _files: dict[int, os.stat_result] = {}
 
+last_pid: int = os.getpid()
+"""This process's id as of the last fork that Python saw. Where a system call is too costly, compare
+with this before :func:`check_not_forked`. Servers that fork in C, such as uWSGI, do not update it,
+so it only suffices in a running event loop."""
+
 no_fork: threading.RLock = threading.RLock()
 """Hold this while starting a program; a fork waits for it. A child that was forked meanwhile would
 inherit the write ends of the pipes, and their readers would wait until that child exits."""
@@ -79,6 +84,8 @@ def socket_pair(kind: int = socket.SOCK_STREAM) -> tuple[socket.socket, socket.s
 
 
 def _release_in_child() -> None:
+    global last_pid
+    last_pid = os.getpid()
     descriptors = {sock.fileno() for sock in _sockets} - {-1}
     for descriptor, registered in _files.items():
         with suppress(OSError):  # never touch a number that belongs to another file by now

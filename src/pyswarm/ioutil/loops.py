@@ -12,7 +12,6 @@ first entry wakes it: calls in flight at the same time share their wake-ups in b
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import inspect
 import os
 import threading
@@ -26,6 +25,8 @@ from typing import Any, TypeVar, cast
 import trio
 
 from pyswarm.errors import Cancelled, SwarmError, Unavailable
+from pyswarm.ioutil import fork
+from pyswarm.ioutil.calls import STOPPED as STOPPED, Call, Workers, nothing
 from pyswarm.ioutil.clock import simulated_clock
 from pyswarm.ioutil.fork import check_not_forked
 
@@ -35,45 +36,7 @@ ASK_TIMEOUT_S = 10.0
 """How long :meth:`Loop.ask` waits for a loop to answer."""
 
 ALIVE_CHECK_S = 0.2
-"""How often a cancelled caller checks that the loop which it waits for still runs."""
-
-STOPPED = "the node has stopped"
-
-
-def _nothing() -> None:
-    """Do nothing."""
-
-
-class _Call:
-    """One call of a coroutine function in another loop."""
-
-    __slots__ = ("abort", "args", "context", "error", "function", "notify", "value")
-
-    def __init__(self, function: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> None:
-        self.function = function
-        self.args = args
-        self.context = contextvars.copy_context()
-        self.value: Any = None
-        self.error: BaseException | None = None
-        self.notify: Callable[[], object] = _nothing  # wakes the caller, from any thread
-        self.abort: Callable[[], object] = _nothing  # cancels the coroutine, in its own loop
-
-    def cancel(self) -> None:
-        self.abort()
-
-    def refuse(self) -> None:
-        """End the call because its loop has stopped."""
-        self.error = Cancelled(STOPPED)
-        self.notify()
-
-    def result(self) -> Any:
-        """Return the value or raise the error, without leaving a reference cycle behind."""
-        try:
-            if self.error is not None:
-                raise self.error
-            return self.value
-        finally:
-            self.error = None
+"""How often a waiting caller checks for events that cannot wake it, such as the end of a loop."""
 
 
 class Loop(ABC):
@@ -95,20 +58,18 @@ class Loop(ABC):
         """Have the loop call ``function``. Raises ``RuntimeError`` if it has ended."""
 
     @abstractmethod
-    def _start(self, call: _Call) -> None:
+    def _start(self, call: Call) -> None:
         """Start a task for ``call``. This is called in the loop."""
 
     @abstractmethod
-    async def _wait(self, call: _Call, target: Loop, send: Callable[[], object]) -> None:
+    async def _wait(self, call: Call, target: Loop, send: Callable[[], object]) -> None:
         """Call ``send``, wake ``target``, and wait in this loop until it has finished ``call``."""
 
     @abstractmethod
     def interrupter(self) -> Interrupter:
         """Return an object that can cancel the current task of this loop."""
 
-    def soon(
-        self, function: Callable[[], object], refused: Callable[[], object] = _nothing
-    ) -> None:
+    def soon(self, function: Callable[[], object], refused: Callable[[], object] = nothing) -> None:
         """Call ``function`` in the loop without waiting, or ``refused`` if the loop has ended.
 
         Functions are called in order. This takes no lock, so ``__del__`` may use it.
@@ -142,7 +103,7 @@ class Loop(ABC):
                 return
             refused()
 
-    def _enqueue(self, call: _Call) -> None:
+    def _enqueue(self, call: Call) -> None:
         self._queue.append((partial(self._start, call), call.refuse))
 
     def spawn(
@@ -152,7 +113,7 @@ class Loop(ABC):
 
         ``on_done`` is called in any thread when it has ended, or cannot start. Its result is lost.
         """
-        call = _Call(function, args)
+        call = Call(function, args)
         call.notify = on_done
         self._enqueue(call)
         self._flush()
@@ -168,14 +129,20 @@ class Loop(ABC):
         here = current_loop()
         if here is self:
             return await function(*args)
-        call = _Call(function, args)
+        call = Call(function, args)
         await here._wait(call, self, partial(self._enqueue, call))
         return cast("T", call.result())
 
-    def call(self, function: Callable[..., Awaitable[T]], *args: Any) -> T:
+    def call(
+        self,
+        function: Callable[..., Awaitable[T]],
+        *args: Any,
+        poll: Callable[[], object] | None = None,
+    ) -> T:
         """Return ``await function(*args)``, run in this loop, to a thread that blocks meanwhile.
 
-        Ctrl-C cancels the coroutine. Raises ``Cancelled`` if the loop ends first.
+        Ctrl-C cancels the coroutine, and so does an exception of ``poll``, which is called
+        periodically during the wait. Raises ``Cancelled`` if the loop ends first.
         """
         check_not_forked(self._pid)
         if self._is_own_thread():
@@ -183,13 +150,17 @@ class Loop(ABC):
                 "a blocking call from the node's own event loop would never return; "
                 "make the call from a plain function or from another thread"
             )
-        call, done = _Call(function, args), threading.Lock()
+        call, done = Call(function, args), threading.Lock()
         done.acquire()
         call.notify = done.release
         try:
             self._enqueue(call)
             self._flush()
-            done.acquire()
+            if poll is None:
+                done.acquire()
+            else:
+                while not done.acquire(timeout=ALIVE_CHECK_S):
+                    poll()
         except BaseException:
             self.soon(call.cancel)
             raise
@@ -247,8 +218,7 @@ class TrioLoop(Loop):
     def __init__(self) -> None:
         super().__init__()
         self._token: trio.lowlevel.TrioToken | None = None
-        self._serving = 0
-        self._finished: list[_Call] = []
+        self._workers = Workers()
 
     def _attach(self) -> None:
         """Become the handle of the running trio loop."""
@@ -268,7 +238,8 @@ class TrioLoop(Loop):
     async def run(self, function: Callable[..., Awaitable[T]], *args: Any) -> T:
         if not self.is_current:
             return await super().run(function, *args)
-        check_not_forked(self._pid)
+        if self._pid != fork.last_pid:
+            check_not_forked(self._pid)
         try:
             return await function(*args)
         except SwarmError:
@@ -282,41 +253,10 @@ class TrioLoop(Loop):
             raise RuntimeError("the loop was not started")
         self._token.run_sync_soon(function)
 
-    def _start(self, call: _Call) -> None:
-        scope = trio.CancelScope()
-        call.abort = scope.cancel
-        try:
-            trio.lowlevel.spawn_system_task(self._serve, call, scope, context=call.context)
-        except RuntimeError:  # the loop is ending
-            call.refuse()
-        else:
-            self._serving += 1
+    def _start(self, call: Call) -> None:
+        self._workers.start(call)
 
-    async def _serve(self, call: _Call, scope: trio.CancelScope) -> None:
-        try:
-            with scope:
-                call.value = await call.function(*call.args)
-        except trio.Cancelled:
-            call.error = Cancelled(STOPPED)
-            raise
-        except BaseException as error:  # trio would treat it as an internal error
-            call.error = error
-        finally:
-            self._serving -= 1
-            self._finished.append(call)
-            if len(self._finished) == 1:
-                await self._notify_callers()
-
-    async def _notify_callers(self) -> None:
-        """Notify the callers of all calls that finish in this round of the loop, at once. Waking
-        a thread hands it the GIL, so it would otherwise take the results one by one."""
-        if self._serving:
-            await trio.lowlevel.cancel_shielded_checkpoint()
-        finished, self._finished = self._finished, []
-        for call in finished:
-            call.notify()
-
-    async def _wait(self, call: _Call, target: Loop, send: Callable[[], object]) -> None:
+    async def _wait(self, call: Call, target: Loop, send: Callable[[], object]) -> None:
         done = trio.Event()
         call.notify = partial(self.soon, done.set)
         send()
@@ -374,7 +314,7 @@ class LoopThread(TrioLoop):
         self._started = threading.Event()
         self._end = trio.Event()
         self._has_ended = False
-        self._closers: list[_Call] = []
+        self._closers: list[Call] = []
         self._thread_id = 0
 
     def start(self) -> None:
@@ -409,7 +349,7 @@ class LoopThread(TrioLoop):
 
     async def aclose(self) -> None:
         """Do what :meth:`stop` does, from a task of another loop. This cannot be cancelled."""
-        closer = _Call(trio.sleep_forever, ())
+        closer = Call(trio.sleep_forever, ())
 
         def send() -> None:
             self._closers.append(closer)
@@ -435,6 +375,7 @@ class AsyncioLoop(Loop):
         self._loop = loop
         self._tasks: set[asyncio.Task[None]] = set()  # asyncio itself holds weak references
         self._waiting = 0
+        self._flushes: Loop | None = None  # the loop that this one is about to wake
 
     @property
     def is_running(self) -> bool:
@@ -443,7 +384,7 @@ class AsyncioLoop(Loop):
     def _wake(self, function: Callable[[], object]) -> None:
         self._loop.call_soon_threadsafe(function)
 
-    def _start(self, call: _Call) -> None:
+    def _start(self, call: Call) -> None:
         def finish(task: asyncio.Task[None]) -> None:
             self._tasks.discard(task)
             if task.cancelled():
@@ -455,13 +396,13 @@ class AsyncioLoop(Loop):
         task.add_done_callback(finish)
         call.abort = task.cancel
 
-    async def _serve(self, call: _Call) -> None:
+    async def _serve(self, call: Call) -> None:
         try:
             call.value = await call.function(*call.args)
         except (Exception, SystemExit) as error:
             call.error = error
 
-    async def _wait(self, call: _Call, target: Loop, send: Callable[[], object]) -> None:
+    async def _wait(self, call: Call, target: Loop, send: Callable[[], object]) -> None:
         future, is_done = self._loop.create_future(), False
 
         def wake() -> None:
@@ -472,10 +413,11 @@ class AsyncioLoop(Loop):
 
         call.notify = partial(self.soon, wake)
         send()
-        if self._waiting:  # other tasks may make calls in this round too
-            self._loop.call_soon(target._flush)
-        else:
+        if not self._waiting:
             target._flush()
+        elif self._flushes is not target:  # other tasks may make calls in this round too
+            self._flushes = target
+            self._loop.call_soon(self._flush_target, target)
         self._waiting += 1
         try:
             await future
@@ -491,6 +433,10 @@ class AsyncioLoop(Loop):
             raise
         finally:
             self._waiting -= 1
+
+    def _flush_target(self, target: Loop) -> None:
+        self._flushes = None
+        target._flush()
 
     def interrupter(self) -> Interrupter:
         return _AsyncioInterrupter()

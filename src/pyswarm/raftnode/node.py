@@ -34,6 +34,7 @@ import trio
 
 from pyswarm.env import Rng, system_entropy
 from pyswarm.errors import InvalidArgument, SwarmError, Unavailable
+from pyswarm.ioutil import fork
 from pyswarm.ioutil.fork import check_not_forked
 from pyswarm.ioutil.waiter import IdleHook, Waiter, Wakeup, checked_timeout
 from pyswarm.raft import (
@@ -197,7 +198,8 @@ class RaftNode(Generic[R_co]):
         Raises what ``apply`` raised, ``Unavailable`` (``outcome`` tells whether it may be applied),
         ``ResourceExhausted``, and ``InvalidArgument`` if ``command`` is not bytes.
         """
-        check_not_forked(self._pid)
+        if self._pid != fork.last_pid:
+            check_not_forked(self._pid)
         clock, replica = self._clock, self.replica
         if not self._proposed:  # otherwise another caller in this loop iteration already has
             clock.refresh()

@@ -6,6 +6,7 @@ import gc
 import threading
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from contextvars import ContextVar
 
 import pytest
 import trio
@@ -155,3 +156,29 @@ async def test_streams_end_and_let_go() -> None:
     gc.collect()
     await trio.testing.wait_all_tasks_blocked()
     assert (source.opened, source.closed) == (0, 1)
+
+
+async def test_calls_that_share_a_task_share_neither_context_nor_cancellation() -> None:
+    name: ContextVar[str] = ContextVar("name", default="unset")
+
+    async def swap(new: str) -> str:
+        await trio.lowlevel.checkpoint()
+        old = name.get()
+        name.set(new)
+        return old
+
+    async with own_loop() as loop:
+        before = loop.ask(trio.lowlevel.current_statistics).tasks_living
+        done = threading.Event()
+        cancel_late = loop.spawn(swap, "first", on_done=done.set)
+        done.wait()
+        cancel_late()
+        assert await loop.run(swap, "second") == "unset"
+        with trio.move_on_after(0.01):
+            await loop.run(trio.sleep_forever)
+        name.set("the caller's")
+        results = [await loop.run(swap, "third") for _ in range(20)]
+        assert set(results) == {"the caller's"}
+        with trio.fail_after(60):
+            while loop.ask(trio.lowlevel.current_statistics).tasks_living > before:
+                await trio.sleep(0.01)
