@@ -8,9 +8,10 @@ loop. Items are fetched in batches, so that a reader in another thread rarely ha
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections import deque
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, Generic, Protocol, Self, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -22,6 +23,9 @@ from pyswarm.ioutil.loops import STOPPED, TrioLoop
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
+
+ITEMS_PER_YIELD = 16
+"""A stream whose source never waits lets other tasks run after this many items, or one batch."""
 
 
 class Source(Protocol[T_co]):
@@ -59,6 +63,7 @@ class Stream(Generic[T]):
         self._is_iterated = self._is_managed = self._is_abandoned = False
         self._readers: list[trio.CancelScope] = []
         self._turn = trio.Lock()
+        self._unyielded = 0  # items fetched since the last round of the loop that this caused
 
     def __aiter__(self) -> Self:
         self._is_iterated = True
@@ -68,11 +73,15 @@ class Stream(Generic[T]):
         if self._is_abandoned:
             self._resume()
         while not self._is_closed:
-            with suppress(IndexError):
-                return self._items.popleft()
+            if self._items:
+                try:
+                    return self._items.popleft()
+                except IndexError:  # another thread has taken it
+                    pass
             try:
-                with self._ending_with_node():
-                    await self._loop.run(self._fetch)
+                await self._loop.run(self._fetch)
+            except Cancelled as error:
+                self._end_with_node(error)
             except asyncio.CancelledError:
                 if self._is_iterated and not self._is_managed:
                     self._abandon()
@@ -103,21 +112,40 @@ class Stream(Generic[T]):
 
     def _next_blocking(self) -> T:
         """Do what ``anext`` does, for a thread."""
+        if self._is_abandoned:
+            self._resume()
         while not self._is_closed:
             with suppress(IndexError):
                 return self._items.popleft()
-            with self._ending_with_node():
-                self._loop.call(self._fetch)
+            try:
+                self._loop.call(self._fetch, poll=self._check_thread_cancelled)
+            except Cancelled as error:
+                self._end_with_node(error)
         raise StopAsyncIteration
 
-    @contextmanager
-    def _ending_with_node(self) -> Iterator[None]:
+    def _check_thread_cancelled(self) -> None:
+        """Raise the cancellation of the AnyIO task that waits for this thread, if there is one.
+
+        Starlette iterates over a blocking response in AnyIO's worker threads. When the client
+        disconnects, it cancels that task, but then still waits for the thread.
+        """
+        if (anyio := sys.modules.get("anyio")) is None:
+            return
         try:
-            yield
-        except Cancelled as error:
-            if error.message != STOPPED or not self._is_opened:
-                raise
-            self.close()
+            anyio.from_thread.check_cancelled()
+        except (RuntimeError, AttributeError):
+            return  # this is not one of AnyIO's threads, or AnyIO is older than 4.1
+        except BaseException:
+            if self._is_iterated and not self._is_managed:
+                self.close()  # see `_abandon`
+                self._is_abandoned = True
+            raise
+
+    def _end_with_node(self, error: Cancelled) -> None:
+        """End an open stream if its node has stopped; otherwise raise ``error``."""
+        if error.message != STOPPED or not self._is_opened:
+            raise error
+        self.close()
 
     async def _fetch(self, only_open: bool = False) -> None:
         """Add the next batch to ``_items``. This runs in the node's loop, so that the batch is kept
@@ -125,19 +153,33 @@ class Stream(Generic[T]):
         with trio.CancelScope() as scope:
             self._readers.append(scope)
             try:
-                async with self._turn:
+                await self._take_turn()
+                try:
                     if self._items or self._is_closed:
                         return
                     if not self._is_opened:
                         await self._source.open()
                         self._is_opened = True
                     items = () if only_open else await self._source.take()
+                finally:
+                    self._turn.release()
             finally:
                 self._readers.remove(scope)
             if items is None:
                 self.close()
             else:
                 self._items.extend(items)
+                self._unyielded += len(items) or 1
+
+    async def _take_turn(self) -> None:
+        """Wait until no other reader uses the source. Other tasks run at least once for every few
+        items, but not before each one, since a round of the loop costs more than an item."""
+        if self._turn.locked() or self._unyielded >= ITEMS_PER_YIELD:
+            self._unyielded = 0
+            await self._turn.acquire()
+        else:
+            await trio.lowlevel.checkpoint_if_cancelled()
+            self._turn.acquire_nowait()
 
     async def take(self, most: int) -> list[T] | None:
         """Return the next items, at least one and at most ``most``, or None at the end."""

@@ -120,6 +120,7 @@ class Stream(Generic[T]):
     """A blocking iterator, and a context manager that closes it.
 
     Any thread may call :meth:`close`, which ends the iteration of a thread that waits for an item.
+    In a response of FastAPI or Starlette, the iteration also ends when the client disconnects.
     """
 
     def __init__(self, loop: TrioLoop, source: AsyncIterator[Any]) -> None:
@@ -129,6 +130,7 @@ class Stream(Generic[T]):
         self._stream: streams.Stream[Any] = source
 
     def __iter__(self) -> Self:
+        self._stream._is_iterated = True
         return self
 
     def __next__(self) -> T:

@@ -40,8 +40,9 @@ async def scale(request: Request, name: str, replicas: int):
 """
 
 TEST_ROUTES = """
-import asyncio, threading, trio
+import anyio, asyncio, threading, trio
 from fastapi.responses import StreamingResponse
+from pyswarm import blocking
 
 @app.post("/services/{name}")
 async def create(request: Request, name: str):
@@ -54,11 +55,18 @@ async def logs(request: Request, name: str):
     service = await request.state.cluster.services.get(name)
     return StreamingResponse(f"{line}\\n" async for line in service.logs(follow=True))
 
+@app.get("/blocking/{name}/logs")
+def blocking_logs(request: Request, name: str):
+    cluster = request.state.cluster
+    service = blocking.to_blocking(cluster._member.loop, cluster).services.get(name)
+    return StreamingResponse(f"{line}\\n" for line in service.logs(follow=True))
+
 @app.post("/counts")
 async def counts(request: Request):
     in_node = request.state.cluster._member.loop.ask(trio.lowlevel.current_statistics)
-    threads = [one for one in threading.enumerate() if not one.name.startswith("Trio")]
-    return [len(threads), len(asyncio.all_tasks()), in_node.tasks_living]
+    threads = [one for one in threading.enumerate() if not one.name.startswith(("Trio", "AnyIO"))]
+    busy = anyio.to_thread.current_default_thread_limiter().borrowed_tokens
+    return [len(threads) + busy, len(asyncio.all_tasks()), in_node.tasks_living]
 """
 
 
@@ -98,8 +106,8 @@ def test_fastapi_with_viewers_that_come_and_go(tmp_path: Path) -> None:
         assert post("/services/web/scale/1")["spec"]["mode"]["replicas"] == 1
         before = post("/counts")
         with ExitStack() as viewers:
-            for _ in range(100):
-                lines = viewers.enter_context(client.open(f"{url}/services/web/logs", None, WAIT_S))
+            for api in ["blocking"] * 20 + ["services"] * 100:
+                lines = viewers.enter_context(client.open(f"{url}/{api}/web/logs", None, WAIT_S))
                 assert lines.readline() == b"hello\n"
             assert post("/counts")[2] >= before[2] + 100
         until(lambda: all(now <= then for now, then in zip(post("/counts"), before, strict=True)))
