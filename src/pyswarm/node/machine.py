@@ -377,7 +377,7 @@ class NodeMachine:
         try:
             control.check_caller(request.identity, request.body)
             control.check_request(request)
-            if self.manager is not None:
+            if self.manager is not None and self.manager.leadership is None:  # else `submit` does
                 self.manager.check_known(request.body)
         except SwarmError as error:
             done(None, error)
@@ -386,6 +386,7 @@ class NodeMachine:
         if manager is None:
             done(None, FailedPrecondition(NOT_A_MANAGER))
         elif manager.leadership is not None:
+            manager.notices.requested(self._now, is_alone=manager.leadership.is_idle)
             manager.leadership.submit(request, done)
         elif (leader := manager.leader) is None or leader.node_id == self.node_id:
             done(None, manager.no_leader())
@@ -409,6 +410,8 @@ class NodeMachine:
             self._out.observe("peer.refused", "warning", addr=addr, node=identity.node_id)
             answer(None, Unavailable(f"node {identity.node_id} is not a manager of this swarm"))
         else:
+            assert self.manager is not None
+            self.manager.notices.forwarded(self._now)
             leadership.submit(request, answer)
 
     # -- the agent --------------------------------------------------------------------------

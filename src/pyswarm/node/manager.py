@@ -26,6 +26,7 @@ from pyswarm.node.leadership import Leadership
 from pyswarm.node.locks import LockTimers
 from pyswarm.node.membership import context, holder
 from pyswarm.node.messages import RaftPacket
+from pyswarm.node.notices import CommitNotices
 from pyswarm.node.outbox import Outbox
 from pyswarm.node.snapshots import SnapshotRestorer, Snapshots, restore
 from pyswarm.raft import (
@@ -111,6 +112,7 @@ class Manager:
         self._timings = attrs.evolve(config.raft or RaftConfig(id=1), id=log.member_id)
         self.replica: Replica = self._replica(log)
         self._pipeline = Pipeline(self.replica)
+        self.notices: CommitNotices = CommitNotices(self.replica)
         self.snapshots: Snapshots = Snapshots(
             self.replica, out, log.snapshot.index if log.snapshot else 0
         )
@@ -191,6 +193,8 @@ class Manager:
             self._expire_reads(now)
         if self._pipeline.retry_at is not None:
             self._write(self._pipeline.due(now))
+        if self.leadership is not None:
+            self.notices.release_if_due(now)
 
     def _slept(self, seconds: float) -> None:
         """Extend all timeouts by the time that this node slept: its peers were not silent."""
@@ -213,8 +217,11 @@ class Manager:
             at = min(at, next(iter(self._reads.values())).deadline)
         if (retry_at := self._pipeline.retry_at) is not None:
             at = min(at, retry_at)
-        if leadership is not None and (due := leadership.wake_at()) is not None and due < at:
-            at = due
+        if leadership is not None:
+            if (due := leadership.wake_at()) is not None and due < at:
+                at = due
+            if self.replica.has_news and self.notices.due_at < at:
+                at = self.notices.due_at
         return at
 
     def disk_answered(self, answer: Persisted | SnapshotSaved | KeysWrapped) -> None:
@@ -316,7 +323,8 @@ class Manager:
 
     def _apply(self, ready: Ready) -> None:
         """Apply ``ready`` at once if that is quick and nothing waits before it; else queue it."""
-        is_quick = ready.restore is None and _slice_length(ready.committed) == len(ready.committed)
+        count = len(ready.committed)
+        is_quick = ready.restore is None and (count < 2 or _slice_length(ready.committed) == count)
         if not self._unapplied and (is_quick or self._still_leads()):
             self._apply_now(ready)
             return
@@ -365,6 +373,7 @@ class Manager:
             commit = self.store.install(tx)
             self.out.add(Published(commit))
             leadership.settled(commit, self._now)
+            self.notices.committed(self._now)
         else:
             commit = self.store.apply(entry.index, entry.data)
             self.out.add(Published(commit))

@@ -34,6 +34,10 @@ STEP_S = 1e-4
 """With a simulated clock, the least time until a machine is woken again. Real steps take time.
 Without this, a deadline that stays due after a step would stop the clock for ever."""
 
+TIMER_NEAR_S = 0.005
+"""A timer that would ring too early is postponed only if it is this near. A distant one costs one
+needless wake, which is less than moving it after every step."""
+
 INBOX_MAX = 65_536
 """With this many waiting inputs, peers' messages are dropped and calls refused: the loop is seconds
 behind, and could not answer in time. The disk's answers are always taken."""
@@ -109,15 +113,18 @@ class Driver:
             self._problem = problem
         finally:
             self._is_acting = False
-        if self._must_wake():
-            self._wakeup.notify()
-
-    def _must_wake(self) -> bool:
-        """Return whether the driver's task must wake: there is work, or a deadline before its
-        timer."""
         if self._inbox or self._problem is not None:
-            return True
-        return self._at is not None and self._at < self._timer_at
+            self._wakeup.notify()
+        elif self._at is not None and self._at != self._timer_at:
+            self._move_timer(self._at)
+
+    def _move_timer(self, at: float) -> None:
+        """Adapt the timer of the sleeping task to a new deadline, without waking the task."""
+        now = self._clock.monotonic()
+        if at <= now:
+            self._wakeup.notify()
+        elif at < self._timer_at or now < self._timer_at < now + TIMER_NEAR_S:
+            self._timer_at, self._timer.deadline = at, trio.current_time() + (at - now)
 
     def stop(self) -> None:
         """Let :meth:`run` return after the current input."""
@@ -170,7 +177,7 @@ class Driver:
         if at is None:
             await self._wakeup.wait()
             return
-        if at < self._timer_at:  # waking too early costs less than moving the timer
+        if at < self._timer_at:
             left = at - self._clock.monotonic()
             if left <= 0 or self._wakeup.is_pending:
                 await trio.lowlevel.checkpoint()
@@ -179,7 +186,7 @@ class Driver:
         try:
             await self._wakeup.wait()
         finally:
-            late = self._clock.monotonic() - at
+            late = self._clock.monotonic() - max(at, self._timer_at)
             if late > 0 and self._on_lag is not None:
                 self._on_lag(late)
 

@@ -1,0 +1,53 @@
+"""Decides when the leader tells its followers that an entry is committed.
+
+Every append carries the commit index. Without a next append, the leader sends a separate notice,
+which wakes each follower a second time for one entry. While a single caller writes back to back,
+the leader therefore holds the notice briefly, so that the next append replaces it. In all other
+cases it is sent at once, because watchers on the followers wait for it.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+from pyswarm.raft import Replica
+
+HOLD_S = 0.002
+"""The longest delay of a notice. A request that arrives within this time of the previous commit
+counts as back to back."""
+
+FORWARDED_S = 1.0
+"""No notice is held for this long after a forwarded request, whose caller may read its follower's
+store as soon as it has the reply."""
+
+
+class CommitNotices:
+    """Controls ``keeps_news`` of one replica."""
+
+    __slots__ = ("_prompt_until", "_replica", "due_at")
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._prompt_until = -inf
+        self.due_at: float = -inf
+        """When a notice that is held must be sent."""
+
+    def requested(self, now: float, *, is_alone: bool) -> None:
+        """Note a request of a local caller; ``is_alone`` if the leader has no other work."""
+        holds = is_alone and self._prompt_until <= now < self.due_at
+        if holds != self._replica.keeps_news:
+            self._replica.keeps_news = holds
+
+    def forwarded(self, now: float) -> None:
+        """Note a request that a follower has forwarded."""
+        self._prompt_until = now + FORWARDED_S
+        self.requested(now, is_alone=False)
+
+    def committed(self, now: float) -> None:
+        """Note that the leader has settled a turn."""
+        self.due_at = now + HOLD_S
+
+    def release_if_due(self, now: float) -> None:
+        """Let the replica send a notice that no append has replaced in time."""
+        if now >= self.due_at and self._replica.has_news:
+            self._replica.keeps_news = False
