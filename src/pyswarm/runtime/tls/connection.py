@@ -19,7 +19,7 @@ from pyswarm.model import Identity
 from pyswarm.runtime.tls import wire
 from pyswarm.runtime.tls.credentials import peer_of
 from pyswarm.runtime.tls.exchange import Hello, Ping
-from pyswarm.runtime.tls.frames import FRAGMENT_BYTES_MAX, FrameReader, SendQueue
+from pyswarm.runtime.tls.frames import FRAGMENT_BYTES_MAX, FrameReader, SendQueue, whole_fragment
 
 HANDSHAKE_S = 5.0
 """The timeout of the TLS handshake and one message each way, which take a few milliseconds."""
@@ -33,6 +33,7 @@ IDLE_S = 300.0
 STRANGER_S = 30.0  # the timeout for a peer without a certificate, request and answer included
 RETIRE_S = 1.0  # how long a replaced connection still receives
 DRAIN_S = 1.0  # how long a node that stops waits until its last messages are sent
+_URGENT = wire.Lane.LOG
 Broken: tuple[type[Exception], type[Exception], type[Exception]] = (
     trio.BrokenResourceError,
     trio.ClosedResourceError,
@@ -121,16 +122,14 @@ class Connection:
         A Raft message leaves at once if the writer is idle, because a commit waits for it. Other
         messages wait for the writer, which sends several with one system call.
         """
+        if self._is_idle and lane <= _URGENT and len(data) <= FRAGMENT_BYTES_MAX:
+            self.last_sent_at = trio.current_time()
+            if not self.channel.send(whole_fragment(lane, data)):
+                self.wake()
+            return True
         taken = self.queue.put(lane, data)
-        if lane <= wire.Lane.LOG and self._is_idle and self._send_now():
-            return taken
         self.wake()
         return taken
-
-    def _send_now(self) -> bool:
-        """Send the next chunk without waiting; return True if nothing is left for the writer."""
-        self.last_sent_at = trio.current_time()
-        return self.channel.send(self._next_chunk()) and not self.queue
 
     def wake(self) -> None:
         """Wake the writer for messages in the queue."""
@@ -185,9 +184,13 @@ class Connection:
         early, self._early = self._early, []
         for message in early:
             take(self, message)
-        while True:
-            for message in self._reader.feed(await self._receive()):
+
+        def feed(data: bytes) -> None:
+            self.last_heard = trio.current_time()
+            for message in self._reader.feed(data):
                 take(self, message)
+
+        await self.channel.pass_on(feed)
 
     async def _write(self, _: object) -> None:
         while True:

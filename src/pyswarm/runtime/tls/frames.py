@@ -34,7 +34,14 @@ PULSE_BYTES_MAX = 1024 * 1024
 _HEADER = struct.Struct(">BBBxI")
 _TOTAL = struct.Struct(">I")
 _FIRST, _LAST = 1, 2
+_WHOLE = struct.Struct(">BBBxII")  # both, before a message that fits into one fragment
 _LANES = len(Lane)
+
+
+def whole_fragment(lane: int, message: bytes) -> bytes:
+    """Return the only fragment of a message of at most :data:`FRAGMENT_BYTES_MAX` bytes."""
+    size = len(message)
+    return _WHOLE.pack(FRAME_VERSION, lane, _FIRST | _LAST, size + _TOTAL.size, size) + message
 
 
 class FrameReader:
@@ -48,6 +55,13 @@ class FrameReader:
 
     def feed(self, data: bytes) -> list[bytes]:
         """Return the messages that ``data`` completes. Raises ``InvalidArgument``."""
+        size = len(data) - _WHOLE.size
+        if 0 < size <= FRAGMENT_BYTES_MAX and size <= self.limit and not self._buffer:
+            # Most reads return exactly one small message, which needs no assembly.
+            lane = data[1]
+            header = (FRAME_VERSION, lane, _FIRST | _LAST, size + _TOTAL.size, size)
+            if _WHOLE.unpack_from(data) == header and lane < _LANES and self._parts[lane] is None:
+                return [data[_WHOLE.size :]]
         self._buffer += data
         messages = []
         while (fragment := self._next_fragment()) is not None:
