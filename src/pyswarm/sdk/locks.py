@@ -197,21 +197,23 @@ async def held(
     locks = Locks(member if member.scope is None else member.scoped(None))
     lease = await _acquire(cluster, locks, name, ttl, timeout)
     block, error = trio.CancelScope(), ""
-    try:
-        async with _renewing(locks, lease, block):
-            with block:
+    async with _renewing(locks, lease, block) as renewing:
+        try:
+            with plain_errors(), block:
                 yield lease
-    except Exception as problem:
-        if reports_errors:
-            error = truncated(f"{type(problem).__name__}: {problem}", ERROR_CHARACTERS_MAX)
-        raise
-    finally:
-        is_lost, lease._is_over = lease._has_expired(), True
-        if is_lost:
-            # A caller in another thread may still be in its block, so the lease is left to expire.
-            log_event(member.node_id, "lock.lost", "warning", {"lock": name, "token": lease.token})
-        else:
-            await _release(locks, lease, error)
+        except Exception as problem:
+            if reports_errors:
+                error = truncated(f"{type(problem).__name__}: {problem}", ERROR_CHARACTERS_MAX)
+            raise
+        finally:
+            renewing.cancel()  # its task ends while the release is committed
+            is_lost, lease._is_over = lease._has_expired(), True
+            if is_lost:
+                # A caller in another thread may still be in its block, so the lease must expire.
+                fields = {"lock": name, "token": lease.token}
+                log_event(member.node_id, "lock.lost", "warning", fields)
+            else:
+                await _release(locks, lease, error)
     if is_lost:
         raise LeaseLost(
             f"lock {name} was lost: its lease of {ttl:g} s could not be renewed in time",
@@ -271,8 +273,11 @@ async def _release(locks: Locks, lease: Lease, error: str = "") -> None:
 
 
 @asynccontextmanager
-async def _renewing(locks: Locks, lease: Lease, block: trio.CancelScope) -> AsyncIterator[None]:
-    """Renew a lease in the background, and cancel ``block`` if it is lost."""
+async def _renewing(
+    locks: Locks, lease: Lease, block: trio.CancelScope
+) -> AsyncIterator[trio.CancelScope]:
+    """Renew a lease in the background, and cancel ``block`` if it is lost. Yields the scope that
+    stops the renewals early."""
     # The shield keeps the lease alive while a cancelled block cleans up.
     renewing = trio.CancelScope(shield=True)
 
@@ -287,7 +292,7 @@ async def _renewing(locks: Locks, lease: Lease, block: trio.CancelScope) -> Asyn
             block.deadline = lease._deadline
             nursery.start_soon(renew)
             try:
-                yield
+                yield renewing
             finally:
                 renewing.cancel()
                 block.deadline = inf
