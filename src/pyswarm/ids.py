@@ -47,4 +47,10 @@ def base36(number: int, width: int = 0) -> str:
 def new_id(rng: Rng) -> str:
     """Draw an id for an object."""
     number = rng.getrandbits(_ID_BYTES * 8) | 1 << (_ID_BYTES * 8 - 1)
-    return base36(number)[1 : ID_LENGTH + 1]
+    # This is base36(number)[1:-1], in half the time: the number always has 27 digits.
+    number //= 36
+    text = ""
+    for _ in range(ID_LENGTH // 4):
+        number, chunk = divmod(number, _CHUNK)
+        text = f"{_PAIRS[chunk // _PAIR]}{_PAIRS[chunk % _PAIR]}{text}"
+    return _DIGITS[number % 36] + text

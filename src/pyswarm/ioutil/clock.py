@@ -52,6 +52,8 @@ class SystemClock:
     def __init__(self) -> None:
         clock = self._simulated = simulated_clock()
         self._wall_offset: float = getattr(clock, "wall_offset", 0.0)
+        if clock is None and type(self).monotonic is SystemClock.monotonic:
+            vars(self)["monotonic"] = time.monotonic  # a request reads it a dozen times
         if clock is not None and not self._wall_offset:
             self._wall_offset = _wall_offsets.setdefault(clock, time.time() - clock.current_time())
 

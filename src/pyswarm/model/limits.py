@@ -181,11 +181,13 @@ def check_spec(spec: Any, stored: Any = None) -> None:
 
     ``stored`` is the spec that it replaces, if any.
     """
-    _check_size(stored, _minimum_size(spec))  # refuses a huge spec without encoding it
-    for limit, amount in _amounts(spec):
-        if amount > limit.maximum:
-            limit.check(amount, dict(_amounts(stored)).get(limit, 0))
-    _check_size(stored, size_of(spec))
+    if isinstance(spec, (ServiceSpec, NetworkSpec, SwarmSpec)):  # others only have a size
+        _check_size(stored, _minimum_size(spec))  # refuses a huge spec without encoding it
+        for limit, amount in _amounts(spec):
+            if amount > limit.maximum:
+                limit.check(amount, dict(_amounts(stored)).get(limit, 0))
+    if (size := size_of(spec)) > SPEC_BYTES.maximum:
+        _check_size(stored, size)
 
 
 def _check_size(stored: Any, size: int) -> None:

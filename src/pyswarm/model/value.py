@@ -52,9 +52,9 @@ class Spec(Serializable):
 
     def __attrs_post_init__(self) -> None:
         cls: Any = type(self)
-        for name, default, convert in _field_checks(cls):
+        for name, default, exact, convert in _field_checks(cls):
             given = getattr(self, name)
-            if given is not default:
+            if given is not default and given.__class__ is not exact:
                 _become(self, name, convert(given))
 
     def __repr__(self) -> str:
@@ -62,12 +62,17 @@ class Spec(Serializable):
 
 
 @cache
-def _field_checks(cls: Any) -> tuple[tuple[str, object, Convert], ...]:
+def _field_checks(cls: Any) -> tuple[tuple[str, object, type | None, Convert], ...]:
+    """Return each field's name, its default, the class that needs no check, and its converter."""
     hints = typing.get_type_hints(cls)
-    return tuple(
-        (field.name, field.default, _field_converter(cls, field, hints[field.name]))
-        for field in attrs.fields(cls)
-    )
+    checks = []
+    for field in attrs.fields(cls):
+        hint = hints[field.name]
+        exact = hint if hint in (str, bytes, bool) else _exact_class(hint)
+        if "at_least" in field.metadata:
+            exact = None
+        checks.append((field.name, field.default, exact, _field_converter(cls, field, hint)))
+    return tuple(checks)
 
 
 def value(cls: type[T]) -> type[T]:

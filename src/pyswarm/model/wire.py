@@ -22,6 +22,7 @@ import types
 import typing
 from collections.abc import Callable, Iterator, Mapping
 from enum import Enum
+from functools import partial
 from operator import index
 from sys import intern
 from typing import Any, TypeVar
@@ -56,7 +57,7 @@ def decode_trusted(cls: type[T], data: Any) -> T:
 
 def packed(value: Any) -> bytes:
     """Encode a value as bytes, for a field that cannot hold values."""
-    data: bytes = msgpack.packb(encode(value))
+    data: bytes = msgpack.packb(encoder_of(value.__class__)(value))
     return data
 
 
@@ -340,7 +341,8 @@ def _decode_plain(hint: Any, name: str, trusted: bool) -> Function | None:
         return _decode_labels if arguments == (str, str) else _decode_mapping
     if issubclass(hint, Enum):
         return {member.value: member for member in hint}.__getitem__
-    return lambda content: decoder_of(hint, trusted=trusted)(content)
+    key = hint, trusted, ()  # the nested decoder is generated on first use
+    return lambda content: (_decoders.get(key) or _make_decoder(*key))(content)
 
 
 def _decode_tuple(arguments: tuple[Any, ...], trusted: bool) -> Function:
@@ -350,10 +352,18 @@ def _decode_tuple(arguments: tuple[Any, ...], trusted: bool) -> Function:
         if inner is None:
             return tuple
         return lambda content: tuple([inner(part) for part in content])
+    if not any(parts):
+        return partial(_decode_plain_tuple, len(parts))
     return lambda content: tuple(
         part if function is None else function(part)
         for function, part in zip(parts, content, strict=True)
     )
+
+
+def _decode_plain_tuple(length: int, content: Any) -> tuple[Any, ...]:
+    if len(content) != length:
+        raise ValueError(f"expected {length} elements, not {len(content)}")
+    return tuple(content)
 
 
 def _decode_labels(content: Any) -> Any:

@@ -157,32 +157,37 @@ def check_request(request: Request) -> None:
     if isinstance(body, requests.Together):
         STEPS.check(len(body.steps))
         check_size(payload_size(body))
-    size = size_of(request)
-    if size > REQUEST_BYTES.maximum and (spec := getattr(body, "spec", None)) is not None:
-        check_spec(spec)  # its limits are lower, so they are the ones to report
-    REQUEST_BYTES.check(size)
+    # The id and the caller come from the runtime, and are short.
+    size = size_of(body if request.scope is None else request)
+    if size > REQUEST_BYTES.maximum:
+        if (spec := getattr(body, "spec", None)) is not None:
+            check_spec(spec)  # its limits are lower, so they are the ones to report
+        REQUEST_BYTES.check(size)
+
+
+_UPDATED: dict[type, Callable[[Transaction, Any], Any]] = {
+    requests.UpdateService: lambda tx, body: tx.service(body.service_id),
+    requests.UpdateNode: lambda tx, body: tx.node(body.node_id),
+    requests.UpdateVolume: lambda tx, body: tx.get("volume", body.id),
+    requests.UpdateResource: lambda tx, body: tx.get("resource", body.id),
+    requests.UpdateSwarm: lambda tx, _: tx.swarm,
+    requests.UpdateSecret: lambda tx, body: tx.secret(body.id),
+    requests.UpdateConfig_: lambda tx, body: tx.config(body.id),
+}
+"""For each request that replaces a spec or its labels, the function that finds the object."""
 
 
 def _check_limits(tx: Transaction, body: Any) -> None:
     """Check the spec, labels or node description that a request is about to store."""
-    match body:
-        case requests.UpdateService(id, spec=spec):
-            stored: Any = tx.service(id)
-        case requests.UpdateNode(id, spec=spec):
-            stored = tx.node(id)
-        case requests.UpdateVolume(id, spec=spec):
-            stored = tx.get("volume", id)
-        case requests.UpdateResource(id, spec=spec):
-            stored = tx.get("resource", id)
-        case requests.UpdateSwarm(spec=spec):
-            stored = tx.swarm
-        case requests.UpdateSecret(id) | requests.UpdateConfig_(id):
-            stored = tx.secret(id) or tx.config(id)
-            spec = stored and replace(stored.spec, labels=body.labels)
-        case requests.JoinNode(description=spec):
-            stored = None
-        case _:
-            spec, stored = getattr(body, "spec", None), None
+    if (updated := _UPDATED.get(type(body))) is None:
+        spec = body.description if type(body) is requests.JoinNode else getattr(body, "spec", None)
+        if spec is not None:
+            check_spec(spec)
+        return
+    stored = updated(tx, body)
+    spec = (
+        body.spec if hasattr(body, "spec") else stored and replace(stored.spec, labels=body.labels)
+    )
     if spec is not None:
         check_spec(spec, stored and stored.spec)
 

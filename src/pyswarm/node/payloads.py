@@ -54,19 +54,14 @@ def _create(
     driver = getattr(spec, "driver", None)
     if driver is None:
         check_payload_size(kind, request.payload.length if request.payload else 0)
-    made = _made(free_id(tx, kind, context.rng), request)
+    cls: Any = Secret if isinstance(spec, SecretSpec) else Config
+    id = free_id(tx, kind, context.rng)
+    made = cls(id, spec, request.payload, tx.version, tx.now, tx.now, version_of=request.version_of)
     try:
         written: Secret | Config = tx.create(made, Reason(f"create-{kind}", (spec.name,)))
     except AlreadyExists:  # the name: the id is free
         raise already_exists_error(kind, spec.name) from None
     return written
-
-
-def _made(id: str, request: CreateSecret | CreateConfig) -> Secret | Config:
-    spec, payload, version_of = request.spec, request.payload, request.version_of
-    if isinstance(spec, SecretSpec):
-        return Secret(id=id, spec=spec, payload=payload, version_of=version_of)
-    return Config(id=id, spec=spec, payload=payload, version_of=version_of)
 
 
 def update_secret(tx: Transaction, request: UpdateSecret, context: Context) -> Secret:

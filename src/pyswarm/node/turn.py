@@ -22,6 +22,7 @@ from pyswarm.machine import Caller, Reason, frozen
 from pyswarm.model import RequestRecord
 from pyswarm.model.limits import REQUEST_BYTES, invalid_string, truncated
 from pyswarm.store import Transaction
+from pyswarm.store.transaction import Savepoint
 
 TURN_BYTES_MAX = 1024 * 1024
 """The budget of a turn's requests, and that of its reconcilers; the last write may exceed it. An
@@ -33,6 +34,8 @@ room for the write that exceeds their budget."""
 
 RECORDED_CHARACTERS_MAX = 4096
 """The record of a request keeps this much of an error message, which may quote the request."""
+
+_RECORDED = Reason("request")
 
 
 @attrs.define
@@ -70,14 +73,16 @@ def run_requests(tx: Transaction, works: Iterable[Work]) -> Generator[None, None
     Large requests pause occasionally; the store must not change until the turn is decided.
     """
     answers: list[Answer] = []
+    size = tx.size
     for work in works:
         savepoint = tx.savepoint()
-        answer = yield from _run(tx, work)
-        if answers and tx.size > REQUEST_BYTES.maximum:
+        answer = yield from _run(tx, work, savepoint, size)
+        size = tx.size
+        if answers and size > REQUEST_BYTES.maximum:
             tx.rollback(savepoint)  # it fits into a turn of its own
             break
         answers.append(answer)
-        if tx.size >= TURN_BYTES_MAX:
+        if size >= TURN_BYTES_MAX:
             break
     return answers
 
@@ -87,11 +92,13 @@ def reserve_for_reconcilers(tx: Transaction) -> None:
     tx.bytes_max = min(tx.size + TURN_BYTES_MAX, RECONCILED_BYTES_MAX)
 
 
-def _run(tx: Transaction, work: Work) -> Generator[None, None, Answer]:
-    """Run one request in its savepoint. If it is refused, only its record is written."""
+def _run(
+    tx: Transaction, work: Work, savepoint: Savepoint, size: int
+) -> Generator[None, None, Answer]:
+    """Run one request, from a savepoint at which ``tx`` has ``size`` bytes. If it is refused, only
+    its record is written."""
     if work.request_id and (record := tx.get("request", work.request_id)) is not None:
         return _recorded(tx, work, record)
-    savepoint, size = tx.savepoint(), tx.size
     value, error = None, None
     tx.caller = work.caller
     try:
@@ -123,9 +130,7 @@ def _record(tx: Transaction, request_id: str, value: Any, error: SwarmError | No
     if error is not None:
         wire = error.to_wire()
         wire["message"] = truncated(error.message, RECORDED_CHARACTERS_MAX)
-    tx.create(
-        RequestRecord(id=request_id, written=written, error=wire), Reason("request", (request_id,))
-    )
+    tx.create(RequestRecord(request_id, tx.version, tx.now, tx.now, written, wire), _RECORDED)
 
 
 def _recorded(tx: Transaction, work: Work, record: Any) -> Answer:

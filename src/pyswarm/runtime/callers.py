@@ -12,7 +12,10 @@ from functools import lru_cache
 import attrs
 
 from pyswarm.machine import Caller
+from pyswarm.model.limits import truncated
 from pyswarm.node import NodeMachine
+
+NAME_CHARACTERS_MAX = 255  # the longest host name; the log stores it with every request
 
 THIS_PROGRAM = Caller(via="python")
 
@@ -26,4 +29,6 @@ def current_caller(machine: NodeMachine) -> Caller:
 
 @lru_cache(maxsize=256)  # needed for every request
 def _on_node(caller: Caller, node_id: str, name: str) -> Caller:
-    return attrs.evolve(caller, node_id=node_id, node_name=name)
+    # Both names come from the operating system, so they may not be valid Unicode.
+    name, user = (truncated(one, NAME_CHARACTERS_MAX) for one in (name, caller.user))
+    return attrs.evolve(caller, node_id=node_id, node_name=name, user=user)

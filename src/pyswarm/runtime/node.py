@@ -29,7 +29,7 @@ import trio
 
 from pyswarm.agent import AgentStopped, NetworksChanged, Perform, SaveTask, TrafficChanged
 from pyswarm.agent.abilities import OutlivesNodes, RestoresTasks
-from pyswarm.backoff import backoffs
+from pyswarm.backoff import backoff
 from pyswarm.dataplane.host_ports import HostPorts
 from pyswarm.dataplane.hosts_files import TaskNames
 from pyswarm.dataplane.mesh import Mesh
@@ -254,12 +254,13 @@ class RunningNode:
 
     async def _insist(self, body: Any, timeout_s: float) -> Any:
         deadline = self.clock.monotonic() + timeout_s
-        left, pauses = timeout_s, backoffs(RETRY_FIRST_S, RETRY_MAX_S)
+        left, retries = timeout_s, 0
         while True:
             try:
                 return await self.call(body, timeout_s=left)
             except Unavailable as error:
-                pause = next(pauses)
+                pause = backoff(RETRY_FIRST_S, RETRY_MAX_S, retries)
+                retries += 1
                 if self.halted is not None or _is_hopeless(error) or left <= pause:
                     raise
             await trio.sleep(pause * (0.5 + self._rng.random()))
@@ -347,16 +348,16 @@ class RunningNode:
 
     def _perform(self, effect: Effect) -> None:
         match effect:
-            case PersistLog():
-                self._persist(effect.ready, effect.seat)
-            case Published():
-                for ring in tuple(self._change_listeners):
-                    ring()
             case Reply():
                 if (waiter := self._waiters.get(effect.token)) is not None:
                     waiter.answer(effect.value, effect.error)
             case SendTo():
                 self._send(f"{effect.node_id} {effect.addr}", effect.message)
+            case PersistLog():
+                self._persist(effect.ready, effect.seat)
+            case Published():
+                for ring in tuple(self._change_listeners):
+                    ring()
             case Perform():
                 self.bridge.perform(effect)
             case TrafficChanged(news):

@@ -191,10 +191,10 @@ class Member:
     async def request(self, body: Any, *, timeout: float | None = None) -> Any:
         """Send a request to the leader. Raises the leader's typed error."""
         limit = REQUEST_TIMEOUT_S if timeout is None else timeout
-        send = partial(self.loop.run, self._request, body, limit)
-        return await (
-            traces.request(self.loop, self.node, body, send) if traces.is_traced() else send()
-        )
+        if traces.is_traced():
+            send = partial(self.loop.run, self._request, body, limit)
+            return await traces.request(self.loop, self.node, body, send)
+        return await self.loop.run(self._request, body, limit)
 
     def _request(self, body: Any, timeout_s: float) -> Awaitable[Any]:
         return self.node.request(body, timeout_s=timeout_s, scope=self.scope)
@@ -204,15 +204,11 @@ class Member:
         return await self.loop.run(self.node.call, body)
 
     async def seal(self, data: bytes) -> Sealed:
-        """Seal a payload before it enters a request. Waits until the node knows the swarm's key."""
-
-        async def seal() -> Sealed:
-            # Sealing keys are never removed, so even a stale store has a valid one.
-            while not (self.node.store.has_swarm or (await self.node.barrier()).has_swarm):
-                await self.node.wait_changed()  # the swarm is still being initialized
-            return self.node.seal(data)
-
-        return await self.loop.run(seal)
+        """Seal a payload for a request, once the node knows the key. Only for the node's loop."""
+        # Sealing keys are never removed, so even a stale store has a valid one.
+        while not (self.node.store.has_swarm or (await self.node.barrier()).has_swarm):
+            await self.node.wait_changed()  # the swarm is still being initialized
+        return self.node.seal(data)
 
     async def open_sealed(self, sealed: Sealed) -> bytes:
         """Open a sealed payload. Managers only."""

@@ -13,6 +13,7 @@ from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.operations import reads, writes
 from pyswarm.model import Config, ConfigSpec, Driver, Sealed, Secret, SecretSpec
+from pyswarm.model.labels import no_labels
 from pyswarm.model.requests import (
     CreateConfig,
     CreateSecret,
@@ -134,7 +135,9 @@ class _Payloads(Collection[H]):
         name = trimmed(name)
         check_name(name)
         chosen = Driver(driver, driver_options or {}) if driver else None
-        spec = self.spec_class(name=name, labels=labels or {}, templating=templating, driver=chosen)
+        spec = self.spec_class(
+            name=name, labels=labels or no_labels, templating=templating, driver=chosen
+        )
         sealed = None
         if chosen is not None:
             if data is not None:

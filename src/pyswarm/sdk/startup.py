@@ -14,6 +14,7 @@ import attrs
 import trio
 
 from pyswarm.agent import DescriptionChanged
+from pyswarm.env import system_entropy
 from pyswarm.errors import InvalidArgument, SwarmError
 from pyswarm.ioutil.clock import loop_entropy, simulated_clock, virtual_clock
 from pyswarm.ioutil.collector import keep_frozen
@@ -87,7 +88,7 @@ async def _member(settings: Settings, prepare: Prepare) -> AsyncIterator[Member]
                 disk=prepared.disk,
                 network=prepared.network,
                 executor=prepared.executor,
-                entropy=loop_entropy,
+                entropy=system_entropy if virtual_clock() is None else loop_entropy,
                 observer=settings.observer,
             ) as node,
             trio.open_nursery() as nursery,

@@ -14,7 +14,9 @@ Versions and times are not encoded for each object: all get those of the entry.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from functools import lru_cache
+from operator import itemgetter
 from typing import Any, NamedTuple
 
 import msgpack
@@ -23,10 +25,11 @@ from pyswarm.errors import Internal, InvalidArgument, SwarmError
 from pyswarm.machine import Caller, Reason
 from pyswarm.model.objects import KINDS
 from pyswarm.model.replace import stamped
-from pyswarm.model.wire import decoder_of, differ_of, encoder_of, patch
+from pyswarm.model.wire import decoder_of, patch
 from pyswarm.store.change import Change
+from pyswarm.store.sizes import Fields, written_fields
 from pyswarm.store.snapshot import MALFORMED_CHUNK
-from pyswarm.store.taskform import STAMPS, TaskReader, TaskWriter, interned_service
+from pyswarm.store.taskform import TaskReader, TaskWriter, interned_service
 
 MAGIC = b"pswe"
 FORMAT = 1
@@ -34,6 +37,9 @@ _HEADER = MAGIC + bytes([FORMAT])
 
 Overlays = Mapping[str, Mapping[str, Change]]
 Get = Callable[[str, str], Any]
+
+has_changes = itemgetter(1)
+"""Selects the items of :data:`Overlays` that are not empty; most turns write few kinds."""
 
 
 class Entry(NamedTuple):
@@ -46,22 +52,28 @@ class Entry(NamedTuple):
 # -- writing
 
 
-def encode_entry(overlays: Overlays, stamp: float, get: Get) -> bytes:
-    """Encode net changes; ``get`` reads the state after them."""
-    writer = TaskWriter(lambda id: get("service", id))
+def encode_entry(
+    overlays: Overlays, stamp: float, get: Get, encoded: Mapping[int, Fields] | None = None
+) -> bytes:
+    """Encode net changes. ``get`` reads the state after them, and ``encoded`` has the fields of
+    those that were measured already (see :class:`~pyswarm.store.sizes.EntrySize`)."""
+    specs: list[Fields] = []
     reasons = _Reasons()
     groups = []
-    for kind, overlay in overlays.items():
-        if not overlay:
-            continue
-        items = [
-            _task_item(change, writer, reasons) if kind == "task" else _item(change, reasons)
-            for change in overlay.values()
-            if change[1] is not None or change[2] is not None
-        ]
+    for kind, overlay in filter(has_changes, overlays.items()):
+        if kind == "task":
+            writer = TaskWriter(lambda id: get("service", id))
+            items = [
+                _task_item(change, writer, reasons)
+                for change in overlay.values()
+                if change[1] is not None or change[2] is not None
+            ]
+            specs = writer.specs
+        else:
+            items = _items(overlay.values(), reasons, encoded or {})
         if items:
             groups.append([kind, items])
-    body = [stamp, reasons.listed, writer.specs, groups]
+    body = [stamp, reasons.listed, specs, groups]
     packed: bytes = msgpack.packb(body)
     return _HEADER + packed
 
@@ -88,15 +100,19 @@ class _Reasons:
         return number
 
 
-def _item(change: Change, reasons: _Reasons) -> list[Any]:
-    _, old, new, because = change
-    number = reasons.number(because)
-    if new is None:
-        return [number, old.id]
-    cls = new.__class__
-    if old is None:
-        return [number, encoder_of(cls, STAMPS)(new)]
-    return [number, new.id, differ_of(cls, ("version", "updated_at"))(old, new)]
+def _items(
+    changes: Iterable[Change], reasons: _Reasons, encoded: Mapping[int, Fields]
+) -> list[list[Any]]:
+    items: list[list[Any]] = []
+    for change in changes:
+        _, old, new, because = change
+        if new is not None:
+            number = reasons.number(because)
+            fields = encoded.get(id(change)) or written_fields(old, new)
+            items.append([number, fields] if old is None else [number, new.id, fields])
+        elif old is not None:
+            items.append([reasons.number(because), old.id])
+    return items
 
 
 def _task_item(change: Change, writer: TaskWriter, reasons: _Reasons) -> list[Any]:
@@ -141,9 +157,12 @@ def check_header(data: bytes, magic: bytes, newest: int, what: str) -> None:
         )
 
 
+_caller = lru_cache(maxsize=256, typed=True)(Caller)  # the history keeps one for each change
+
+
 def _reason(code: Any, args: tuple[Any, ...]) -> Reason:
     if code.__class__ is list:
-        return Reason(code[0], args, Caller(*code[1:]))
+        return Reason(code[0], args, _caller(*code[1:]))
     return Reason(code, args)
 
 

@@ -12,10 +12,12 @@ from typing import Any
 import msgpack
 
 from pyswarm.model.objects import Service, Task
-from pyswarm.model.wire import differ_of, encode
+from pyswarm.model.wire import differ_of, encode, encoder_of
 from pyswarm.store.change import Change
 from pyswarm.store.reader import Reader
-from pyswarm.store.taskform import TaskWriter
+from pyswarm.store.taskform import STAMPS, TaskWriter
+
+Fields = dict[int, Any]
 
 CHANGE_BYTES = 64
 """The size of an ordinary change: an id, a reason and a few small fields."""
@@ -24,12 +26,14 @@ CHANGE_BYTES = 64
 class EntrySize:
     """Estimates how many bytes each write of a transaction adds to its log entry."""
 
-    __slots__ = ("_services", "_writer")
+    __slots__ = ("_services", "_writer", "encoded")
 
     def __init__(self) -> None:
         # The writer must not refer to the transaction: that cycle would outlive the turn.
         self._services: dict[str, Service | None] = {}
-        self._writer = TaskWriter(self._services.get)
+        self._writer: TaskWriter | None = None
+        self.encoded: dict[int, Fields] = {}
+        """The fields that were encoded to measure them, by ``id`` of the change, for the entry."""
 
     def of(self, change: Change, view: Reader) -> int:
         """Return the size of a write. Raises ``UnicodeEncodeError`` for an invalid string."""
@@ -37,12 +41,23 @@ class EntrySize:
         if new is None or (kind == "request" and new.error is None):
             return CHANGE_BYTES
         if kind != "task":
-            return CHANGE_BYTES + _difference(old, new, "strict")
+            fields = self.encoded[id(change)] = written_fields(old, new)
+            return CHANGE_BYTES + len(msgpack.packb(fields))
         if _is_ordinary(old, new, view):
             return CHANGE_BYTES + len(new.err) + len(new.message)
         self._services[new.service_id] = view.service(new.service_id)
-        data = self._writer.new(new) if old is None else self._writer.changed(old, new)
-        return CHANGE_BYTES + len(msgpack.packb([data, self._writer.take_specs()]))
+        writer = self._writer = self._writer or TaskWriter(self._services.get)
+        data = writer.new(new) if old is None else writer.changed(old, new)
+        return CHANGE_BYTES + len(msgpack.packb([data, writer.take_specs()]))
+
+
+def written_fields(old: Any, new: Any) -> Fields:
+    """Return the fields that an entry stores for a new or changed object other than a task."""
+    if old is None:
+        fields: Fields = encoder_of(new.__class__, STAMPS)(new)
+    else:
+        fields = differ_of(new.__class__, ("version", "updated_at"))(old, new)
+    return fields
 
 
 def _is_ordinary(old: Task | None, new: Task, view: Reader) -> bool:
@@ -88,7 +103,7 @@ def retained_size(changes: Iterable[Change]) -> int:
     return size
 
 
-def _difference(base: Any, value: Any, unicode_errors: str = "replace") -> int:
+def _difference(base: Any, value: Any) -> int:
     """Return the encoded size of the fields of ``value`` that ``base`` does not share."""
     data = encode(value) if base is None else differ_of(value.__class__)(base, value)
-    return len(msgpack.packb(data, unicode_errors=unicode_errors))
+    return len(msgpack.packb(data, unicode_errors="replace"))

@@ -17,7 +17,7 @@ from pyswarm.model.formats import FORMAT
 from pyswarm.model.objects import KINDS, Swarm
 from pyswarm.model.wire import decoder_of
 from pyswarm.store.change import Change, Commit
-from pyswarm.store.entry import check_header, decode_entry, encode_entry
+from pyswarm.store.entry import check_header, decode_entry, encode_entry, has_changes
 from pyswarm.store.reader import Reader
 from pyswarm.store.snapshot import (
     FORMAT as SNAPSHOT_FORMAT,
@@ -87,11 +87,10 @@ class Store(Reader):
         self, version: int, stamp: float, overlays: Mapping[str, Mapping[str, Change]]
     ) -> Commit:
         changes: list[Change] = []
-        for kind, overlay in overlays.items():
-            if overlay:
-                self._tables[kind].install(overlay, changes)
-                if kind == "swarm":
-                    self._find_swarm()
+        for kind, overlay in filter(has_changes, overlays.items()):
+            self._tables[kind].install(overlay, changes)
+            if kind == "swarm":
+                self._find_swarm()
         self.version = version
         self.stamp = max(stamp, self.stamp)
         commit = Commit(version, stamp, tuple(changes))
@@ -104,7 +103,7 @@ class Store(Reader):
 
     def encode(self, tx: Transaction) -> bytes:
         """Encode a transaction as a log entry, for :meth:`apply`."""
-        return encode_entry(tx.overlays, tx.now, tx.get)
+        return encode_entry(tx.overlays, tx.now, tx.get, tx.encoded)
 
     def apply(self, version: int, data: bytes) -> Commit:
         """Install a committed entry from the log, which must have been decided on this very state.

@@ -22,7 +22,7 @@ from pyswarm.model.replace import stamped, unchanged
 from pyswarm.store.change import Change
 from pyswarm.store.indexes import NAMED_KINDS, Keys
 from pyswarm.store.reader import Reader
-from pyswarm.store.sizes import EntrySize
+from pyswarm.store.sizes import EntrySize, Fields
 from pyswarm.store.table import Table
 
 T = TypeVar("T")
@@ -165,7 +165,7 @@ class Transaction(Reader):
     # -- writing
 
     def create(self, obj: T, because: Reason) -> T:
-        """Add an object, and set its version and times.
+        """Add an object, and set its version and times. That needs no copy if it has them already.
 
         Raises:
             AlreadyExists: its id is taken, or its name if names of its kind are unique.
@@ -179,10 +179,13 @@ class Transaction(Reader):
             raise AlreadyExists(f"{kind} {id} already exists")
         if kind in _named:
             self._check_name(kind, obj)
-        new = stamped(obj, self.version, self.now, self.now)
+        new: Any = obj
+        version, now = self.version, self.now
+        if new.version != version or not new.created_at == now == new.updated_at:
+            new = obj = stamped(obj, version, now, now)
         self._grown[kind] += 1
         self._write(kind, id, prior, None, new, because)
-        return new
+        return obj
 
     def update(self, obj: T, because: Reason, *, expect: int | None = None) -> T:
         """Replace the stored object by a changed one; returns what is stored then.
@@ -335,12 +338,18 @@ class Transaction(Reader):
     @property
     def size(self) -> int:
         """The estimated bytes of the writes so far, as a log entry."""
-        log, sizes = self._log, self._sizes
-        if len(sizes) <= len(log):
+        sizes = self._sizes
+        size = sizes[-1]
+        for change in self._log[len(sizes) - 1 :]:
             sizer = self._sizer = self._sizer or EntrySize()
-            for change in log[len(sizes) - 1 :]:
-                sizes.append(sizes[-1] + sizer.of(change, self))
-        return sizes[-1]
+            size += sizer.of(change, self)
+            sizes.append(size)
+        return size
+
+    @property
+    def encoded(self) -> Mapping[int, Fields]:
+        """The fields that :attr:`size` has encoded, by ``id`` of the change."""
+        return {} if self._sizer is None else self._sizer.encoded
 
     @property
     def is_empty(self) -> bool:
