@@ -168,7 +168,8 @@ async def test_calls_that_share_a_task_share_neither_context_nor_cancellation() 
         return old
 
     async with own_loop() as loop:
-        before = loop.ask(trio.lowlevel.current_statistics).tasks_living
+        statistics = trio.lowlevel.current_statistics
+        before = loop.ask(statistics).tasks_living
         done = threading.Event()
         cancel_late = loop.spawn(swap, "first", on_done=done.set)
         done.wait()
@@ -180,5 +181,5 @@ async def test_calls_that_share_a_task_share_neither_context_nor_cancellation() 
         results = [await loop.run(swap, "third") for _ in range(20)]
         assert set(results) == {"the caller's"}
         with trio.fail_after(60):
-            while loop.ask(trio.lowlevel.current_statistics).tasks_living > before:
+            while loop.ask(statistics).tasks_living > before:  # noqa: ASYNC110
                 await trio.sleep(0.01)
