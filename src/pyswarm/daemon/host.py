@@ -48,6 +48,7 @@ from pyswarm.docker.api.host_operations import (
     RemoteManager,
     SwarmLocked,
     WrongKey,
+    own_wording,
 )
 from pyswarm.errors import AlreadyExists, InvalidArgument, OutOfSequence, SwarmError, Unavailable
 from pyswarm.ioutil import addresses
@@ -163,7 +164,7 @@ class Host:
             if self._state is HostState.LOCKED:
                 raise SwarmLocked
             if self._state is HostState.INACTIVE:
-                raise NoManager(NEVER_JOINED)
+                raise NoManager(own_wording(NEVER_JOINED))
             if isinstance(self._error, CertificateExpired):
                 raise CertificatesExpired
             raise NoManager(WORKER if self._state is HostState.PENDING else STARTING)

@@ -120,7 +120,7 @@ def remove_node(tx: Transaction, request: RemoveNode, context: Context) -> None:
     if not request.force and node.state is NodeState.READY:
         raise FailedPrecondition(
             f"node {node.id} is not down and can't be removed",
-            hint="let it leave the swarm first, or remove it with force=True",
+            hint="let it leave the swarm first, or force its removal",
         )
     _forget(tx, node)
 

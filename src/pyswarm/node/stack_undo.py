@@ -120,7 +120,7 @@ def rollback_of(view: Reader, stack: str, *, is_own: bool = True) -> Together:
         names = ", ".join(one.spec.name for one in changed)
         raise FailedPrecondition(
             f"which services of stack {stack} were deployed together is not known here: {names}",
-            hint="roll them back one by one: service.rollback()",
+            hint="roll these services back one by one",
         )
     last = max((one.spec_written for one in changed), default=0)
     steps: tuple[Step, ...] = tuple(

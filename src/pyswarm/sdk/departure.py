@@ -39,7 +39,7 @@ class ManagerLeaves(FailedPrecondition):
     """A manager was asked to leave without ``force``. The message says what would be lost."""
 
     def __init__(self, message: str) -> None:
-        super().__init__(message, hint="demote the node first, or leave(force=True)")
+        super().__init__(message, hint="demote the node first, or force it to leave")
 
 
 async def leave(member: Member, *, force: bool) -> None:

@@ -194,7 +194,7 @@ def _is_over(task: Task) -> bool:
 def _lost(node: str, reason: str) -> TaskLost:
     return TaskLost(
         f"the job was lost on node {node}: {reason}",
-        hint="it may have run in part or in full; pass retries= if it is safe to run it again",
+        hint="it may have run in part or in full; allow retries if it is safe to run it again",
         outcome="unknown",
     )
 

@@ -243,7 +243,7 @@ class DrainWatcher:
         if len(stuck) == len(tasks):
             raise FailedPrecondition(
                 f"node {self._name} is not empty: {self._reasons()}",
-                hint="make room for them, or drain the node with order='stop-first'",
+                hint="make room for them, or drain the node with the order stop-first",
                 details={"tasks": tuple(self._left)},
             )
         return None

@@ -78,9 +78,10 @@ async def test_outside_a_swarm(tmp_path: Path) -> None:
         assert one.state() == host_operations.HostStatus()
         with pytest.raises(host_operations.NoManager) as caught:
             one.member()
-        assert str(caught.value) == host_operations.NEVER_JOINED
+        assert 'Use "pyswarm swarm init" or "pyswarm swarm join"' in str(caught.value)
+        assert host_operations.docker_wording(str(caught.value)) == host_operations.NEVER_JOINED
         assert isinstance(await refused(one.leave), host_operations.NotInSwarm)
-        assert str(await refused(one.unlock, "x")) == host_operations.NEVER_JOINED
+        assert str(await refused(one.unlock, "x")) == str(caught.value)
         assert one.describe().hostname == "a"
 
 
@@ -208,7 +209,7 @@ async def test_locked(tmp_path: Path) -> None:
         assert (state.state, state.node_id, state.error) == (
             HostState.LOCKED,
             "",
-            host_operations.LOCKED,
+            host_operations.own_wording(host_operations.LOCKED),
         )
         assert state.node_addr
         with pytest.raises(host_operations.SwarmLocked):

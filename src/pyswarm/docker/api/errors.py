@@ -9,7 +9,12 @@ Engine API look for it.
 
 from __future__ import annotations
 
-from pyswarm.docker.api.host_operations import HostRefusal, InvalidDataPathPort, NotLocked
+from pyswarm.docker.api.host_operations import (
+    HostRefusal,
+    InvalidDataPathPort,
+    NotLocked,
+    docker_wording,
+)
 from pyswarm.docker.api.messages import Response
 from pyswarm.docker.api.rendering import document
 from pyswarm.errors import InvalidArgument, OutOfSequence, SwarmError, Unavailable
@@ -66,7 +71,7 @@ def status_and_text(error: SwarmError, *, relayed: bool = False) -> tuple[int, s
         return error.status, error.message
     for kind, status in _KINDS.items():
         if isinstance(error, kind):
-            return status, error.message
+            return status, docker_wording(error.message)
     if (named := _NAMED.get(type(error).__name__)) is not None:
         return named, error.message
     status, name = _CODES[error.code]

@@ -2,8 +2,9 @@
 
 A *host* is a process that can become a node of a swarm, as dockerd is for swarm mode. These values
 are the arguments of ``HostOperation(verb, arguments)`` in :mod:`pyswarm.docker.api.operations`;
-:class:`pyswarm.daemon.Host` performs them. The messages are the Docker Engine's, where each
-:class:`HostRefusal` is *service unavailable* (503), whatever its code.
+:class:`pyswarm.daemon.Host` performs them. The messages are the Docker Engine's, except that they
+name pyswarm's commands outside the Engine API. There, each :class:`HostRefusal` is *service
+unavailable* (503), whatever its code.
 """
 
 from __future__ import annotations
@@ -54,6 +55,23 @@ LEAVING_LOCKED = (
 DATA_PATH_PORTS = (1024, 49151)  # the ports that Docker allows for the data path
 
 
+def own_wording(message: str) -> str:
+    """Return one of Docker's messages with pyswarm's commands, since users may not have Docker."""
+    return message.replace('"docker swarm', '"pyswarm swarm').replace(
+        '"docker info"', '"pyswarm status"'
+    )
+
+
+_DOCKER_WORDING = {
+    own_wording(one): one for one in (NEVER_JOINED, LOCKED, ALREADY_IN_SWARM, JOIN_TIMEOUT)
+}
+
+
+def docker_wording(message: str) -> str:
+    """Undo :func:`own_wording`, for clients of the Engine API."""
+    return _DOCKER_WORDING.get(message, message)
+
+
 @exported_by("pyswarm")
 class HostState(StrEnum):
     """Whether a host is a node of a swarm."""
@@ -85,7 +103,9 @@ class SwarmLocked(HostRefusal, Locked):
     """This manager is locked."""
 
     def __init__(self) -> None:
-        super().__init__(LOCKED, hint="unlock it with the swarm's unlock key: SWMKEY-1-…")
+        super().__init__(
+            own_wording(LOCKED), hint="unlock it with the swarm's unlock key: SWMKEY-1-…"
+        )
 
 
 class CertificatesExpired(HostRefusal, FailedPrecondition):
@@ -99,7 +119,7 @@ class AlreadyInSwarm(HostRefusal, FailedPrecondition):
     """init or join, but this node is already in a swarm."""
 
     def __init__(self) -> None:
-        super().__init__(ALREADY_IN_SWARM)
+        super().__init__(own_wording(ALREADY_IN_SWARM))
 
 
 class NotInSwarm(HostRefusal, FailedPrecondition):
@@ -113,7 +133,7 @@ class JoinContinues(HostRefusal, Unavailable):
     """Joining takes longer than the caller waits, and continues in the background."""
 
     def __init__(self) -> None:
-        super().__init__(JOIN_TIMEOUT, outcome="unknown")
+        super().__init__(own_wording(JOIN_TIMEOUT), outcome="unknown")
 
 
 class LeaveRefused(HostRefusal, FailedPrecondition):

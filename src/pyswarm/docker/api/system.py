@@ -8,7 +8,7 @@ from typing import Any
 from pyswarm.docker.api.errors import status_and_text
 from pyswarm.docker.api.events import events
 from pyswarm.docker.api.host_info import HostInfo
-from pyswarm.docker.api.host_operations import HostState, HostStatus
+from pyswarm.docker.api.host_operations import HostState, HostStatus, docker_wording
 from pyswarm.docker.api.messages import Conversation, HttpRequest, Response, Route
 from pyswarm.docker.api.operations import HostOperation, Live, Read
 from pyswarm.docker.api.rendering import answer, time_text
@@ -114,7 +114,7 @@ def _local(status: HostStatus) -> dict[str, Any]:
         "NodeAddr": status.node_addr,
         "LocalNodeState": str(status.state),
         "ControlAvailable": status.control_available,
-        "Error": status.error,
+        "Error": docker_wording(status.error),
         "RemoteManagers": known,
     }
 

@@ -425,5 +425,5 @@ def checked_state(info: Mapping[str, Any], address: object) -> None:
     reason = f": {info['Error']}" if info.get("Error") else ""
     raise FailedPrecondition(
         f"the engine at {address} is in no swarm (its state is {state}){reason}",
-        hint="docker swarm init, or connect to a manager",
+        hint="connect to a manager, or create a swarm on this engine first",
     )
