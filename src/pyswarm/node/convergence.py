@@ -151,6 +151,7 @@ class Watcher:
             return Failed(service, reason)
         if is_job(service):
             return self._job(view, service)
+        self._uncounted = view, service
         status = service.update_status
         if status is not None:
             if status.state.is_paused:
@@ -161,7 +162,6 @@ class Watcher:
             if service.spec_version < self._newest:  # only a rollback lowers it
                 self._rolled_back = self._rolled_back or f"the update was undone: {status.message}"
         self._newest = max(self._newest, service.spec_version)
-        self._uncounted = view, service
         outcome = None if _is_starting_a_task(view, service) else self._slots(view, service)
         if outcome is None and self._monitored and not is_updating(service):
             return keeps_failing(view, service)

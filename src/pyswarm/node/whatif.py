@@ -207,6 +207,8 @@ class WhatIf(Serializable):
         return self.placement._repr_html_()
 
     def __str__(self) -> str:
+        if self.warning:  # the placement holds only once there is a quorum again
+            return printable_lines([self.warning, f"{len(self.stopped)} tasks stop"])
         lines = [f"{len(self.stopped)} tasks stop, {len(self.placement.assignments)} start"]
         for row in self.placement.assignments:
             lines.append(f"  {row.service}.{row.slot or row.node}: {row.node}")
@@ -215,8 +217,6 @@ class WhatIf(Serializable):
         for change in self.changes:
             if isinstance(change.new, Service) and (note := self._note(change.new)):
                 lines.append(f"  {change.new.spec.name}: {note}")
-        if self.warning:
-            lines.insert(0, self.warning)
         return printable_lines(lines)
 
     def _note(self, service: Service) -> str:
