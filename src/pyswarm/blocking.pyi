@@ -165,6 +165,8 @@ class ClusterWork(SyncProxy):
         and also if this process dies. Raises ``TaskLost`` if its node dies and no ``retries`` are
         left, ``FailedPrecondition`` if the node cannot run it, and ``DeadlineExceeded``.
         """
+    def object_kinds(self) -> builtins.list[str]:
+        """Return the kinds of which applications have stored :meth:`objects`, sorted by name."""
 
 class HostMethods(SyncProxy):
     """A host's methods with plain arguments, as users call them."""

@@ -56,6 +56,13 @@ class ClusterWork(ApiObject):
         job = sdk.jobs.Job(command, options, timeout, retries)
         return await sdk.jobs.run_job(cast("Cluster", self), job)
 
+    @local
+    async def object_kinds(self) -> list[str]:
+        """Return the kinds of which applications have stored :meth:`objects`, sorted by name."""
+        from pyswarm.sdk.object_requests import ObjectRequests
+
+        return sorted({one.spec.kind for one in await ObjectRequests(self._member)._list_all()})
+
     @reads
     async def _wait_for_job(self, id: str, version: int, error: str) -> tuple[model.Task, str]:
         return await sdk.jobs.wait_for_task(self._member, id, version, error)

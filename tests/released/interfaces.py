@@ -34,11 +34,18 @@ def command_lines(command: click.Command = pyswarm, name: str = "pyswarm") -> It
         for below, one in sorted(command.commands.items()):
             yield from command_lines(one, f"{name} {below}")
         return
-    shortest = " ".join([name, *(next(said(one)) for one in command.params if one.required)])
+    required = [one for one in command.params if one.required]
+    if not command.context_settings.get("allow_interspersed_args", True):
+        required.sort(key=lambda one: isinstance(one, click.Argument))
+    shortest = " ".join([name, *(next(said(one)) for one in required)])
     yield shortest
     for option in command.params:
         if isinstance(option, click.Option):
-            yield from (f"{shortest} {words}" for words in said(option))
+            for words in said(option):
+                if command.context_settings.get("allow_interspersed_args", True):
+                    yield f"{shortest} {words}"
+                else:  # words after the arguments belong to a task's program
+                    yield shortest.replace(name, f"{name} {words}", 1)
             if isinstance(option.default, (int, float, str)) and not option.is_flag:
                 yield f"{shortest} [{option.opts[0]} {option.default}]"
 

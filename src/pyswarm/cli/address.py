@@ -1,48 +1,114 @@
-"""The options that name the swarm for a command: ``pyswarm --on ADDRESS`` and ``--control``."""
+"""Finds the swarm that a command acts on, and connects to it.
+
+The address is the last ``--on`` of the command line, else ``$PYSWARM_ON``, else
+``$PYSWARM_CONTROL``, else the default state directory. A state directory stands for the control
+socket of its daemon.
+"""
 
 from __future__ import annotations
 
+import os
+import shlex
 from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import Any
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
-from click.core import ParameterSource
 
-ON = click.option(
-    "--on",
-    envvar="PYSWARM_ON",
-    metavar="ADDRESS",
-    help="The swarm to connect to: a daemon's control socket, an engine (unix://, tcp://, "
-    "ssh://), a docker context, or `docker` for the engine that the docker CLI uses "
-    "(default: $PYSWARM_ON, then $PYSWARM_CONTROL).",
+from pyswarm.errors import InvalidArgument, Unavailable
+
+if TYPE_CHECKING:
+    from pyswarm.blocking import Cluster, Daemon
+
+TYPED_ADDRESS = "pyswarm.on"
+"""The key in ``Context.meta`` of the last ``--on`` so far."""
+
+HELP = (
+    "The swarm: a daemon's state directory or control socket, an engine (unix://, tcp://, ssh://), "
+    "a docker context, or `docker` (default: $PYSWARM_ON, then ~/.local/state/pyswarm)."
 )
 
 
-def _chosen(ctx: click.Context, param: click.Parameter, value: str | None) -> str:
-    on: str | None = ctx.find_root().params.get("on")
-    is_typed = ctx.get_parameter_source(param.name or "") is ParameterSource.COMMANDLINE
-    address = value if is_typed else on or value
-    if not address:
-        raise click.MissingParameter(
-            "Or say `pyswarm --on docker …` for Docker's swarm.", ctx=ctx, param=param
-        )
-    return address
+def default_state_dir() -> Path:
+    """Return ``$XDG_STATE_HOME/pyswarm``. The XDG specification ignores a relative value."""
+    base = os.environ.get("XDG_STATE_HOME", "")
+    return (Path(base) if os.path.isabs(base) else Path.home() / ".local" / "state") / "pyswarm"
 
+
+def _remember(ctx: click.Context, param: click.Parameter, value: str | None) -> None:
+    if value is not None:
+        ctx.meta[TYPED_ADDRESS] = value
+
+
+def _choose(ctx: click.Context, param: click.Parameter, value: str | None) -> str:
+    typed: str | None = ctx.meta.get(TYPED_ADDRESS) if value is None else value
+    address = typed or os.environ.get("PYSWARM_ON") or os.environ.get("PYSWARM_CONTROL")
+    if not address and typed is not None:  # an unset shell variable must not select another swarm
+        raise click.BadParameter("the address is empty")
+    return address or str(default_state_dir())
+
+
+ON = click.option("--on", metavar="ADDRESS", callback=_remember, expose_value=False, help=HELP)
+"""The option of a group, which applies to its commands."""
 
 CONTROL = click.option(
-    "--control",
-    envvar="PYSWARM_CONTROL",
-    callback=_chosen,
-    metavar="SOCKET",
-    help="The daemon's control socket (default: `pyswarm --on`, or $PYSWARM_CONTROL).",
+    "--on", "--control", "control", metavar="ADDRESS", callback=_choose, help=HELP
 )
+"""The option of a command, whose parameter ``control`` receives the chosen address."""
+
+
+def _is_state_dir(address: str) -> bool:
+    """Return whether an address names a state directory, which may not exist yet."""
+    from pyswarm.daemon.host import LOCK
+    from pyswarm.daemon.process import CONTROL as SOCKET
+
+    if address == "docker" or "://" in address:
+        return False
+    if "/" not in address:  # an unrelated directory must not hide a docker context of its name
+        return any(os.path.exists(os.path.join(address, name)) for name in (LOCK, SOCKET))
+    return os.path.isdir(address) or address == str(default_state_dir())
+
+
+def _socket_of(state_dir: str) -> Path:
+    """Return the control socket of a state directory. Raises ``Unavailable`` if there is none."""
+    from pyswarm.daemon.process import control_socket
+
+    path = control_socket(Path(state_dir))
+    if not path.is_socket():
+        is_default = state_dir == str(default_state_dir())
+        start = "pyswarm daemon" + ("" if is_default else f" --state-dir {shlex.quote(state_dir)}")
+        raise Unavailable(
+            f"no daemon listens at {path}",
+            hint=f"run `{start}` in another terminal, or choose a swarm with --on "
+            "(`--on docker` for Docker's)",
+        )
+    return path
 
 
 @contextmanager
-def connected(address: str, *, write: bool = False) -> Iterator[Any]:
-    """Connect to the swarm at ``address`` for the duration of the block, without ``await``."""
+def connected(address: str, *, write: bool = False) -> Iterator[Cluster]:
+    """Connect to the swarm at ``address`` for the duration of the block."""
     from pyswarm.blocking import Cluster
 
-    with Cluster.connect(address, write=write) as cluster:
+    url = _socket_of(address) if _is_state_dir(address) else address
+    with ExitStack() as stack:
+        try:
+            cluster = stack.enter_context(Cluster.connect(url, write=write))
+        except InvalidArgument as error:
+            if "/" not in address and address != "docker":  # it was taken for a docker context
+                error.hint = f"{address} is not a daemon's state directory either; check --on"
+            raise
         yield cluster
+
+
+@contextmanager
+def connected_daemon(address: str) -> Iterator[Daemon]:
+    """Connect to the daemon at ``address``, which need not be in a swarm."""
+    from pyswarm.blocking import Daemon
+
+    if address == "docker":
+        raise click.UsageError("this command manages a pyswarm daemon, not a Docker engine")
+    is_socket = "://" in address or Path(address).is_socket()
+    with Daemon.connect(address if is_socket else _socket_of(address)) as daemon:
+        yield daemon

@@ -6,20 +6,31 @@ Each command imports what it needs when it runs, so that ``pyswarm --help`` stay
 
 from __future__ import annotations
 
+import shlex
 import signal
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from pyswarm.cli.address import ON
-from pyswarm.cli.output import print_error, print_json, print_line, print_report
-from pyswarm.cli.queries import COMMANDS as ASKING
+from pyswarm.cli.address import ON, TYPED_ADDRESS, default_state_dir
+from pyswarm.cli.completion import completion
+from pyswarm.cli.events import events, objects
+from pyswarm.cli.nodes import node
+from pyswarm.cli.output import AS_JSON, JSON, print_failure, print_json, print_line, print_report
+from pyswarm.cli.payloads import config, secret
+from pyswarm.cli.queries import COMMANDS as QUERIES
+from pyswarm.cli.services import run, service
 from pyswarm.cli.simulation import simulate
 from pyswarm.cli.stack_commands import stack
-from pyswarm.errors import SwarmError, Unavailable
+from pyswarm.cli.status import logs, ls, ps, status
+from pyswarm.cli.swarm import swarm
+from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
+from pyswarm.model.strings import printable
 
 if TYPE_CHECKING:
     from pyswarm.runtime.backup import Backup
@@ -28,34 +39,66 @@ EXIT_REFUSED = 1
 
 
 class SwarmGroup(click.Group):
-    """A group whose commands report a :class:`SwarmError` as one sentence and its hint."""
+    """A group whose commands report an error as one sentence and its hint, or as JSON."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        # A usage error can arise before the option is parsed; parsing it corrects this guess.
+        ctx.meta[AS_JSON] = "--json" in args
+        with _reporting_errors(ctx):
+            return super().parse_args(ctx, args)
 
     def invoke(self, ctx: click.Context) -> Any:
-        try:
+        with _reporting_errors(ctx):
             return super().invoke(ctx)
-        except SwarmError as error:
-            print_error(f"Error: {error}")
-            if error.hint:
-                print_error(f"Hint: {error.hint}")
-            ctx.exit(EXIT_REFUSED)
 
 
-@click.group(cls=SwarmGroup, context_settings={"help_option_names": ["-h", "--help"]})
+@contextmanager
+def _reporting_errors(ctx: click.Context) -> Iterator[None]:
+    try:
+        yield
+    except BrokenPipeError:
+        raise  # click ends the command quietly
+    except (SwarmError, OSError) as error:
+        failure = error if isinstance(error, SwarmError) else FailedPrecondition(str(error))
+        print_failure(failure, as_json=ctx.meta[AS_JSON])
+        ctx.exit(EXIT_REFUSED)
+    except click.ClickException as error:
+        if ctx.meta[AS_JSON]:
+            print_failure(InvalidArgument(error.format_message()), as_json=True)
+            ctx.exit(error.exit_code)
+        is_help = isinstance(error, click.exceptions.NoArgsIsHelpError)
+        if is_help or printable(error.message) == error.message:
+            raise
+        raise click.UsageError(printable(error.format_message())) from None
+
+
+@click.group(
+    cls=SwarmGroup,
+    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
+    commands=[
+        *(swarm, node, service, secret, config, stack, run, events, objects),
+        *(status, ls, ps, logs, *QUERIES, simulate, completion),
+    ],
+    epilog="Every command has --help. For shell completion of commands and names, see "
+    "`pyswarm completion --help`.",
+)
 @click.version_option(package_name="pyswarm-orchestrator")
 @ON
-def pyswarm(on: str | None) -> None:
-    """Run, inspect and simulate swarms with pyswarm, Docker Swarm mode as a Python library."""
+def pyswarm() -> None:
+    """Run and operate a swarm with pyswarm, Docker Swarm mode as a Python library.
 
-
-pyswarm.add_command(stack)
-pyswarm.add_command(simulate)
-for _command in ASKING:
-    pyswarm.add_command(_command)
+    \b
+    To get started (Docker is not needed):
+      pyswarm daemon                  # a node; keep it running in another terminal
+      pyswarm swarm init --advertise-addr 127.0.0.1
+      pyswarm service create --name web --replicas 3 host sleep 3600
+      pyswarm status
+    """
 
 
 @pyswarm.command()
 def demo() -> None:
-    """Demonstrate a swarm of 3 managers and 2 workers in this process."""
+    """Demonstrate a swarm of five nodes in this process."""
     from pyswarm.cli import demo as story
 
     story.run()
@@ -78,8 +121,8 @@ def demo() -> None:
 @click.option(
     "--state-dir",
     type=click.Path(file_okay=False, path_type=Path),
-    required=True,
-    help="The directory for the node's persistent state.",
+    help="The directory for the node's persistent state (default: $XDG_STATE_HOME/pyswarm, or "
+    "~/.local/state/pyswarm).",
 )
 @click.option(
     "--control",
@@ -139,12 +182,15 @@ def demo() -> None:
 @click.option("--log-json", is_flag=True, help="Log each event as one line of JSON.")
 @click.option("-D", "--debug", is_flag=True, help="Log debugging details.")
 def daemon(**options: Any) -> None:
-    """Run a node as a daemon, as dockerd does for swarm mode.
+    """Run a node, until Ctrl-C or SIGTERM.
 
-    The daemon resumes from its state directory. To create, join or unlock a swarm, use the docker
-    CLI (`docker -H unix:///path.sock swarm init`) or pyswarm.Daemon from Python. SIGTERM stops the
-    daemon.
+    The daemon resumes from its state directory. A new one waits for `pyswarm swarm init` or
+    `pyswarm swarm join`. Its tasks are processes, or containers with --engine.
     """
+    if options["state_dir"] is None:
+        if TYPED_ADDRESS in click.get_current_context().meta:
+            raise click.UsageError("a daemon takes --state-dir DIR, not --on")
+        options["state_dir"] = default_state_dir()
     # The daemon must survive these while it starts and stops, too. Unlike SIG_IGN, a handler is not
     # inherited by the programs that it runs.
     for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
@@ -157,12 +203,12 @@ def daemon(**options: Any) -> None:
 
 @pyswarm.command()
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, allow_dash=True))
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+@JSON
 def plan(file: str, as_json: bool) -> None:
-    """Show where the services of FILE would run on its nodes, and why not elsewhere.
+    """Place the services of a plan file on its nodes, without a swarm.
 
-    FILE is JSON or YAML with the keys `nodes`, `services` and, optionally, `existing`; `-` reads
-    standard input.
+    FILE is JSON or YAML with the lists `nodes`, `services` and, optionally, `existing`; `-` reads
+    standard input. For a compose file, use `pyswarm stack diff`.
     """
     from pyswarm.document import read_document
     from pyswarm.scheduler.planfile import parse_plan, plan_to_dict
@@ -170,19 +216,26 @@ def plan(file: str, as_json: bool) -> None:
     with click.open_file(file, "rb") as stream:
         text = stream.read()
     name = "<stdin>" if file == "-" else file
-    made = parse_plan(read_document(text, name), name).run()
+    data = read_document(text, name)
+    if isinstance(data, dict) and isinstance(data.get("services"), dict) and "nodes" not in data:
+        raise InvalidArgument(
+            f"{name} is a stack file, not a plan file with nodes",
+            hint=f"`pyswarm stack diff -c {shlex.quote(file)} NAME` shows where its tasks would "
+            "start in your swarm, without changing anything",
+        )
+    made = parse_plan(data, name).run()
     if as_json:
         print_json(plan_to_dict(made))
         return
     print_report(made)
-    for service in dict.fromkeys(pending.service for pending in made.pending):
-        print_report(f"{service}: {made.explain(service)}", err=True)
+    for waiting in dict.fromkeys(pending.service for pending in made.pending):
+        print_report(f"{waiting}: {made.explain(waiting)}", err=True)
 
 
 @pyswarm.command()
 @click.argument("source", metavar="STATE_DIR|SOCKET", type=click.Path(exists=True, path_type=Path))
 @click.argument("target", type=click.Path(path_type=Path))
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+@JSON
 def backup(source: Path, target: Path, as_json: bool) -> None:
     """Back up a manager into the new directory TARGET.
 
@@ -202,9 +255,10 @@ def backup(source: Path, target: Path, as_json: bool) -> None:
 
 def _backed_up(source: Path, target: Path) -> Backup:
     """Back up through the daemon that answers at ``source``, or else copy the files."""
+    from pyswarm.daemon.process import control_socket
     from pyswarm.runtime.backup import copy_stopped
 
-    control = source / "control.sock" if source.is_dir() else source
+    control = control_socket(source) if source.is_dir() else source
     if control.is_socket():
         from pyswarm.blocking import Cluster
 
@@ -228,10 +282,11 @@ def _backed_up(source: Path, target: Path) -> Backup:
 def restore(
     source: Path, state_dir: Path, unlock_key: str | None, advertise_addr: str | None
 ) -> None:
-    """Restore the backup SOURCE into the new STATE_DIR, as a swarm with a single manager.
+    """Restore the backup SOURCE into the new STATE_DIR.
 
-    Every file is checked first. All objects, tokens and secrets are kept; workers find the manager
-    at the address they know. The swarm's other managers must not be started again.
+    The result is a swarm with a single manager. Every file is checked first. All objects, tokens
+    and secrets are kept; workers find the manager at the address they know. The swarm's other
+    managers must not be started again.
     """
     import trio
 
@@ -245,3 +300,4 @@ def restore(
         partial(restored, source, state_dir, unlock_key=key, advertise_addr=advertise_addr)
     )
     print_line(f"{state_dir}: manager {node_id} of a new cluster; start it with Cluster.open")
+    print_line(f"or with `pyswarm daemon --state-dir {shlex.quote(str(state_dir))}`")

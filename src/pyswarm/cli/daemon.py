@@ -14,6 +14,7 @@ import click
 import trio
 
 from pyswarm.agent import Executor
+from pyswarm.cli.options import pairs as pairs
 from pyswarm.cluster import Cluster
 from pyswarm.daemon import HostConfig
 from pyswarm.daemon.process import CONTROL, DaemonConfig, run_daemon
@@ -26,17 +27,6 @@ from pyswarm.runtime.custom_parts import with_checked_plugins
 
 LOG_FORMAT = "%(asctime)s %(levelname)s %(message)s"
 PLUGIN_OPTIONS = ("admission", "filters", "strategy", "ipam")
-
-
-def pairs(given: tuple[str, ...], option: str) -> dict[str, str]:
-    """Parse labels; one without a value is empty. Raises ``click.BadParameter``."""
-    found = {}
-    for text in given:
-        key, _, value = text.partition("=")
-        if not key:
-            raise click.BadParameter(f"{text!r} has no key", param_hint=option)
-        found[key] = value
-    return found
 
 
 def resources(given: tuple[str, ...]) -> tuple[GenericResource, ...]:

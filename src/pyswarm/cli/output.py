@@ -7,20 +7,48 @@ escapes control characters, so that such text cannot control the terminal or for
 from __future__ import annotations
 
 import json
+import sys
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from pyswarm.model.strings import printable, printable_document, printable_lines
+from pyswarm.model.strings import CONTROL_CHARACTERS, printable, printable_document, printable_lines
 
 if TYPE_CHECKING:
+    from pyswarm.errors import SwarmError
     from pyswarm.model import Task
 
-JSON = click.option("--json", "as_json", is_flag=True, help="Print one JSON value.")
+LINE_MAX = 1_000_000  # a long string in YAML is not wrapped
+
+AS_JSON = "pyswarm.json"
+"""The key in ``Context.meta`` of whether the command was given ``--json``."""
+
+Column = str | Callable[[dict[str, Any]], str]
+"""The key of a row's cell, or a function that formats the cell and is named like the column."""
+
+
+def json_option(text: str) -> Callable[[Any], Any]:
+    """Return the option ``--json``, which also applies to errors and warnings."""
+
+    def remember(ctx: click.Context, param: click.Parameter, value: bool) -> bool:
+        ctx.meta[AS_JSON] = value
+        return value
+
+    return click.option("--json", "as_json", is_flag=True, callback=remember, help=text)
+
+
+JSON = json_option("Print the result, or the error, as JSON.")
+PRETTY = click.option("--pretty", is_flag=True, help="Print YAML, without empty fields.")
+
+
+def wants_json() -> bool:
+    """Return whether the running command was given ``--json``."""
+    ctx = click.get_current_context(silent=True)
+    return ctx is not None and bool(ctx.meta.get(AS_JSON))
 
 
 def print_line(line: str, *, err: bool = False) -> None:
@@ -39,14 +67,114 @@ def print_error(message: str) -> None:
     print_report(message.replace("\n", "\n  "), err=True)
 
 
-def print_document(text: str) -> None:
+def print_failure(error: SwarmError, *, as_json: bool) -> None:
+    """Print an error and its hint on standard error."""
+    if as_json:
+        print_json({"error": {**error.to_wire(), "hint": error.hint}}, err=True)
+        return
+    print_error(f"Error: {error}")
+    if error.hint:
+        print_error(f"Hint: {error.hint}")
+
+
+def print_warning(message: str, *, as_json: bool = False) -> None:
+    """Print a warning on standard error; as JSON if ``as_json`` is set or the command wants it."""
+    if as_json or wants_json():
+        print_json({"warning": message}, err=True)
+    else:
+        print_line(f"Warning: {message}", err=True)
+
+
+def print_output(text: str, *, err: bool = False) -> None:
+    """Print a program's output, with control characters escaped as in its log."""
+    (sys.stderr if err else sys.stdout).write(
+        printable_lines(line.removesuffix("\r") for line in text.split("\n"))
+    )
+
+
+def print_document(text: str, *, err: bool = False) -> None:
     """Print JSON or YAML, as UTF-8 in any locale."""
-    click.echo(printable_document(text).removesuffix("\n").encode())
+    click.echo(printable_document(text).removesuffix("\n").encode(), err=err)
 
 
-def print_json(value: Any) -> None:
+def print_json(value: Any, *, err: bool = False) -> None:
     """Print a value on one line."""
-    print_document(json.dumps(value, default=str))
+    print_document(json.dumps(value, default=str), err=err)
+
+
+def print_result(value: Any, *lines: str) -> None:
+    """Print ``value`` if the command was given ``--json``, and otherwise the lines."""
+    if wants_json():
+        print_json(value)
+    else:
+        for line in lines:
+            print_line(line)
+
+
+def print_objects(value: Any, *, pretty: bool) -> None:
+    """Print plain data as indented JSON, or with ``pretty`` as YAML without its empty fields."""
+    if not pretty:
+        print_document(json.dumps(value, indent=None if wants_json() else 2))
+    elif wants_json():
+        raise click.UsageError("--pretty prints YAML, so it cannot be combined with --json")
+    else:
+        print_document(yaml_of(_without_empty(value)))
+
+
+def yaml_of(data: object) -> str:
+    """Return plain data as YAML. Strings that a parser could read as another type are quoted."""
+    import yaml
+
+    from pyswarm.document import ScalarNode
+
+    class Dumper(yaml.SafeDumper):
+        def ignore_aliases(self, data: Any) -> bool:
+            return True
+
+    def text(dumper: yaml.SafeDumper, value: str) -> yaml.ScalarNode:
+        node = ScalarNode(value)
+        node.plain = True
+        style = "|" if "\n" in value else None if isinstance(node.value, str) else '"'
+        if CONTROL_CHARACTERS.search(value.replace("\n", "")):
+            style = '"'  # the only style that has escapes
+        return dumper.represent_scalar("tag:yaml.org,2002:str", value, style=style)
+
+    Dumper.add_representer(str, text)
+    Dumper.add_multi_representer(dict, yaml.SafeDumper.represent_dict)
+    return yaml.dump(data, Dumper=Dumper, sort_keys=False, allow_unicode=True, width=LINE_MAX)
+
+
+def _without_empty(value: Any) -> Any:
+    if isinstance(value, list):
+        return [_without_empty(one) for one in value]
+    if not isinstance(value, dict):
+        return value
+    fields = {key: _without_empty(one) for key, one in value.items()}
+    return {key: one for key, one in fields.items() if one not in (None, "", [], {})}
+
+
+def print_rows(rows: Sequence[dict[str, Any]], *columns: Column, quiet: bool = False) -> None:
+    """Print a list as JSON or as a table; with ``quiet``, only the ids."""
+
+    def cell(row: dict[str, Any], column: Column) -> str:
+        value = row[column] if isinstance(column, str) else column(row)
+        if isinstance(value, dict):
+            return ", ".join(f"{key}={one}" for key, one in value.items())
+        return str(value)
+
+    if quiet:
+        ids = [row["id"] for row in rows]
+        print_result(ids, *ids)
+    elif wants_json():
+        print_json(rows)
+    else:
+        heads = [(one if isinstance(one, str) else one.__name__).upper() for one in columns]
+        table(heads, [[cell(row, one) for one in columns] for row in rows])
+
+
+def format_time(seconds: float) -> str:
+    """Format seconds since the epoch as local time."""
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds))
 
 
 def write_files(folder: Path, files: Mapping[str, bytes]) -> None:

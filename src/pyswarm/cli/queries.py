@@ -1,264 +1,103 @@
-"""Commands that query a swarm: status, ls, ps, logs, explain, whatif, rebalance, check, export.
+"""Commands that examine a swarm: explain, whatif, rebalance, check and export.
 
-``pyswarm --on ADDRESS`` names the swarm: a daemon's control socket, or whatever else
-:meth:`pyswarm.Cluster.connect` takes, such as ``docker``. All but ``rebalance`` only read. Output
-is in columns, for people and pipes; ``--json`` prints one value for programs.
+All but ``rebalance`` only read. They work on a pyswarm daemon and on a Docker swarm alike.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from pyswarm.cli.address import CONTROL, connected
-from pyswarm.cli.output import (
-    JSON,
-    print_json,
-    print_line,
-    print_report,
-    print_tasks,
-    table,
-    write_files,
-)
-from pyswarm.cli.stack import yaml_of
-from pyswarm.model.specs import MODE_WORDS
+from pyswarm.cli.completion import NODES, SERVICES
+from pyswarm.cli.options import QUIET_PROGRESS, TIMEOUT, counts
+from pyswarm.cli.output import JSON, print_json, print_line, print_report, write_files, yaml_of
+from pyswarm.cli.status import service_or_task
+from pyswarm.model import NodeState, Service, Task
 
 if TYPE_CHECKING:
-    from pyswarm.model import Service, Task
+    from pyswarm.blocking import Cluster
     from pyswarm.node.whatif import WhatIf
-    from pyswarm.orchestrator.diagnosis import Diagnosis
+    from pyswarm.scheduler import Explanation
 
 EXIT_NO = 1  # the exit code of `check` and `rebalance`, if something is wrong
-PORTS_SHOWN = 3
-
-
-# -- the present state
+NAMES_SHOWN = 5  # of the tasks that share an explanation
 
 
 @click.command()
+@click.argument("reference", metavar="SERVICE|TASK", shell_complete=SERVICES)
+@click.option("--rank", is_flag=True, help="Also show how the nodes rank for each task.")
 @CONTROL
 @JSON
-def status(control: str, as_json: bool) -> None:
-    """Show the state of the swarm, and the services that have not converged."""
+def explain(reference: str, rank: bool, control: str, as_json: bool) -> None:
+    """Explain why a service is not running, or why its tasks are where they are."""
+    from pyswarm.orchestrator.event_messages import label
+
     with connected(control) as cluster:
-        found = cluster.status()
-        services = [one.value for one in cluster.services.list()]
-        tasks = _by_service(one.value for one in cluster.tasks.list())
-    behind = [
-        {
-            "service": one.spec.name,
-            "running": running,
-            "wanted": wanted,
-            "error": _format_diagnosis(trouble, as_json),
-        }
-        for one in services
-        for running, wanted, trouble in [_count(one, tasks.get(one.id, ()))]
-        if running < wanted or trouble is not None
-    ]
-    if as_json:
-        managers = [
-            {"node": one.hostname, "leader": one.is_leader, "reachability": one.reachability}
-            for one in found.managers
-        ]
-        form = {"swarm": found.swarm_id, "managers": managers, "nodes": dict(found.nodes)}
-        print_json(
-            {**form, "services": len(services), "tasks": dict(found.tasks), "behind": behind}
-        )
-        return
-    leader = next((one.hostname for one in found.managers if one.is_leader), "")
-    print_line(f"managers  {len(found.managers)}, {f'{leader} leads' if leader else 'no leader'}")
-    print_line(f"nodes     {_counts(found.nodes)}")
-    print_line(f"services  {len(services)}, {len(behind) or 'none'} behind")
-    print_line(f"tasks     {_counts(found.tasks)}")
-    for one in behind:
-        error = f": {one['error']}" if one["error"] else ""
-        print_line(f"  {one['service']}: {one['running']} of {one['wanted']} tasks run{error}")
+        subject = service_or_task(cluster, reference).value
+        if isinstance(subject, Service):
+            explanations = cluster.explain(subject)
+            tasks = {one.id: one.value for one in cluster.tasks.list(service=subject.id)}
+        else:
+            explanations, tasks = (cluster.explain(subject),), {subject.id: subject}
+        if as_json:
+            names = {id: task.name for id, task in tasks.items()}
+            print_json([explanation_form(x, names.get(x.task_id, "")) for x in explanations])
+            return
+        nodes = {node.id: node.name for node in cluster.nodes.list()}
+        for line in _cause(cluster, subject, list(tasks.values()), nodes):
+            print_line(line)
+    alike: dict[tuple[str, ...], list[str]] = {}
+    for one in explanations:
+        name = label(tasks[one.task_id], nodes) if one.task_id in tasks else one.task_id
+        alike.setdefault(tuple(_placement(one, rank)), []).append(name)
+    for (head, *details), group in alike.items():
+        more = f" and {len(group) - NAMES_SHOWN} more" if len(group) > NAMES_SHOWN else ""
+        print_line(f"{', '.join(group[:NAMES_SHOWN])}{more}: {head}")
+        for line in details:
+            print_line(f"  {line}")
 
 
-def _counts(found: Mapping[str, int]) -> str:
-    return ", ".join(f"{number} {state}" for state, number in found.items()) or "none"
-
-
-def _by_service(tasks: Iterable[Task]) -> dict[str, list[Task]]:
-    found: dict[str, list[Task]] = {}
-    for task in tasks:
-        found.setdefault(task.service_id, []).append(task)
-    return found
-
-
-def _count(service: Service, tasks: Collection[Task]) -> tuple[int, int, Diagnosis | None]:
-    """Return how many tasks run, how many are wanted, and what is wrong with them."""
-    from pyswarm.model import Replicated, TaskState
-    from pyswarm.orchestrator.diagnosis import trouble_of
-
-    live = [task for task in tasks if task.desired_state <= TaskState.RUNNING]
-    running = sum(task.state is TaskState.RUNNING for task in live)
-    mode = service.spec.mode
-    wanted = mode.replicas if isinstance(mode, Replicated) else len(live)
-    found = trouble_of(tasks, service.spec_version)
-    counts = found is not None and (running < wanted or time.time() < found.until)
-    return running, wanted, found if counts else None
-
-
-@click.command()
-@CONTROL
-@JSON
-def ls(control: str, as_json: bool) -> None:
-    """List the services, with their running and wanted tasks."""
+def _cause(
+    cluster: Cluster, subject: Service | Task, tasks: Sequence[Task], nodes: Mapping[str, str]
+) -> list[str]:
+    """Return the lines that say what is wrong with a service or task, or that nothing is."""
+    from pyswarm.cli.progress import diagnose
     from pyswarm.node.explain import service_note
-
-    with connected(control) as cluster:
-        services = [one.value for one in cluster.services.list()]
-        tasks = _by_service(one.value for one in cluster.tasks.list())
-    rows = []
-    for service in services:
-        running, wanted, trouble = _count(service, tasks.get(service.id, ()))
-        container = service.spec.task.container
-        rows.append(
-            {
-                "name": service.spec.name,
-                "mode": MODE_WORDS[type(service.spec.mode)],
-                "running": running,
-                "wanted": wanted,
-                "image": container.image if container else "",
-                "ports": _ports(service),
-                "error": _format_diagnosis(trouble, as_json),
-                "note": service_note(service),
-            }
-        )
-    if as_json:
-        print_json(rows)
-        return
-    shown = [
-        (
-            *(row["name"], row["mode"], f"{row['running']}/{row['wanted']}", row["image"]),
-            *(", ".join(row["ports"][:PORTS_SHOWN]), row["error"] or _plainly(row["note"])),
-        )
-        for row in rows
-    ]
-    table(("NAME", "MODE", "TASKS", "IMAGE", "PORTS", "NOTE"), shown)
-
-
-def _format_diagnosis(trouble: Diagnosis | None, as_json: bool) -> str:
-    """Return the error as a plain description, or in Docker's wording for programs."""
-    if trouble is None:
-        return ""
-    return trouble.error if as_json else str(trouble)
-
-
-def _plainly(error: str) -> str:
+    from pyswarm.orchestrator.diagnosis import is_trouble, latest, summarize
     from pyswarm.orchestrator.event_messages import describe_error
 
-    return describe_error(error)
+    culprit, lines = latest(filter(is_trouble, tasks)), []
+    if isinstance(subject, Service):
+        absent = {one.id for one in cluster.nodes.list() if one.state is not NodeState.READY}
+        found = summarize(subject, tasks, time.time(), absent)
+        count = f"{found.completed} completed" if found.is_completed else f"{found.running} running"
+        note = describe_error(service_note(subject))
+        lines = [f"{subject.spec.name}: {count} of {found.wanted} wanted{note and '; '}{note}"]
+        culprit = culprit if found.problem else None
+        if found.problem and culprit is None and found.problem != note:
+            lines.insert(0, f"{subject.spec.name}: {found.problem}")
+    if culprit is not None:
+        cause, *details = diagnose(cluster, culprit, tasks, nodes).lines()
+        lines = [cause, *(f"  {line}" for line in details), *lines]
+    return [*lines, ""] if lines else []
 
 
-def _ports(service: Service) -> list[str]:
-    ports = service.endpoint.ports if service.endpoint else ()
-    return [f"{one.published_port}->{one.target_port}/{one.protocol}" for one in ports]
-
-
-@click.command()
-@click.argument("service", required=False)
-@click.option("-a", "--all", "ended", is_flag=True, help="Show tasks that have ended, too.")
-@CONTROL
-@JSON
-def ps(service: str | None, ended: bool, control: str, as_json: bool) -> None:
-    """List the tasks, of one SERVICE or of all."""
-    from pyswarm.model import TaskState
-    from pyswarm.orchestrator.diagnosis import last_failures, place_of
-
-    with connected(control) as cluster:
-        nodes = {node.id: node.hostname for node in cluster.nodes.list()}
-        found = cluster.tasks.list(**({"service": service} if service else {}))
-        tasks = [one.value for one in found]
-    live = [task for task in tasks if ended or task.desired_state <= TaskState.RUNNING]
-    live.sort(key=lambda task: (task.service_name, task.slot))
-    failures = last_failures(tasks)
-    why = {
-        task.id: failures.get(place_of(task), "") for task in live if task.state < TaskState.RUNNING
-    }
-    print_tasks(live, nodes, as_json, why)
-
-
-@click.command()
-@click.argument("reference", metavar="SERVICE|TASK")
-@click.option("-f", "--follow", is_flag=True, help="Keep streaming new output.")
-@click.option("-n", "--tail", metavar="N", help="The last N lines of each task.")
-@click.option(
-    "--since",
-    metavar="TIME",
-    help="Show only lines since this time: a duration such as 10m, or a date and time.",
-)
-@click.option("-t", "--timestamps", is_flag=True, help="Show the time of each line.")
-@CONTROL
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object a line.")
-def logs(
-    reference: str,
-    follow: bool,
-    tail: str | None,
-    since: str | None,
-    timestamps: bool,
-    control: str,
-    as_json: bool,
-) -> None:
-    """Print the logs of a service or a task."""
-    from pyswarm.errors import NotFound
-
-    with connected(control) as cluster:
-        try:
-            of: Any = cluster.services.get(reference)
-        except NotFound:
-            of = cluster.tasks.get(reference)
-        options: dict[str, Any] = {"follow": follow, "timestamps": timestamps}
-        options |= {"tail": tail} if tail else {}
-        options |= {"since": since} if since else {}
-        with of.logs(**options) as lines:
-            for line in lines:
-                if as_json:
-                    form = {"task": line.task_name, "stream": line.stream, "time": line.time}
-                    print_json({**form, "text": line.text})
-                else:
-                    # a task with a terminal ends its lines with CR LF
-                    text = str(line).removesuffix("\r")
-                    print_line(f"{line.task_name.rpartition('.')[0]} | {text}")
-
-
-# -- why, and what if
-
-
-@click.command()
-@click.argument("reference", metavar="SERVICE|TASK")
-@CONTROL
-@JSON
-def explain(reference: str, control: str, as_json: bool) -> None:
-    """Explain why each task is on its node, or what each node lacks for it."""
-    from pyswarm.node.explain import service_note
+def _placement(found: Explanation, rank: bool) -> Iterator[str]:
+    """Yield where a task is or why it is nowhere, followed by the details."""
     from pyswarm.scheduler.explain import together
 
-    with connected(control) as cluster:
-        found = cluster.explain(reference)
-        explanations = found if isinstance(found, tuple) else (found,)
-        names = {one.id: one.name for one in cluster.tasks.list()}
-        service = cluster.services.get(reference).value if isinstance(found, tuple) else None
-    if as_json:
-        print_json([explanation_form(one, names.get(one.task_id, "")) for one in explanations])
-        return
-    if service is not None and (note := service_note(service)):
-        print_line(_plainly(note))
-    for one in explanations:
-        head = one.reason or (f"placed on {one.node}" if one.node else "unknown")
-        print_line(f"{names.get(one.task_id, one.task_id).rpartition('.')[0]}: {head}")
-        for line in filter(None, (one.note, one.lacks)):
-            print_line(f"  {line}")
-        for candidate in one.ranking:
-            print_line(f"  {str(candidate).strip()}")
-        for kind, nodes in one.rejections.items():
-            for line in together(nodes):
-                print_line(f"  {kind}: {line}")
+    yield found.reason or (f"placed on {found.node}" if found.node else "waits for a node")
+    yield from filter(None, (found.note, found.lacks, *found.errors))
+    if rank:
+        yield from (str(candidate).strip() for candidate in found.ranking)
+    if rank or not found.node:
+        for kind, nodes in found.rejections.items():
+            yield from (f"{kind}: {line}" for line in together(nodes))
 
 
 def explanation_form(one: Any, name: str) -> dict[str, Any]:
@@ -272,6 +111,7 @@ def explanation_form(one: Any, name: str) -> dict[str, Any]:
         "reason": one.reason,
         "note": one.note,
         "lacks": one.lacks,
+        "last_lines": list(one.last_lines),
         "rejections": {
             kind: [attrs.asdict(node) for node in nodes] for kind, nodes in one.rejections.items()
         },
@@ -280,17 +120,34 @@ def explanation_form(one: Any, name: str) -> dict[str, Any]:
 
 
 @click.command()
-@click.option("--drain", multiple=True, metavar="NODE", help="A node is drained (repeatable).")
+@click.option(
+    "--drain",
+    multiple=True,
+    metavar="NODE",
+    shell_complete=NODES,
+    help="Simulate draining a node (repeatable).",
+)
 @click.option(
     "--lose",
     multiple=True,
     metavar="NODE|LABEL=VALUE",
+    shell_complete=NODES,
     help="Simulate the loss of a node, or of all nodes with this label (repeatable).",
 )
 @click.option(
-    "--scale", multiple=True, metavar="SERVICE=N", help="A service gets N tasks (repeatable)."
+    "--scale",
+    multiple=True,
+    metavar="SERVICE=N",
+    shell_complete=SERVICES,
+    help="Simulate scaling a service (repeatable).",
 )
-@click.option("--remove", multiple=True, metavar="SERVICE", help="A service goes (repeatable).")
+@click.option(
+    "--remove",
+    multiple=True,
+    metavar="SERVICE",
+    shell_complete=SERVICES,
+    help="Simulate removing a service (repeatable).",
+)
 @CONTROL
 @JSON
 def whatif(
@@ -301,13 +158,13 @@ def whatif(
     control: str,
     as_json: bool,
 ) -> None:
-    """Show which tasks would stop, and where new ones would start. Nothing is changed."""
+    """Predict which tasks a change would stop and start. Nothing is changed."""
     if not (drain or lose or scale or remove):
         raise click.UsageError("nothing would change: give --drain, --lose, --scale or --remove")
     changes: dict[str, Any] = {
         "drain": [_meant(word) for word in drain],
         "lose": [_meant(word) for word in lose],
-        "scale": dict(map(_scaled, scale)),
+        "scale": counts(scale, "--scale"),
         "remove": list(remove),
     }
     with connected(control) as cluster:
@@ -330,13 +187,6 @@ def _meant(word: str) -> str:
     return f"{label if '.' in label else f'node.labels.{label}'}=={value}"
 
 
-def _scaled(word: str) -> tuple[str, int]:
-    service, _, number = word.rpartition("=")
-    if not service or not number.isdecimal():
-        raise click.UsageError(f"--scale takes SERVICE=N, such as web=9, not {word!r}")
-    return service, int(number)
-
-
 def plan_form(plan: WhatIf, nodes: Mapping[str, str]) -> dict[str, Any]:
     """Return a plan as plain data."""
     return {
@@ -347,6 +197,7 @@ def plan_form(plan: WhatIf, nodes: Mapping[str, str]) -> dict[str, Any]:
         "start": [
             {"service": one.service, "slot": one.slot, "node": one.node}
             for one in plan.placement.assignments
+            if not plan.warning  # without a quorum, nothing starts
         ],
         "wait": [
             {"service": service, "tasks": count, "reason": reason}
@@ -360,9 +211,9 @@ def plan_form(plan: WhatIf, nodes: Mapping[str, str]) -> dict[str, Any]:
 @CONTROL
 @JSON
 def check(control: str, as_json: bool) -> None:
-    """Check the swarm's invariants: addresses, ports, reservations, references.
+    """Check the swarm's internal invariants.
 
-    Exits 1 if one is broken.
+    They cover addresses, ports, reservations and references. Exits 1 if one is violated.
     """
     with connected(control) as cluster:
         broken = cluster.check()
@@ -382,11 +233,11 @@ def check(control: str, as_json: bool) -> None:
 @CONTROL
 @JSON
 def export(folder: Path, name: str, control: str, as_json: bool) -> None:
-    """Write all services of the swarm into FOLDER, as a compose file with their networks, configs
-    and the nodes' labels.
+    """Write all services into FOLDER, as a compose file.
 
-    Any swarm can deploy the file, including pyswarm on a laptop. BY-HAND.txt lists what you must
-    add, such as the contents of secrets, which cannot be read.
+    The file includes their networks and configs, and the nodes' labels. Any swarm can deploy it,
+    including pyswarm on a laptop. BY-HAND.txt lists what you must add, such as the contents of
+    secrets, which cannot be read.
     """
     with connected(control) as cluster:
         found = cluster.stacks.export(name, everything=True)
@@ -403,21 +254,35 @@ def export(folder: Path, name: str, control: str, as_json: bool) -> None:
 
 
 @click.command()
-@click.argument("services", metavar="[SERVICE]...", nargs=-1)
+@click.argument("services", metavar="[SERVICE]...", nargs=-1, shell_complete=SERVICES)
 @click.option("--dry-run", is_flag=True, help="Only show which tasks would move, and why.")
 @click.option("--max-moves", type=click.IntRange(min=1), metavar="N", help="Move N tasks at most.")
+@QUIET_PROGRESS
+@TIMEOUT
 @CONTROL
 @JSON
 def rebalance(
-    services: tuple[str, ...], dry_run: bool, max_moves: int | None, control: str, as_json: bool
+    services: tuple[str, ...],
+    dry_run: bool,
+    max_moves: int | None,
+    quiet: bool,
+    timeout: float | None,
+    control: str,
+    as_json: bool,
 ) -> None:
-    """Move tasks to where they would be placed now, as after a node came back or was added.
+    """Move tasks to where they would be placed now.
 
-    Each new task is healthy before the old one stops. Stops and exits 1 if a task could not be
-    moved.
+    Use it after a node came back or was added. Each new task is healthy before the old one stops.
+    Stops and exits 1 if a task could not be moved.
     """
+    from pyswarm.cli.progress import MoveProgress, showing
+
     with connected(control, write=True) as cluster:
-        found = cluster.rebalance(services or None, max_moves=max_moves, dry_run=dry_run)
+        found = cluster.rebalance(services or None, max_moves=max_moves, dry_run=True)
+        if found.moves and not dry_run:
+            tasks = cluster.tasks.list(id=[move.task_id for move in found.moves])
+            with showing(MoveProgress(cluster, [one.value for one in tasks]), quiet=quiet):
+                found = cluster.rebalance(services or None, max_moves=max_moves, timeout=timeout)
     if as_json:
         made = dict.fromkeys(found.made)
         moves = [
@@ -438,4 +303,4 @@ def rebalance(
         raise click.exceptions.Exit(EXIT_NO)
 
 
-COMMANDS = (status, ls, ps, logs, explain, whatif, rebalance, check, export)
+COMMANDS = (explain, whatif, rebalance, check, export)

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 import click
 
+from pyswarm.cli.output import JSON
 from pyswarm.errors import InvalidArgument
 
 if TYPE_CHECKING:
@@ -79,7 +80,7 @@ CHUNK = 8  # histories that a process gets at once: a few seconds' work
 @click.option("--shrink", is_flag=True, help="Shrink the first failing history.")
 @click.option("--only", metavar="NAMES", help="Replay only these decisions of a shrunk history.")
 @click.option("--trace", is_flag=True, help="Print what happens in the first history.")
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+@JSON
 def simulate(
     seeds: int,
     first: int,
@@ -95,7 +96,7 @@ def simulate(
     trace: bool,
     as_json: bool,
 ) -> None:
-    """Run seeded histories of a swarm under faults and check its invariants.
+    """Simulate a swarm under faults, and check its invariants.
 
     The same seeds give the same histories, and the same digest, on any machine. Exits 1 when an
     invariant is violated, with the command that replays the history.

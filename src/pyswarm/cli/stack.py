@@ -12,11 +12,17 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from pyswarm.cli.output import print_document, print_line, print_report
-from pyswarm.document import ScalarNode
+from pyswarm.cli.address import ON
+from pyswarm.cli.output import (
+    JSON,
+    print_document,
+    print_report,
+    print_warning,
+    wants_json,
+    yaml_of as yaml_of,
+)
 from pyswarm.document.reader import SIZE_MAX
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.strings import CONTROL_CHARACTERS
 
 if TYPE_CHECKING:
     from pyswarm.compose import Stack
@@ -24,7 +30,10 @@ if TYPE_CHECKING:
     from pyswarm.sim.workloads import Production
 
 STDIN = "-"
-LINE_MAX = 1_000_000  # a long string is not wrapped
+DEFAULT_FILES = (
+    *("compose.yaml", "compose.yml", "stack.yml", "stack.yaml"),
+    *("docker-compose.yaml", "docker-compose.yml"),
+)
 
 
 FILES = click.option(
@@ -32,9 +41,10 @@ FILES = click.option(
     "--compose-file",
     "files",
     multiple=True,
-    required=True,
     metavar="FILE",
-    help="The stack file; `-` is standard input. Later files override earlier ones (repeatable).",
+    type=click.Path(readable=False),
+    help="The stack file; `-` is standard input. Later files override earlier ones (repeatable; "
+    "default: compose.yaml or stack.yml in the current directory).",
 )
 ENV_FILES = click.option(
     "--env-file",
@@ -60,8 +70,9 @@ PROFILES = click.option(
 
 
 @click.group()
+@ON
 def stack() -> None:
-    """Stacks: services, networks, secrets and configs from a compose file."""
+    """Deploy, compare, roll back and remove the stacks of compose files."""
 
 
 @stack.command()
@@ -70,7 +81,7 @@ def stack() -> None:
 @DIALECT
 @PROFILES
 @click.option("--requests", is_flag=True, help="Print the requests to the Docker Engine API.")
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+@JSON
 @click.argument("name", default="stack")
 def config(
     files: tuple[str, ...],
@@ -135,6 +146,8 @@ def _load(name: str, sources: Mapping[str, Any]) -> Stack:
         found = load_stack(name, **sources)
     except InvalidArgument as error:
         _warn(error.details.get("warnings", ()))
+        if wants_json():
+            raise
         print_report(error, err=True)
         raise click.exceptions.Exit(1) from None
     _warn(found.warnings)
@@ -147,6 +160,7 @@ def _sources(
     """Return the arguments of ``load_stack`` for the files that a command names."""
     from pyswarm.compose.dotenv import parse_dotenv
 
+    files = files or (_default_file(),)
     env: dict[str, str] = {}
     for path in env_files:
         env |= parse_dotenv(_read(path), path, {**env, **os.environ}, dialect)
@@ -161,9 +175,21 @@ def _sources(
     }
 
 
+def _default_file() -> str:
+    """Return the stack file of the current directory."""
+    found = [name for name in DEFAULT_FILES if os.path.isfile(name)]
+    if not found:
+        raise click.UsageError(
+            "the current directory has no compose.yaml or stack.yml: name a file with -c FILE"
+        )
+    if len(found) > 1:
+        print_warning(f"found {', '.join(found)}; using {found[0]} (choose another with -c)")
+    return found[0]
+
+
 def _warn(warnings: Iterable[str]) -> None:
     for warning in warnings:
-        print_line(f"Warning: {warning}", err=True)
+        print_warning(warning)
 
 
 def _read(path: str) -> bytes:
@@ -172,27 +198,6 @@ def _read(path: str) -> bytes:
         return sys.stdin.buffer.read(SIZE_MAX + 1)
     with open(path, "rb") as file:
         return file.read(SIZE_MAX + 1)
-
-
-def yaml_of(data: Mapping[str, Any]) -> str:
-    """Return plain data as YAML. Strings that a parser could read as another type are quoted."""
-    import yaml
-
-    class Dumper(yaml.SafeDumper):
-        def ignore_aliases(self, data: Any) -> bool:
-            return True
-
-    def text(dumper: yaml.SafeDumper, value: str) -> yaml.ScalarNode:
-        node = ScalarNode(value)
-        node.plain = True
-        style = "|" if "\n" in value else None if isinstance(node.value, str) else '"'
-        if CONTROL_CHARACTERS.search(value.replace("\n", "")):
-            style = '"'  # the only style that has escapes
-        return dumper.represent_scalar("tag:yaml.org,2002:str", value, style=style)
-
-    Dumper.add_representer(str, text)
-    Dumper.add_multi_representer(dict, yaml.SafeDumper.represent_dict)
-    return yaml.dump(data, Dumper=Dumper, sort_keys=False, allow_unicode=True, width=LINE_MAX)
 
 
 def requests_of(found: Stack) -> list[dict[str, Any]]:

@@ -1,73 +1,50 @@
-"""``pyswarm stack`` with a daemon: diff, deploy, export, ls, ps, rm.
+"""The commands of ``pyswarm stack`` that need a swarm: diff, deploy, rollback, export, ls, ps, rm.
 
-Each asks the daemon whose control socket is named by ``--control`` or ``$PYSWARM_CONTROL``. Exit
-codes: 0 done, 1 refused or failed, 2 wrong usage, 3 (``diff``) something would change.
+Exit codes: 0 done, 1 refused or failed, 2 wrong usage, 3 (``diff``) something would change.
 """
 
 from __future__ import annotations
 
-import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from pyswarm.cli.address import CONTROL, connected
+from pyswarm.cli.completion import STACKS
+from pyswarm.cli.options import TIMEOUT, WAITING, check_detach, with_options
 from pyswarm.cli.output import (
     JSON,
     print_document,
     print_json,
     print_line,
     print_report,
+    print_result,
     print_tasks,
+    print_warning,
     table,
+    wants_json,
     write_files,
-)
-from pyswarm.cli.stack import (
-    DIALECT,
-    ENV_FILES,
-    FILES,
-    PROFILES,
-    read_stack,
-    stack as stack,
     yaml_of,
 )
+from pyswarm.cli.stack import DIALECT, ENV_FILES, FILES, PROFILES, read_stack, stack as stack
 from pyswarm.errors import SwarmError
 from pyswarm.model.strings import printable
 
 if TYPE_CHECKING:
+    from pyswarm.blocking import Cluster, StackHandle
     from pyswarm.compose.variables import Dialect
     from pyswarm.node.stack_diff import StackDiff
     from pyswarm.sdk.stacks import StackOutcome
-
-REPORT_EVERY_S = 3.0  # how often `deploy` checks for new errors while it waits
-F = TypeVar("F", bound=Callable[..., Any])
 
 EXIT_FAILED = 1
 # the exit code of `diff`, for scripts that check whether there is anything to deploy
 EXIT_CHANGES = 3
 
 
-def with_options(*options: Callable[[F], F]) -> Callable[[F], F]:
-    """Return several options as one decorator."""
-
-    def decorate(function: F) -> F:
-        for option in reversed(options):
-            function = option(function)
-        return function
-
-    return decorate
-
-
-TIMEOUT = click.option(
-    "--timeout",
-    type=click.FloatRange(min=0, min_open=True),
-    metavar="SECONDS",
-    help="How long to wait (default: no limit).",
-)
+NAME = click.argument("name", shell_complete=STACKS)
 SOURCE = with_options(
     FILES,
     ENV_FILES,
@@ -87,7 +64,7 @@ SOURCE = with_options(
         default="changed",
         help="When to ask registries for the digests of images.",
     ),
-    click.argument("name"),
+    NAME,
 )
 
 
@@ -113,7 +90,7 @@ def diff(
     with connected(control) as cluster:
         changes: StackDiff = cluster.stacks.diff(name, found, **options)
     for warning in changes.warnings[len(found.warnings) :]:
-        print_line(f"Warning: {warning}", err=True)
+        print_warning(warning)
     if as_json:
         print_json(diff_to_dict(changes))
     else:
@@ -134,8 +111,7 @@ def diff_to_dict(changes: StackDiff) -> dict[str, Any]:
 @SOURCE
 @CONTROL
 @JSON
-@TIMEOUT
-@click.option("-d", "--detach", is_flag=True, help="Do not wait until the services have converged.")
+@WAITING
 @click.option(
     "--rollback-on-failure",
     is_flag=True,
@@ -151,6 +127,7 @@ def deploy(
     as_json: bool,
     timeout: float | None,
     detach: bool,
+    quiet: bool,
     rollback_on_failure: bool,
     **options: Any,
 ) -> None:
@@ -159,77 +136,83 @@ def deploy(
     Unchanged objects are left alone. Waits until every service has converged, and exits 1 if one
     has not.
     """
-    if detach and (rollback_on_failure or timeout):
-        raise click.UsageError(
-            "--detach does not wait, so it cannot be combined with options that wait"
-        )
+    check_detach(detach, rollback_on_failure, timeout)
     found = read_stack(name, files, env_files, dialect, profiles)
     started = time.monotonic()
     with connected(control, write=True) as cluster:
         deployed = cluster.stacks.deploy(name, found, **options)
         for warning in deployed.warnings[len(found.warnings) :]:
-            print_line(f"Warning: {warning}", err=True)
+            print_warning(warning)
         if detach:
-            if as_json:
-                print_json({"stack": name})
-            else:
-                print_line(f"{name}: deployed")
+            print_result({"stack": name}, f"{name}: deployed")
             return
-        problem, outcome = _waited(deployed, timeout, monitored=rollback_on_failure)
+        problem, outcome = _waited(cluster, deployed, timeout, quiet, monitored=rollback_on_failure)
         went_back = bool(problem) and rollback_on_failure and _went_back(deployed)
-    took = round(time.monotonic() - started, 3)
-    if as_json:
-        form = {"stack": name, "converged": not problem, "problem": problem, "seconds": took}
-        print_json({**form, "rolled_back": went_back, "services": _states(outcome)})
-    else:
-        print_report(problem or f"{outcome} in {took:.1f} s")
-    if problem:
-        raise click.exceptions.Exit(EXIT_FAILED)
+    _report(name, problem, outcome, started, went_back)
+
+
+@stack.command()
+@NAME
+@WAITING
+@CONTROL
+@JSON
+def rollback(
+    name: str, detach: bool, quiet: bool, timeout: float | None, control: str, as_json: bool
+) -> None:
+    """Return the stack NAME to its state before the last deployment.
+
+    Waits until every service has converged, and exits 1 if one has not. A second rollback goes
+    forward again.
+    """
+    check_detach(detach, timeout)
+    started = time.monotonic()
+    with connected(control, write=True) as cluster:
+        deployed = cluster.stacks.get(name)
+        deployed.rollback()
+        if detach:
+            print_result({"stack": name, "rolled_back": True}, f"{name}: rolled back")
+            return
+        problem, outcome = _waited(cluster, deployed, timeout, quiet, monitored=False)
+    _report(name, problem, outcome, started, went_back=True)
 
 
 def _waited(
-    deployed: Any, timeout: float | None, *, monitored: bool
+    cluster: Cluster, deployed: StackHandle, timeout: float | None, quiet: bool, *, monitored: bool
 ) -> tuple[str, StackOutcome | None]:
-    """Return the problem, or "", and the outcome if there is one in time."""
+    """Wait for the stack. Return the problem, or "", and the outcome if there is one in time."""
+    from pyswarm.cli.progress import ServiceProgress, showing
+
     try:
-        with print_task_errors(deployed):
-            outcome: StackOutcome = deployed.wait_converged(timeout=timeout, monitored=monitored)
+        progress = ServiceProgress(cluster, deployed.services(), is_monitored=monitored)
+        with showing(progress, quiet=quiet):
+            outcome = deployed.wait_converged(timeout=timeout, monitored=monitored)
     except SwarmError as error:
         return printable(str(error)), None
     return "" if outcome.is_converged else str(outcome), outcome
 
 
-@contextmanager
-def print_task_errors(deployed: Any) -> Iterator[None]:
-    """Print new errors of the stack's tasks to stderr meanwhile, since a swarm retries forever."""
-    told: set[tuple[str, str]] = set()
-    is_over = threading.Event()
-
-    def tell() -> None:
-        while not is_over.wait(REPORT_EVERY_S):
-            with suppress(SwarmError):
-                for task in deployed.tasks():
-                    description = (task.service_name, task.err)
-                    if task.err and description not in told:
-                        told.add(description)
-                        print_line(": ".join(description), err=True)
-
-    thread = threading.Thread(target=tell, daemon=True)
-    thread.start()
-    try:
-        yield
-    finally:
-        is_over.set()
-        thread.join()
+def _report(
+    name: str, problem: str, outcome: StackOutcome | None, started: float, went_back: bool
+) -> None:
+    """Print how a deployment or rollback has ended, and exit if it has failed."""
+    took = round(time.monotonic() - started, 3)
+    form = {"stack": name, "converged": not problem, "problem": problem, "seconds": took}
+    print_result(
+        {**form, "rolled_back": went_back, "services": _states(outcome)},
+        *(problem or f"{outcome} in {took:.1f} s").split("\n"),
+    )
+    if problem:
+        raise click.exceptions.Exit(EXIT_FAILED)
 
 
 def _went_back(deployed: Any) -> bool:
     try:
         deployed.rollback()
     except SwarmError as error:
-        print_line(f"Not rolled back: {error}", err=True)
+        print_warning(f"not rolled back: {error}")
         return False
-    print_line("Rolled back to the previous deployment.", err=True)
+    if not wants_json():
+        print_line("Rolled back to the previous deployment.", err=True)
     return True
 
 
@@ -239,7 +222,7 @@ def _states(outcome: StackOutcome | None) -> Mapping[str, str]:
 
 
 @stack.command()
-@click.argument("name")
+@NAME
 @click.option("--all", "everything", is_flag=True, help="All services of the swarm, as one stack.")
 @click.option(
     "-o",
@@ -281,7 +264,7 @@ def ls(control: str, as_json: bool) -> None:
 
 
 @stack.command()
-@click.argument("name")
+@NAME
 @CONTROL
 @JSON
 def ps(name: str, control: str, as_json: bool) -> None:
@@ -293,7 +276,7 @@ def ps(name: str, control: str, as_json: bool) -> None:
 
 
 @stack.command()
-@click.argument("names", nargs=-1, required=True, metavar="NAME...")
+@click.argument("names", nargs=-1, required=True, metavar="NAME...", shell_complete=STACKS)
 @CONTROL
 @JSON
 @TIMEOUT

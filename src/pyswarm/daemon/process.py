@@ -11,7 +11,7 @@ import os
 import signal
 import socket
 from collections.abc import Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import attrs
@@ -31,6 +31,9 @@ CONTROL = "control.sock"
 TASKS_SOCKET_SUFFIX = ".api"
 """A daemon with an engine needs a unix socket for containers that mount ``/var/run/docker.sock``.
 If it was given none, it uses the control socket's path with this suffix."""
+
+CONTROL_ADDRESS = "control-address"
+"""The file in the state directory that holds the control socket's path, if that is elsewhere."""
 
 PAGE = "page-address"
 """The file in the state directory that holds the dashboard's address, if that contains a token."""
@@ -62,6 +65,24 @@ class DaemonConfig:
     """The dashboard's certificate and key; None: a self-signed one, if it needs one."""
 
 
+def control_socket(state_dir: Path) -> Path:
+    """Return the path of the control socket of the daemon that uses ``state_dir``."""
+    with suppress(OSError, ValueError):
+        recorded = Path(os.fsdecode((state_dir / CONTROL_ADDRESS).read_bytes()))
+        if recorded.is_socket():
+            return recorded
+    return state_dir / CONTROL
+
+
+def _record_control_socket(control: Path, state_dir: Path) -> None:
+    """Let :func:`control_socket` find the socket."""
+    file = state_dir / CONTROL_ADDRESS
+    with suppress(OSError):  # a full disk must not keep the daemon from starting
+        file.unlink(missing_ok=True)
+        if control != state_dir / CONTROL:
+            file.write_bytes(os.fsencode(control.absolute()))
+
+
 async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
     """Run until a signal arrives, then stop gracefully.
 
@@ -90,6 +111,7 @@ async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
             if config.addresses or config.read_only_addresses:
                 await nursery.start(_serve_engine, host, config)
             startup.close()
+            _record_control_socket(control, config.host.state_dir)
             page = await nursery.start(_serve_dashboard, host, config, make_cluster)
             log_event(
                 name,

@@ -129,13 +129,15 @@ def test_what_is_typed_comes_before_the_environment(folder: Path) -> None:
     assert run("ls", PYSWARM_CONTROL=good).exit_code == 0
     assert run(f"--on {good} ls", PYSWARM_CONTROL="/nowhere").exit_code == 0
     assert run(f"--on /nowhere ls --control {good}").exit_code == 0
+    assert run(f"ls --on {folder}", PYSWARM_ON="/nowhere").exit_code == 0
     assert "no daemon listens" in run("ls", PYSWARM_ON="/nowhere/x").output
 
 
 @pytest.mark.parametrize(
     ("line", "said"),
     [
-        ("ls", "--on docker"),
+        ("ls --on=", "the address is empty"),
+        ("--on x daemon", "takes --state-dir"),
         ("--on x whatif", "nothing would change"),
         ("--on x whatif --scale web", "--scale takes SERVICE=N"),
     ],

@@ -80,6 +80,12 @@ async def test_commands_on_a_swarm(tmp_path: Path) -> None:
         for words in ("explain waits", "whatif --scale s_web=2", "ls --json", "check"):
             await asked(*words.split())
         assert "FORGED" in await asked("logs", TEXT)
+        for words in ("node ls", "node inspect self", "service inspect --pretty s_web"):
+            assert "FORGED" in await asked(*words.split()), words
+        for words in ("explain s_web", "service update --force s_web", "node drain self"):
+            assert "FORGED" in await asked(*words.split()), words
+        await asked("service", "scale", TEXT)
+        await asked("ls", TEXT)
 
 
 def test_a_printed_stack_keeps_its_meaning(tmp_path: Path) -> None:

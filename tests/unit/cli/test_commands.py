@@ -33,12 +33,14 @@ def run(*arguments: str, text: str | None = None) -> tuple[int, str, str]:
 
 def test_the_commands_that_exist_are_listed() -> None:
     code, out, _ = run("--help")
-    listed = out.partition("Commands:")[2].split("\n")
+    listed = out.partition("Commands:")[2].partition("\n\n")[0].split("\n")
     assert code == 0
     assert [line.split()[0] for line in listed if line.strip()] == [
-        *("backup", "check", "daemon", "demo", "explain", "export", "logs", "ls", "plan", "ps"),
-        *("rebalance", "restore", "simulate", "stack", "status", "whatif"),
+        *("backup", "check", "completion", "config", "daemon", "demo", "events", "explain"),
+        *("export", "logs", "ls", "node", "objects", "plan", "ps", "rebalance", "restore", "run"),
+        *("secret", "service", "simulate", "stack", "status", "swarm", "whatif"),
     ]
+    assert "shell completion" in out
 
 
 def test_python_dash_m_is_the_same_command() -> None:

@@ -1,0 +1,107 @@
+"""Parses the docker CLI's syntax for mounts, ports, host entries and environment variables."""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+from collections.abc import Collection
+
+from pyswarm.errors import InvalidArgument, shown
+from pyswarm.model import BindOptions, Mount, MountType, TmpfsOptions, VolumeOptions
+from pyswarm.model.parse import parse_bytes
+
+HELP = {
+    "healthcheck": "A shell command that succeeds while the task is healthy.",
+    "log_options": "An option of the log driver, such as max-size=10m.",
+    "pause_after": "Pause updates after this many replicas, until `service resume` or `rollback`.",
+    "workdir": "The working directory.",
+    "env_add": "An environment variable: NAME=VALUE, or NAME for its value in this shell.",
+    "generic_resource_add": "Another resource that each task reserves, such as gpu=1.",
+    "host_add": "An entry of /etc/hosts: NAME:ADDRESS.",
+    "mount_add": "A mount: SOURCE:TARGET[:ro], or type=bind,source=DIR,target=DIR[,readonly].",
+    "publish_add": "A published port: 8080:80, 53/udp, or published=8080,target=80,mode=host.",
+    "secret_add": "A secret that tasks receive as a file: NAME, or source=NAME,target=FILE.",
+    "config_add": "A config that tasks receive as a file: NAME, or source=NAME,target=FILE.",
+    "network_add": "A network that tasks are attached to.",
+}
+"""The help of flags for which the docstring of the keyword does not fit."""
+
+ALIASES = {"src": "source", "dst": "target", "destination": "target", "ro": "readonly"}
+MOUNT_FIELDS = (
+    *("type", "source", "target", "readonly", "bind-propagation"),
+    *("volume-driver", "volume-nocopy", "volume-subpath", "tmpfs-size"),
+)
+
+
+def _fields(text: str, what: str, known: Collection[str]) -> dict[str, str]:
+    """Parse ``key=value,…``, which must include a ``target``. A key alone is true."""
+    found = {}
+    for part in text.split(","):
+        key, sign, value = part.partition("=")
+        key = ALIASES.get(key.lower(), key.lower())
+        if key not in known:
+            hint = f"the fields are {', '.join(known)}"
+            raise InvalidArgument(f"a {what} has no field {shown(key)}", hint=hint)
+        found[key] = value if sign else "true"
+    if not found.get("target"):
+        raise InvalidArgument(f"the {what} {shown(text)} has no target")
+    return found
+
+
+def _is_true(fields: dict[str, str], key: str) -> bool:
+    value = fields.get(key, "false").lower()
+    if value not in ("true", "1", "false", "0"):
+        raise InvalidArgument(f"{key} must be true or false, not {shown(value)}")
+    return value in ("true", "1")
+
+
+def mount(text: str) -> Mount | str:
+    """Parse ``type=bind,source=…,target=…``. The short form is returned unchanged."""
+    if "=" not in text.partition(":")[0]:
+        return text
+    fields = _fields(text, "mount", MOUNT_FIELDS)
+    kind = fields.get("type", "volume")
+    if kind not in ("volume", "bind", "tmpfs"):
+        raise InvalidArgument(f"a mount's type is volume, bind or tmpfs, not {shown(kind)}")
+    groups = {key.partition("-")[0] for key in fields if "-" in key}
+    if other := sorted(groups - {kind}):
+        raise InvalidArgument(f"a mount of type {kind} cannot have {other[0]}-… fields")
+    volume = VolumeOptions(
+        no_copy=_is_true(fields, "volume-nocopy"),
+        driver=fields.get("volume-driver", ""),
+        subpath=fields.get("volume-subpath", ""),
+    )
+    return Mount(
+        target=fields["target"],
+        source=fields.get("source", ""),
+        type=MountType(kind),
+        read_only=_is_true(fields, "readonly"),
+        bind=BindOptions(fields["bind-propagation"]) if "bind" in groups else None,
+        volume=volume if "volume" in groups else None,
+        tmpfs=TmpfsOptions(parse_bytes(fields["tmpfs-size"])) if "tmpfs" in groups else None,
+    )
+
+
+def port(text: str) -> str:
+    """Convert ``published=8080,target=80,protocol=udp,mode=host`` to ``8080:80/udp@host``."""
+    if "=" not in text:
+        return text
+    fields = _fields(text, "port", ("published", "target", "protocol", "mode"))
+    published = f"{fields['published']}:" if "published" in fields else ""
+    protocol, mode = fields.get("protocol", "tcp"), fields.get("mode", "ingress")
+    return f"{published}{fields['target']}/{protocol}@{mode}"
+
+
+def host_entry(text: str) -> str:
+    """Convert ``NAME:ADDRESS`` or ``NAME=ADDRESS`` to a line of ``/etc/hosts``."""
+    name, _, address = text.partition("=" if "=" in text else ":")
+    try:
+        return f"{ipaddress.ip_address(address.strip('[]'))} {name}"
+    except ValueError:
+        hint = "write it like db:192.0.2.7"
+        raise InvalidArgument(f"invalid host entry: {shown(text)}", hint=hint) from None
+
+
+def variable(text: str) -> str:
+    """Give a variable without a value the one that it has in this process, if any."""
+    return f"{text}={os.environ[text]}" if "=" not in text and text in os.environ else text

@@ -1,0 +1,191 @@
+"""``pyswarm node``: lists nodes, and changes their availability, role and labels."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from pyswarm.cli.address import CONTROL, ON, connected
+from pyswarm.cli.completion import NODES
+from pyswarm.cli.options import QUIET_LIST, WAITING, check_detach, pairs
+from pyswarm.cli.output import JSON, PRETTY, print_objects, print_result, print_rows
+
+if TYPE_CHECKING:
+    from pyswarm.blocking import Cluster, NodeHandle
+
+NODE = click.argument("name", metavar="NODE", shell_complete=NODES)
+SEVERAL = click.argument("names", metavar="NODE...", nargs=-1, required=True, shell_complete=NODES)
+
+
+@click.group()
+@ON
+def node() -> None:
+    """List, drain, label, promote and remove nodes.
+
+    NODE is a host name, an id, or `self`.
+    """
+
+
+def _get(cluster: Cluster, name: str) -> NodeHandle:
+    return cluster.nodes.get(cluster.node_id if name == "self" else name)
+
+
+def _change(
+    control: str, names: tuple[str, ...], done: str, change: Callable[[NodeHandle], None]
+) -> None:
+    """Change each node, after all of them have been found."""
+    with connected(control, write=True) as cluster:
+        nodes = [_get(cluster, name) for name in names]
+        for one in nodes:
+            change(one)
+    print_result({done: [one.name for one in nodes]}, *(f"{one.name}: {done}" for one in nodes))
+
+
+@node.command()
+@QUIET_LIST
+@CONTROL
+@JSON
+def ls(quiet: bool, control: str, as_json: bool) -> None:
+    """List the nodes."""
+    with connected(control) as cluster:
+        nodes = sorted(cluster.nodes.list(), key=lambda one: one.name)
+        managers = cluster.status().managers
+    leaders = {one.node_id for one in managers if one.is_leader}
+    lost = {one.node_id for one in managers if one.reachability == "unreachable"}
+    rows = [
+        {
+            "id": one.id,
+            "hostname": one.name,
+            "status": str(one.state),
+            "availability": str(one.availability),
+            "role": str(one.role),
+            "leader": one.id in leaders,
+            "unreachable": one.id in lost,
+            "labels": dict(one.labels),
+        }
+        for one in nodes
+    ]
+
+    def role(row: dict[str, Any]) -> str:
+        return ", ".join([row["role"], *(key for key in ("leader", "unreachable") if row[key])])
+
+    print_rows(rows, "id", "hostname", "status", "availability", role, "labels", quiet=quiet)
+
+
+@node.command()
+@SEVERAL
+@PRETTY
+@CONTROL
+@JSON
+def inspect(names: tuple[str, ...], pretty: bool, control: str, as_json: bool) -> None:
+    """Print everything about nodes, as JSON."""
+    with connected(control) as cluster:
+        print_objects([_get(cluster, name).to_dict() for name in names], pretty=pretty)
+
+
+@node.command()
+@NODE
+@click.option(
+    "--order",
+    type=click.Choice(["start-first", "stop-first"]),
+    help="Whether each replacement starts before its task stops (default: the service's order).",
+)
+@WAITING
+@CONTROL
+@JSON
+def drain(
+    name: str,
+    order: str | None,
+    detach: bool,
+    quiet: bool,
+    timeout: float | None,
+    control: str,
+    as_json: bool,
+) -> None:
+    """Move a node's tasks elsewhere, and give it no new ones.
+
+    Waits until the node is empty and the replacements run, and exits 1 if they cannot. The node
+    stays drained until `pyswarm node activate`.
+    """
+    from pyswarm.cli.progress import Deadline, MoveProgress, check_outcomes, showing
+
+    check_detach(detach, timeout)
+    with connected(control, write=True) as cluster:
+        drained = _get(cluster, name)
+        if detach:
+            drained.drain(order=order)
+        else:
+            deadline = Deadline(timeout)
+            moves = MoveProgress(cluster, [task.value for task in drained.tasks()])
+            with showing(moves, quiet=quiet):
+                drained.drain(order=order, wait=True, timeout=timeout)
+                outcomes = [deadline.wait_converged(one) for one in moves.replicated()]
+            check_outcomes(outcomes, f"{drained.name} is drained, but ")
+    print_result({"drained": [drained.name]}, f"{drained.name}: drained")
+
+
+@node.command()
+@SEVERAL
+@CONTROL
+@JSON
+def activate(names: tuple[str, ...], control: str, as_json: bool) -> None:
+    """Let nodes take tasks again.
+
+    Running tasks move back only with `pyswarm rebalance`.
+    """
+    _change(control, names, "activated", lambda one: one.activate())
+
+
+@node.command()
+@SEVERAL
+@CONTROL
+@JSON
+def pause(names: tuple[str, ...], control: str, as_json: bool) -> None:
+    """Give nodes no new tasks, and keep those that they have."""
+    _change(control, names, "paused", lambda one: one.pause())
+
+
+@node.command()
+@NODE
+@click.argument("labels", metavar="[KEY=VALUE]...", nargs=-1)
+@click.option("--rm", "removed", multiple=True, metavar="KEY", help="Remove a label (repeatable).")
+@CONTROL
+@JSON
+def label(
+    name: str, labels: tuple[str, ...], removed: tuple[str, ...], control: str, as_json: bool
+) -> None:
+    """Set or remove labels, which constraints see as node.labels.KEY."""
+    changes: dict[str, str | None] = {**dict.fromkeys(removed), **pairs(labels, "KEY=VALUE")}
+    if not changes:
+        raise click.UsageError("nothing would change: give KEY=VALUE or --rm KEY")
+    _change(control, (name,), "labelled", lambda one: one.label(**changes))
+
+
+@node.command()
+@SEVERAL
+@CONTROL
+@JSON
+def promote(names: tuple[str, ...], control: str, as_json: bool) -> None:
+    """Make workers managers."""
+    _change(control, names, "promoted", lambda one: one.promote())
+
+
+@node.command()
+@SEVERAL
+@CONTROL
+@JSON
+def demote(names: tuple[str, ...], control: str, as_json: bool) -> None:
+    """Make managers workers."""
+    _change(control, names, "demoted", lambda one: one.demote())
+
+
+@node.command()
+@SEVERAL
+@click.option("-f", "--force", is_flag=True, help="Remove a worker even if it is not down.")
+@CONTROL
+@JSON
+def rm(names: tuple[str, ...], force: bool, control: str, as_json: bool) -> None:
+    """Remove workers that have left or are down."""
+    _change(control, names, "removed", lambda one: one.remove(force=force))

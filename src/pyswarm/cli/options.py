@@ -1,0 +1,70 @@
+"""Options and argument formats that several commands share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any, TypeVar
+
+import click
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+TIMEOUT = click.option(
+    "--timeout",
+    type=click.FloatRange(min=0, min_open=True),
+    metavar="SECONDS",
+    help="How long to wait (default: no limit).",
+)
+QUIET_LIST = click.option("-q", "--quiet", is_flag=True, help="Print only the ids.")
+QUIET_PROGRESS = click.option("-q", "--quiet", is_flag=True, help="Do not show progress.")
+DETACH = click.option(
+    "-d", "--detach", is_flag=True, help="Do not wait until the change has taken effect."
+)
+
+
+def with_options(*options: Callable[[F], F]) -> Callable[[F], F]:
+    """Return several options as one decorator."""
+
+    def decorate(function: F) -> F:
+        for option in reversed(options):
+            function = option(function)
+        return function
+
+    return decorate
+
+
+WAITING: Callable[[Any], Any] = with_options(DETACH, QUIET_PROGRESS, TIMEOUT)
+"""The options of a command that waits for its change to take effect."""
+
+
+def check_detach(detach: bool, *waiting: object) -> None:
+    """Reject ``--detach`` if the value of any option that waits is set."""
+    if detach and any(waiting):
+        raise click.UsageError(
+            "--detach does not wait, so it cannot be combined with options that wait"
+        )
+
+
+def pairs(given: Iterable[str], option: str) -> dict[str, str]:
+    """Parse ``KEY=VALUE`` words; a missing value is empty. Raises ``click.BadParameter``."""
+    found = {}
+    for text in given:
+        key, _, value = text.partition("=")
+        if not key:
+            raise click.BadParameter(f"{text!r} has no key", param_hint=option)
+        found[key] = value
+    return found
+
+
+def counts(given: Iterable[str], option: str, example: str = "SERVICE=N") -> dict[str, int]:
+    """Parse words such as ``web=9``. Raises ``click.UsageError``."""
+    found = {}
+    for text in given:
+        name, _, number = text.rpartition("=")
+        try:
+            found[name] = int(number)
+        except ValueError:
+            name = ""
+        if not name:
+            raise click.UsageError(f"{option} takes {example}, not {text!r}")
+    return found

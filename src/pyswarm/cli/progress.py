@@ -1,0 +1,345 @@
+"""Shows the progress of services while a command waits for a deployment, update or move.
+
+The command blocks in the public method that waits, and a thread polls the swarm meanwhile. Each
+poll gives one :class:`Row` for each service. A terminal redraws the rows in place, and a pipe gets
+a line whenever a row changes. Progress goes to standard error, so that standard output has only
+the result.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from math import ceil
+from typing import TYPE_CHECKING
+
+import attrs
+
+from pyswarm import Blocked, Converged, Failed, Outcome
+from pyswarm.cli.output import print_line, print_warning, wants_json
+from pyswarm.cli.screen import bar
+from pyswarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
+from pyswarm.model import Replicated, Service, Task, TaskState
+from pyswarm.model.strings import printable
+from pyswarm.node.explain import service_note
+from pyswarm.orchestrator.diagnosis import is_trouble, latest, place_of, specific_reason, summarize
+from pyswarm.orchestrator.event_messages import describe_error, describe_task, hindrance, label
+from pyswarm.orchestrator.task import is_job, is_unplaced
+
+if TYPE_CHECKING:
+    from rich.text import Text
+
+    from pyswarm.blocking import Cluster, ServiceHandle
+
+POLL_S = 0.25
+IDLE_FACTOR = 4  # the pause is this many times as long as the poll, which spares a large swarm
+JOIN_S = 5.0  # a poll that waits for a leader must not delay the end of the command
+
+
+@attrs.frozen
+class Trouble:
+    """A task that failed or has no node, with its last output."""
+
+    task_id: str
+    text: str
+    output: tuple[str, ...] = ()
+    retry_at: float = attrs.field(default=0.0, eq=False)
+    """When its replacement starts, in seconds since the epoch; 0.0 if none is waiting."""
+
+    def lines(self) -> list[str]:
+        """Return the description, the output, and the time until the next attempt."""
+        rest = ceil(self.retry_at - time.time())
+        retry = [f"next attempt in {rest} s"] if rest > 0 else []
+        return [self.text, *(f"| {line}" for line in self.output), *retry]
+
+
+@attrs.frozen
+class Row:
+    """The progress of one service."""
+
+    name: str
+    done: int
+    total: int
+    activity: str
+    trouble: Trouble | None = None
+
+
+def diagnose(
+    cluster: Cluster, task: Task, tasks: Iterable[Task], nodes: Mapping[str, str]
+) -> Trouble:
+    """Describe a task that failed or has no node. ``tasks`` are all tasks of its service."""
+    found = cluster.explain(task)
+    if is_unplaced(task):
+        return Trouble(task.id, f"{label(task, nodes)} waits: {specific_reason(found) or task.err}")
+    waiting = (
+        one.start_after
+        for one in tasks
+        if place_of(one) == place_of(task) and one.desired_state is TaskState.READY
+    )
+    text = f"{label(task, nodes)} {describe_task(task, nodes)}: {hindrance(task)}"
+    return Trouble(task.id, text, found.last_lines, max(waiting, default=0.0))
+
+
+class ServiceProgress:
+    """Counts the tasks of services that run their current spec."""
+
+    def __init__(
+        self, cluster: Cluster, services: Sequence[ServiceHandle], *, is_monitored: bool = False
+    ) -> None:
+        self._cluster = cluster
+        self._changed_at = {one.id: one.updated_at for one in services}
+        self._began = time.time()
+        self._is_monitored = is_monitored
+        self._troubles: dict[str, Trouble] = {}
+
+    def services(self) -> list[ServiceHandle]:
+        """Return those of the services that still exist."""
+        return self._cluster.services.list(id=[*self._changed_at]) if self._changed_at else []
+
+    def poll(self, is_final: bool = False) -> list[Row]:
+        """Return the current rows."""
+        nodes = {node.id: node.name for node in self._cluster.nodes.list()}
+        rows = []
+        for handle in self.services():
+            service, tasks = handle.value, [one.value for one in handle.tasks()]
+            done, total = self._count(handle, tasks)
+            note = describe_error(service_note(service))
+            activity = note or _activity(tasks, nodes)
+            if done == total and not note and (is_final or not activity):
+                activity = self._finished(service, is_final)
+            rows.append(
+                Row(handle.name, done, total, activity, self._trouble(service, tasks, nodes))
+            )
+        return rows
+
+    def _count(self, service: ServiceHandle, tasks: Sequence[Task]) -> tuple[int, int]:
+        progress = service.progress()
+        return progress.done, progress.wanted
+
+    def _finished(self, service: Service, is_final: bool) -> str:
+        if is_job(service):
+            return "completed"
+        is_verifying = self._is_monitored and not is_final
+        return "verifying that the tasks keep running" if is_verifying else "running"
+
+    def _trouble(
+        self, service: Service, tasks: Sequence[Task], nodes: Mapping[str, str]
+    ) -> Trouble | None:
+        """Return the latest problem since the service was changed. One from before this command
+        counts only while the service still suffers from it."""
+        since = self._changed_at[service.id]
+        if not summarize(service, tasks, time.time()).problem:
+            since = max(since, self._began)
+        task = latest(
+            x for x in tasks if is_trouble(x) and (x.status_at >= since or is_unplaced(x))
+        )
+        if task is None:
+            return None
+        known = self._troubles.get(service.id)
+        if known is None or known.task_id != task.id or is_unplaced(task) or not known.retry_at:
+            known = self._troubles[service.id] = diagnose(self._cluster, task, tasks, nodes)
+        return known
+
+
+class MoveProgress(ServiceProgress):
+    """Counts how many of the given tasks have been replaced, as in a drain or a rebalance."""
+
+    def __init__(self, cluster: Cluster, tasks: Iterable[Task]) -> None:
+        self._moving = [
+            one
+            for one in tasks
+            if one.desired_state <= TaskState.COMPLETE and one.state <= TaskState.RUNNING
+        ]
+        ids = [*{one.service_id for one in self._moving}]
+        super().__init__(cluster, cluster.services.list(id=ids) if ids else [])
+
+    def replicated(self) -> list[ServiceHandle]:
+        """Return the services whose tasks get replacements on other nodes."""
+        return [one for one in self.services() if isinstance(one.spec.mode, Replicated)]
+
+    def _count(self, service: ServiceHandle, tasks: Sequence[Task]) -> tuple[int, int]:
+        moving = {one.id: one.slot for one in self._moving if one.service_id == service.id}
+        live = [one for one in tasks if one.desired_state <= TaskState.COMPLETE]
+        if not isinstance(service.spec.mode, Replicated):
+            return len(moving.keys() - {one.id for one in live}), len(moving)
+        replaced = {x.slot for x in live if x.state is TaskState.RUNNING and x.id not in moving}
+        return len(replaced.intersection(moving.values())), len(moving)
+
+    def _finished(self, service: Service, is_final: bool) -> str:
+        return "moved" if isinstance(service.spec.mode, Replicated) else "stopped"
+
+
+def _activity(tasks: Sequence[Task], nodes: Mapping[str, str]) -> str:
+    """Describe a task that is stopping or starting; "" if there is none."""
+    for task in tasks:
+        if task.state is TaskState.RUNNING and task.desired_state > TaskState.COMPLETE:
+            return f"{label(task, nodes)} is stopping on {nodes.get(task.node_id, 'its node')}"
+    for task in tasks:
+        is_due = task.desired_state in (TaskState.RUNNING, TaskState.COMPLETE)
+        if is_due and task.state < TaskState.RUNNING and not task.err:
+            text = f"{label(task, nodes)} {describe_task(task, nodes)}"
+            return ": ".join(filter(None, (text, hindrance(task))))
+    return ""
+
+
+# -- displays
+
+Show = Callable[[Sequence[Row], str], None]
+"""Shows rows, and the error of the last poll if it failed."""
+
+
+def _lines(as_json: bool) -> Show:
+    """Return a display that prints what has changed. With ``--json``, it only warns of trouble."""
+    seen: dict[tuple[str, str], object] = {}
+
+    def is_new(name: str, part: str, value: object) -> bool:
+        before, seen[name, part] = seen.get((name, part)), value
+        return bool(value) and value != before
+
+    def show(rows: Sequence[Row], error: str) -> None:
+        for row in rows:
+            line = f"{row.name}: {row.done}/{row.total} {row.activity}".rstrip()
+            if is_new(row.name, "state", line) and not as_json:
+                print_line(line, err=True)
+            if row.trouble is not None and is_new(row.name, "trouble", row.trouble):
+                for text in row.trouble.lines()[: 1 if as_json else None]:
+                    line = f"{row.name}: {text}"
+                    print_warning(line, as_json=True) if as_json else print_line(line, err=True)
+        if is_new("", "error", error):
+            print_warning(error, as_json=as_json)
+
+    return show
+
+
+def _frame(rows: Sequence[Row], error: str, height: int) -> Text:
+    """Return the rows as a terminal shows them. Unfinished ones come first if they do not fit."""
+    from rich.text import Text
+
+    if len(rows) > height // 2:
+        rows = sorted(rows, key=lambda row: (row.trouble is None, row.done == row.total))
+    width = max((len(row.name) for row in rows), default=0)
+    lines = [Text(printable(error), "red")] if error else []
+    for row in rows:
+        colour = "green" if row.done == row.total else "red" if row.trouble else "yellow"
+        lines.append(
+            Text.assemble(
+                (printable(row.name.ljust(width)), "bold"),
+                (f"  {bar(row.done / row.total if row.total else 1.0)}", colour),
+                printable(f"  {row.done}/{row.total}  {row.activity}"),
+            )
+        )
+        lines += [Text(f"  {printable(x)}") for x in (row.trouble.lines() if row.trouble else ())]
+    return Text("\n").join(lines)
+
+
+def _display() -> tuple[AbstractContextManager[object], Show]:
+    """Return a context in which to show progress, and the function that shows it."""
+    if sys.stdout.isatty() and sys.stderr.isatty() and not wants_json():
+        from rich.console import Console
+        from rich.live import Live
+
+        console = Console(stderr=True)
+        if console.is_interactive:
+            live = Live(console=console, auto_refresh=False)
+            return live, lambda rows, error: live.update(
+                _frame(rows, error, console.height), refresh=True
+            )
+    return nullcontext(), _lines(wants_json())
+
+
+@contextmanager
+def showing(progress: ServiceProgress, *, quiet: bool = False) -> Iterator[None]:
+    """Show the progress during the block, and the final state after it."""
+    if quiet:
+        yield
+        return
+    (display, show), is_over = _display(), threading.Event()
+
+    def poll() -> None:
+        rows: list[Row] = []
+        while not is_over.is_set():
+            began, error = time.monotonic(), ""
+            try:
+                rows = progress.poll()
+            except SwarmError as problem:
+                error = f"the progress is unknown: {problem}"
+            if not is_over.is_set():
+                show(rows, error)
+            is_over.wait(max(POLL_S, IDLE_FACTOR * (time.monotonic() - began)))
+
+    thread = threading.Thread(target=poll, daemon=True)
+    try:
+        with display:
+            thread.start()
+            try:
+                yield
+            finally:
+                is_over.set()
+                thread.join(JOIN_S)
+            with suppress(SwarmError):
+                show(progress.poll(is_final=True), "")
+    except KeyboardInterrupt:
+        print_warning("stopped waiting; the swarm continues with the change")
+        raise
+
+
+# -- outcomes
+
+
+class Deadline:
+    """One timeout for waiting on several services in turn."""
+
+    def __init__(self, timeout: float | None) -> None:
+        self._timeout = timeout
+        self._began = time.monotonic()
+
+    def wait_converged(self, service: ServiceHandle) -> Outcome:
+        """Wait until the service has converged and kept running, or cannot."""
+        if self._timeout is None:
+            return service.wait_converged(monitored=True)
+        rest = max(self._timeout - (time.monotonic() - self._began), POLL_S)
+        try:
+            return service.wait_converged(timeout=rest, monitored=True)
+        except DeadlineExceeded as error:
+            raise DeadlineExceeded(
+                f"{service.name} did not converge within {self._timeout:g} s",
+                hint=f"the swarm keeps trying; see `pyswarm explain {service.name}`",
+                details=error.details,
+            ) from None
+
+
+def check_outcomes(outcomes: Iterable[Outcome], prefix: str = "") -> None:
+    """Raise ``FailedPrecondition`` unless every service has converged."""
+    problems = [one for one in outcomes if not isinstance(one, Converged)]
+    if not problems:
+        return
+    first = problems[0]
+    name, update = first.service.spec.name, first.service.update_status
+    hint = f"see `pyswarm explain {name}`"
+    if update is not None and update.state.is_paused:
+        hint += f"; `pyswarm service rollback {name}` undoes the update, and `resume` continues it"
+    raise FailedPrecondition(
+        prefix + "; ".join(map(_problem, problems)),
+        hint=hint,
+        details={
+            "services": {one.service.spec.name: type(one).__name__.lower() for one in problems},
+            "last_lines": list(first.last_lines) if isinstance(first, Failed) else [],
+        },
+    )
+
+
+def _problem(outcome: Failed | Blocked) -> str:
+    name = outcome.service.spec.name
+    if isinstance(outcome, Blocked):
+        needs = (specific_reason(one) for one in outcome.explanations if one.rejections)
+        return ": ".join([f"{name} is blocked", outcome.reason, *dict.fromkeys(needs)])
+    reason = describe_error(outcome.reason)
+    for task in outcome.tasks[:1]:
+        if task.err and task.err in outcome.reason:
+            reason = outcome.reason.replace(task.err, hindrance(task))
+        elif task.err:
+            reason += f": {hindrance(task)}"
+    return f"{name} failed: {reason}"

@@ -1,0 +1,244 @@
+"""The flags of ``service create``, ``service update`` and ``run``, derived from service keywords.
+
+Each keyword of :class:`~pyswarm.model.ServiceOptions` whose type a command line can express becomes
+a flag, with the first paragraph of its docstring as help. Lists and mappings use the add and remove
+options of :class:`~pyswarm.model.ServiceChanges`: ``env_add`` is ``--env`` for a new service, and
+``--env-add`` for an update, as in Docker. The tables here hold only what Docker spells differently.
+"""
+
+from __future__ import annotations
+
+import ast
+import importlib
+import inspect
+import itertools
+import re
+import shlex
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import cache
+from types import UnionType
+from typing import Any, Union, get_args, get_origin, get_type_hints
+
+import attrs
+import click
+
+from pyswarm.cli import docker_syntax
+from pyswarm.cli.completion import names_of
+from pyswarm.cli.options import counts, pairs
+from pyswarm.errors import InvalidArgument
+from pyswarm.exports import defining_module
+from pyswarm.model import ContainerSpec, Healthcheck, ServiceOptions, ServiceSpec, service_spec
+from pyswarm.model.build import KEYWORDS, Duration, Size
+from pyswarm.model.change import LIST_OPTIONS, ChangeForms, apply_forms, split_forms
+from pyswarm.model.parse import parse_duration, parse_healthcheck
+from pyswarm.model.spec_paths import value_at
+
+RENAMED = {
+    "command": "entrypoint",
+    "healthcheck": "health-cmd",
+    "log_options": "log-opt",
+    "max_replicas_per_node": "replicas-max-per-node",
+    "platforms": "platform",
+    "tolerations": "toleration",
+    "affinities": "affinity",
+}
+SHORT = {"env": "-e", "label": "-l", "publish": "-p", "tty": "-t", "user": "-u", "workdir": "-w"}
+WITHOUT_FLAG = ("dir", "force_update")  # --workdir and --force do the same
+HEALTH_FIELDS = tuple(name for name in attrs.fields_dict(Healthcheck) if name != "test")
+
+SYNTAX: dict[str, Callable[[str], object]] = {
+    "env_add": docker_syntax.variable,
+    "host_add": docker_syntax.host_entry,
+    "host_rm": docker_syntax.host_entry,
+    "mount_add": docker_syntax.mount,
+    "publish_add": docker_syntax.port,
+}
+"""Converts each value of a repeatable flag."""
+
+METAVARS: dict[object, str] = {Duration: "DURATION", Size: "BYTES"}
+COLLECTIONS = {"secret": "secrets", "config": "configs", "network": "networks"}
+
+
+def flags(*, is_update: bool, without: tuple[str, ...] = ()) -> list[click.Option]:
+    """Return the flags in alphabetical order, except for keywords that begin with ``without``."""
+    found = [*_keyword_flags(is_update), *_list_flags(is_update), *_health_flags()]
+    kept = [one for one in found if not str(one.name).startswith(without)]
+    return sorted(kept, key=lambda one: one.opts[0])
+
+
+def _option(keyword: str, flag: str, **settings: Any) -> click.Option:
+    short = [SHORT[flag]] if flag in SHORT else []
+    negated = f"/--no-{flag}" if settings.pop("is_negatable", False) else ""
+    return click.Option([f"--{flag.replace('_', '-')}{negated}", *short, keyword], **settings)
+
+
+def _keyword_flags(is_update: bool) -> Iterator[click.Option]:
+    lists = {one.keyword for one in LIST_OPTIONS.values()}
+    for keyword, hint in _hints().items():
+        if keyword in lists or keyword in WITHOUT_FLAG or (settings := _settings(hint)) is None:
+            continue
+        text = docker_syntax.HELP.get(keyword) or _docstrings(ServiceOptions).get(keyword, "")
+        if keyword in ("command", "args"):
+            settings = {"metavar": "WORDS"}
+        elif hint in (Duration, Size):
+            settings = {"metavar": "N" if "cpu" in keyword else METAVARS[hint]}
+        elif settings.get("is_flag"):
+            settings["is_negatable"] = is_update
+        flag = RENAMED.get(keyword, keyword).replace("_", "-")
+        yield _option(keyword, flag, help=text, **settings)
+
+
+def _settings(hint: object) -> dict[str, Any] | None:
+    """Return the settings of the flag for a type; None if a command line cannot express it."""
+    members = get_args(hint) if get_origin(hint) in (Union, UnionType) else (hint,)
+    if bool in members:
+        return {"is_flag": True, "default": None}
+    if str in members:
+        return {"metavar": "VALUE"}
+    for number in (int, float):
+        if number in members:
+            return {"type": number, "metavar": "N"}
+    if get_origin(members[0]) is Mapping and get_args(members[0])[1] in (str, int):
+        return {"multiple": True, "metavar": "KEY=VALUE"}
+    if get_origin(members[0]) is Sequence:
+        return {"multiple": True, "metavar": "VALUE"}
+    return None
+
+
+def _list_flags(is_update: bool) -> Iterator[click.Option]:
+    for keyword in ChangeForms.__annotations__:
+        name, _, action = keyword.rpartition("_")
+        if is_update:
+            flag, text = keyword, _docstrings(ChangeForms).get(keyword, "")
+        elif action == "add":
+            form = LIST_OPTIONS[name]
+            is_part = form.keyword == "dns"
+            flag = name
+            text = _docstrings(ChangeForms if is_part else ServiceOptions).get(
+                keyword if is_part else form.keyword, ""
+            )
+        else:
+            continue
+        complete = names_of(COLLECTIONS[name]) if name in COLLECTIONS else None
+        text = docker_syntax.HELP.get(keyword, text)
+        metavar = "KEY=VALUE" if action == "add" and LIST_OPTIONS[name].is_mapping else "VALUE"
+        yield _option(
+            keyword, flag, multiple=True, metavar=metavar, help=text, shell_complete=complete
+        )
+
+
+def _health_flags() -> Iterator[click.Option]:
+    for name in HEALTH_FIELDS:
+        kind, metavar = (int, "N") if name == "retries" else (str, "DURATION")
+        text = f"The {name.replace('_', ' ')} of the health check."
+        yield _option(f"health_{name}", f"health_{name}", type=kind, metavar=metavar, help=text)
+    text = "Disable the image's health check."
+    yield _option("no_healthcheck", "no_healthcheck", is_flag=True, default=None, help=text)
+
+
+@cache
+def _hints() -> dict[str, Any]:
+    return get_type_hints(ServiceOptions)
+
+
+@cache
+def _docstrings(cls: type) -> dict[str, str]:
+    """Return the docstrings of a class's attributes as plain text. Only its source has them."""
+    try:
+        module = ast.parse(inspect.getsource(importlib.import_module(defining_module(cls))))
+    except OSError:
+        return {}
+    (body,) = (
+        x.body for x in module.body if isinstance(x, ast.ClassDef) and x.name == cls.__name__
+    )
+    return {
+        ast.unparse(field.target): _as_help(str(after.value.value))
+        for field, after in itertools.pairwise(body)
+        if isinstance(field, ast.AnnAssign)
+        and isinstance(after, ast.Expr)
+        and isinstance(after.value, ast.Constant)
+    }
+
+
+def _as_help(docstring: str) -> str:
+    """Remove markup, and refer to other keywords by their flags."""
+
+    def plain(literal: re.Match[str]) -> str:
+        word = literal[1]
+        if word in KEYWORDS:
+            return f"--{RENAMED.get(word, word).replace('_', '-')}"
+        return word.strip('"')
+
+    return re.sub(r"``(.+?)``", plain, " ".join(docstring.split()))
+
+
+# -- from the values of flags to keywords
+
+
+def changes_of(values: Mapping[str, Any], current: ContainerSpec | None = None) -> dict[str, Any]:
+    """Return the keywords of ``service.update`` for the flags that were given.
+
+    As in Docker, health checks and capabilities are merged with the ``current`` ones.
+    """
+    given = {
+        keyword: _converted(keyword, value)
+        for keyword, value in values.items()
+        if value is not None and value != ()
+    }
+    current = current or ContainerSpec("")
+    _merge_health(given, current.healthcheck or Healthcheck())
+    added, dropped = given.get("cap_add", ()), given.get("cap_drop", ())
+    if added or dropped:
+        given["cap_add"] = _merged(current.capability_add, added, dropped)
+        given["cap_drop"] = _merged(current.capability_drop, dropped, added)
+    return given
+
+
+def options_of(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the keywords of a new service for the flags that were given."""
+    options, forms = split_forms(changes_of(values))
+    spec: ServiceSpec = apply_forms(service_spec("new"), forms)
+    for keyword in forms:
+        form = LIST_OPTIONS[keyword.removesuffix("_add")]
+        path = form.path[:-1] if form.keyword == "dns" else form.path
+        options[form.keyword] = value_at(spec, path)
+    return options
+
+
+def _converted(keyword: str, value: Any) -> Any:
+    flag = f"--{RENAMED.get(keyword, keyword).replace('_', '-')}"
+    if keyword in ("command", "args") and isinstance(value, str):
+        try:
+            return shlex.split(value)
+        except ValueError as problem:
+            raise click.BadParameter(str(problem), param_hint=flag) from None
+    if keyword in SYNTAX:
+        return [SYNTAX[keyword](one) for one in value]
+    hint = _hints().get(keyword)
+    mapping = get_args(hint)[0] if get_origin(hint) in (Union, UnionType) else hint
+    if get_origin(mapping) is not Mapping:
+        return value
+    return counts(value, flag, "KEY=N") if get_args(mapping)[1] is int else pairs(value, flag)
+
+
+def _merge_health(given: dict[str, Any], current: Healthcheck) -> None:
+    """Replace the values of the ``--health-…`` flags with one ``healthcheck``."""
+    named = [name for name in HEALTH_FIELDS if f"health_{name}" in given]
+    fields = {name: given.pop(f"health_{name}") for name in named}
+    fields = {name: x if name == "retries" else parse_duration(x) for name, x in fields.items()}
+    if "healthcheck" in given:
+        fields["test"] = parse_healthcheck(given["healthcheck"]).test
+    if given.pop("no_healthcheck", False):
+        if fields:
+            raise InvalidArgument("--no-healthcheck conflicts with the --health-… options")
+        given["healthcheck"] = "NONE"
+    elif fields:
+        given["healthcheck"] = attrs.evolve(current, **fields)
+
+
+def _merged(current: Sequence[str], added: Sequence[str], removed: Sequence[str]) -> list[str]:
+    def key(capability: str) -> str:
+        return capability.upper().removeprefix("CAP_")
+
+    replaced = {key(one) for one in (*added, *removed)}
+    return [*(one for one in current if key(one) not in replaced), *added]

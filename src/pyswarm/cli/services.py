@@ -1,0 +1,266 @@
+"""``pyswarm service`` and ``pyswarm run``: the commands that start, change and remove work."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from pyswarm.cli.address import CONTROL, ON, connected
+from pyswarm.cli.completion import SERVICES
+from pyswarm.cli.options import TIMEOUT, WAITING, check_detach, counts
+from pyswarm.cli.output import (
+    JSON,
+    PRETTY,
+    print_json,
+    print_line,
+    print_objects,
+    print_output,
+    print_result,
+    print_warning,
+)
+from pyswarm.cli.status import logs, ls, ps
+
+if TYPE_CHECKING:
+    from pyswarm.blocking import Cluster, ServiceHandle
+
+SERVICE = click.argument("name", metavar="SERVICE", shell_complete=SERVICES)
+SEVERAL = click.argument(
+    "names", metavar="SERVICE...", nargs=-1, required=True, shell_complete=SERVICES
+)
+OPTIONS_FIRST = {"allow_interspersed_args": False}  # later options belong to the task's program
+EXIT_NOT_FOUND = 127
+
+
+class KeywordCommand(click.Command):
+    """A command that also has the flags of service keywords. They are built on first use, so that
+    other commands start faster."""
+
+    def __init__(
+        self, *args: Any, is_update: bool = False, without: tuple[str, ...] = (), **settings: Any
+    ) -> None:
+        super().__init__(*args, **settings)
+        self._own: list[click.Parameter] = vars(self).pop("params")
+        self._is_update = is_update
+        self._without = without
+
+    @cached_property
+    def params(self) -> list[click.Parameter]:  # type: ignore[override]
+        """The command's own parameters, followed by the derived flags."""
+        from pyswarm.cli.service_flags import flags
+
+        return [*self._own, *flags(is_update=self._is_update, without=self._without)]
+
+
+@click.group(commands=[ls, ps, logs])
+@ON
+def service() -> None:
+    """Create, scale, update, inspect and remove services.
+
+    A command that changes a service shows its progress until the tasks have run for the monitor
+    period (5 s by default), and exits 1 if they cannot. Ctrl-C only stops waiting.
+    """
+
+
+def _finish(
+    cluster: Cluster,
+    changed: Sequence[ServiceHandle],
+    action: str,
+    *,
+    detach: bool,
+    quiet: bool,
+    timeout: float | None,
+) -> None:
+    """Wait for the changed services, unless ``detach`` is set, and print the result."""
+    from pyswarm.cli.progress import Deadline, ServiceProgress, check_outcomes, showing
+
+    for one in changed:
+        for warning in one.warnings:
+            print_warning(warning)
+    if not detach:
+        deadline = Deadline(timeout)
+        with showing(ServiceProgress(cluster, changed, is_monitored=True), quiet=quiet):
+            outcomes = [deadline.wait_converged(one) for one in changed]
+        check_outcomes(outcomes)
+    services = [{"id": one.id, "name": one.name} for one in changed]
+    result = {"services": services, "converged": None if detach else True}
+    print_result(result, *(f"{one.name}: {action}" for one in changed))
+
+
+def _waiting(values: dict[str, Any]) -> dict[str, Any]:
+    """Remove the options that all changes have from ``values``; return those of :func:`_finish`."""
+    del values["as_json"]
+    waiting = {name: values.pop(name) for name in ("detach", "quiet", "timeout")}
+    check_detach(waiting["detach"], waiting["timeout"])
+    return waiting
+
+
+@service.command(cls=KeywordCommand, without=("image", "args"), context_settings=OPTIONS_FIRST)
+@click.argument("image")
+@click.argument("args", metavar="[COMMAND] [ARG]...", nargs=-1)
+@click.option("--name", required=True, help="The name of the service.")
+@WAITING
+@CONTROL
+@JSON
+def create(name: str, control: str, **values: Any) -> None:
+    """Create a service, and wait until its tasks run.
+
+    Options go before IMAGE. The image `host` runs a program that is installed on the node; other
+    images need a daemon with --engine or --image. Options for lists are repeatable.
+
+    \b
+      pyswarm service create --name web --replicas 3 host sleep 3600
+      pyswarm service create --name web -p 8080:80 --limit-memory 256M nginx
+    """
+    from pyswarm.cli.service_flags import options_of
+
+    waiting, options = _waiting(values), options_of(values)
+    with connected(control, write=True) as cluster:
+        _finish(cluster, [cluster.services.create(name, **options)], "created", **waiting)
+
+
+@service.command()
+@click.argument("wanted", metavar="SERVICE=N...", nargs=-1, required=True, shell_complete=SERVICES)
+@WAITING
+@CONTROL
+@JSON
+def scale(wanted: tuple[str, ...], control: str, **values: Any) -> None:
+    """Set the number of tasks of services: web=5."""
+    waiting, replicas = _waiting(values), counts(wanted, "scale")
+    with connected(control, write=True) as cluster:
+        services = [cluster.services.get(name) for name in replicas]
+        for one, number in zip(services, replicas.values(), strict=True):
+            one.scale(number)
+        _finish(cluster, services, "scaled", **waiting)
+
+
+@service.command(cls=KeywordCommand, is_update=True, without=("mode",))
+@SERVICE
+@click.option("--force", is_flag=True, default=None, help="Replace tasks even without a change.")
+@WAITING
+@CONTROL
+@JSON
+def update(name: str, control: str, **values: Any) -> None:
+    """Change a service, and replace its tasks in a rolling update.
+
+    \b
+      pyswarm service update --args 'sleep 7200' --env-add MODE=fast web
+      pyswarm service update --image nginx:1.27 --update-parallelism 2 web
+    """
+    from pyswarm.cli.service_flags import changes_of
+
+    waiting = _waiting(values)
+    if not changes_of(values):
+        raise click.UsageError("nothing would change: give an option such as --image, or --force")
+    with connected(control, write=True) as cluster:
+        found = cluster.services.get(name)
+        found.update(**changes_of(values, found.spec.task.container))
+        _finish(cluster, [found], "updated", **waiting)
+
+
+@service.command()
+@SERVICE
+@WAITING
+@CONTROL
+@JSON
+def rollback(name: str, control: str, **values: Any) -> None:
+    """Return a service to its previous spec."""
+    waiting = _waiting(values)
+    with connected(control, write=True) as cluster:
+        found = cluster.services.get(name)
+        found.rollback()
+        _finish(cluster, [found], "rolled back", **waiting)
+
+
+@service.command()
+@SERVICE
+@WAITING
+@CONTROL
+@JSON
+def resume(name: str, control: str, **values: Any) -> None:
+    """Continue a paused update."""
+    waiting = _waiting(values)
+    with connected(control, write=True) as cluster:
+        found = cluster.services.get(name)
+        found.resume()
+        _finish(cluster, [found], "updated", **waiting)
+
+
+@service.command()
+@SEVERAL
+@PRETTY
+@CONTROL
+@JSON
+def inspect(names: tuple[str, ...], pretty: bool, control: str, as_json: bool) -> None:
+    """Print everything about services, as JSON."""
+    with connected(control) as cluster:
+        print_objects([cluster.services.get(name).to_dict() for name in names], pretty=pretty)
+
+
+@service.command()
+@SEVERAL
+@CONTROL
+@JSON
+def rm(names: tuple[str, ...], control: str, as_json: bool) -> None:
+    """Remove services, and stop their tasks."""
+    with connected(control, write=True) as cluster:
+        for one in [cluster.services.get(name) for name in names]:
+            one.remove()
+    print_result({"removed": names}, *(f"{name}: removed" for name in names))
+
+
+@click.command(
+    cls=KeywordCommand,
+    without=(
+        *("args", "command", "function", "mode", "replicas", "max_", "log_", "endpoint_mode"),
+        *("restart", "update", "rollback", "pause_after", "schedule", "timezone", "overlap"),
+    ),
+    context_settings=OPTIONS_FIRST,
+)
+@click.argument("program", metavar="COMMAND")
+@click.argument("arguments", metavar="[ARG]...", nargs=-1)
+@click.option(
+    "--retries",
+    type=click.IntRange(min=0),
+    metavar="N",
+    help="Retry N times if its node dies.",
+)
+@TIMEOUT
+@CONTROL
+@JSON
+def run(
+    program: str,
+    arguments: tuple[str, ...],
+    retries: int | None,
+    timeout: float | None,
+    control: str,
+    as_json: bool,
+    **values: Any,
+) -> None:
+    """Run a command once on some node.
+
+    Prints its output when it has ended, and exits with its exit code. Options go before COMMAND.
+
+    \b
+      pyswarm run --constraint node.hostname==n2 uname -a
+      pyswarm run --image alpine --reserve-cpu 2 sh -c 'echo hello'
+    """
+    from pyswarm.cli.service_flags import options_of
+    from pyswarm.orchestrator.event_messages import describe_error
+
+    options = options_of(values)
+    with connected(control, write=True) as cluster:
+        done = cluster.run([program, *arguments], timeout=timeout, retries=retries or 0, **options)
+    if as_json:
+        print_json(done.to_dict())
+    else:
+        print_output(done.stdout)
+        print_output(done.stderr, err=True)
+        if done.exit_code and not done.stderr:
+            print_line(f"On {done.node}, {describe_error(done.error)}.", err=True)
+            if done.exit_code == EXIT_NOT_FOUND and "image" not in options:
+                print_line("Hint: an image is given with --image", err=True)
+    sys.exit(done.exit_code)

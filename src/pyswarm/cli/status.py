@@ -1,0 +1,276 @@
+"""Commands that show the present state of a swarm: status, ls, ps and logs."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from pyswarm.cli.address import CONTROL, connected
+from pyswarm.cli.completion import SERVICES
+from pyswarm.cli.options import QUIET_LIST
+from pyswarm.cli.output import (
+    JSON,
+    format_time,
+    json_option,
+    print_json,
+    print_line,
+    print_result,
+    print_rows,
+    print_tasks,
+)
+from pyswarm.errors import NotFound
+from pyswarm.model import Availability, Node, NodeState, Role, Service, Task
+from pyswarm.model.specs import MODE_WORDS
+
+if TYPE_CHECKING:
+    from pyswarm import Status
+    from pyswarm.blocking import Cluster, ServiceHandle, TaskHandle
+    from pyswarm.orchestrator.diagnosis import ServiceSummary
+
+EXIT_BROKEN = 1
+PORTS_SHOWN = 3
+EXPLAINED_MAX = 50  # services with a specific reason in one list; each examines every node
+
+
+def service_or_task(cluster: Cluster, reference: str) -> ServiceHandle | TaskHandle:
+    """Return the service or task with this name or id. ``web.2`` is that slot's newest task."""
+    with suppress(NotFound):
+        return cluster.services.get(reference)
+    with suppress(NotFound):
+        return cluster.tasks.get(reference)
+    service, _, slot = reference.rpartition(".")
+    if service and slot.isdecimal() and (tasks := cluster.tasks.list(service=service, slot=slot)):
+        return max(tasks, key=lambda one: one.created_at)
+    raise NotFound(f"service or task {reference} not found", hint="`pyswarm ls` lists the services")
+
+
+def _service_rows(
+    cluster: Cluster, nodes: Sequence[Node], *, stale: bool = False
+) -> Iterator[dict[str, Any]]:
+    """Yield the state of each service as plain data."""
+    from pyswarm.node.explain import service_note
+    from pyswarm.orchestrator.diagnosis import specific_reason, summarize
+
+    services = [one.value for one in cluster.services.list(stale=stale)]
+    by_id = {one.id: one.value for one in cluster.tasks.list(stale=stale)}
+    tasks: dict[str, list[Task]] = {}
+    for task in by_id.values():
+        tasks.setdefault(task.service_id, []).append(task)
+    absent = {one.id for one in nodes if one.state is not NodeState.READY}
+    explained = 0
+    for service in services:
+        found, reason = summarize(service, tasks.get(service.id, ()), time.time(), absent), ""
+        if found.pending_task and not stale and (explained := explained + 1) <= EXPLAINED_MAX:
+            with suppress(NotFound):
+                why = cluster.explain(by_id[found.pending_task])
+                reason = specific_reason(why) if why.rejections else ""
+        container = service.spec.task.container
+        yield {
+            "id": service.id,
+            "name": service.spec.name,
+            "mode": MODE_WORDS[type(service.spec.mode)],
+            "running": found.running,
+            "wanted": found.wanted,
+            "completed": found.completed,
+            "state": _state(service, found),
+            "image": container.image if container else "",
+            "ports": _ports(service),
+            "error": found.error,
+            "problem": found.problem,
+            "reason": reason,
+            "note": service_note(service),
+        }
+
+
+def _state(service: Service, found: ServiceSummary) -> str:
+    from pyswarm.orchestrator.task import is_job
+
+    update = service.update_status
+    if found.problem:
+        return "failing"
+    if found.is_completed or found.is_scheduled:
+        return "completed" if found.is_completed else "scheduled"
+    if update is not None and update.state.is_under_way:
+        return "updating"
+    is_short = not is_job(service) and found.running + found.completed < found.wanted
+    return "incomplete" if is_short else "running"
+
+
+def _ports(service: Service) -> list[str]:
+    ports = service.endpoint.ports if service.endpoint else ()
+    return [f"{one.published_port}->{one.target_port}/{one.protocol}" for one in ports]
+
+
+@click.command()
+@click.option(
+    "--check",
+    is_flag=True,
+    help="Exit 1 if there is no leader, a node is down, or a service fails or lacks tasks.",
+)
+@CONTROL
+@JSON
+def status(check: bool, control: str, as_json: bool) -> None:
+    """Show the state of the swarm, and what is wrong with it."""
+    with connected(control) as cluster:
+        found = cluster.status()
+        problems = _swarm_status(cluster, found) if found.managers else _worker_status(found)
+    if check and problems:
+        raise click.exceptions.Exit(EXIT_BROKEN)
+
+
+def _worker_status(found: Status) -> list[str]:
+    """Print the little that a node without the swarm's state knows, and return its problems."""
+    problems = [] if found.has_session else [f"no session with a manager: {found.reason}"]
+    print_result(
+        {"swarm": found.swarm_id, "role": found.role, "problems": problems},
+        f"{found.hostname} is a {found.role}; ask a manager for the state of the swarm",
+        *(f"  {one}" for one in problems),
+    )
+    return problems
+
+
+def _swarm_status(cluster: Cluster, found: Status) -> list[str]:
+    """Print the state of the swarm, and return its problems."""
+    leader = next((one.hostname for one in found.managers if one.is_leader), None)
+    nodes = [one.value for one in cluster.nodes.list(stale=leader is None)]
+    services = list(_service_rows(cluster, nodes, stale=leader is None))
+    behind = [row for row in services if row["state"] in ("failing", "incomplete")]
+    problems = list(_node_problems(found, nodes))
+    for row in behind:
+        count = f"{row['running']} of {row['wanted']} tasks run"
+        problems.append(
+            ": ".join(filter(None, (row["name"], count, row["problem"], row["reason"])))
+        )
+    stale = " (last known)" if leader is None else ""
+    keys = ("running", "wanted", "error", "reason")
+    print_result(
+        {
+            "swarm": found.swarm_id,
+            "role": found.role,
+            "managers": [
+                {"node": one.hostname, "leader": one.is_leader, "reachability": one.reachability}
+                for one in found.managers
+            ],
+            "nodes": dict(found.nodes),
+            "services": len(services),
+            "tasks": dict(found.tasks),
+            "behind": [{"service": x["name"], **{key: x[key] for key in keys}} for x in behind],
+            "stale_since": found.stale_since,
+            "problems": problems,
+        },
+        f"managers  {len(found.managers)}, {'no leader' if leader is None else f'{leader} leads'}",
+        f"nodes     {_counts(found.nodes)}{stale}",
+        f"services  {len(services)}, {len(behind) or 'none'} behind{stale}",
+        f"tasks     {_counts(found.tasks)}{stale}",
+        *(f"  {one}" for one in problems),
+    )
+    return problems
+
+
+def _node_problems(found: Status, nodes: Sequence[Node]) -> Iterator[str]:
+    if not any(one.is_leader for one in found.managers):
+        since = f": the state shown is from {format_time(x)}" if (x := found.stale_since) else ""
+        yield f"the swarm has no leader, so nothing can change{since}"
+    lost = {one.node_id for one in found.managers if one.reachability == "unreachable"}
+    for node in nodes:
+        in_maintenance = node.spec.availability is Availability.DRAIN and node.role is Role.WORKER
+        if node.id in lost:
+            yield f"manager {node.hostname} is unreachable"
+        elif node.state is not NodeState.READY and not in_maintenance:
+            yield f"node {node.hostname or node.id} is {node.state}"
+
+
+def _counts(found: Mapping[str, int]) -> str:
+    return ", ".join(f"{number} {state}" for state, number in found.items()) or "none"
+
+
+@click.command()
+@QUIET_LIST
+@CONTROL
+@JSON
+def ls(quiet: bool, control: str, as_json: bool) -> None:
+    """List the services, with their running and wanted tasks."""
+    from pyswarm.orchestrator.event_messages import describe_error
+
+    with connected(control) as cluster:
+        rows = list(_service_rows(cluster, [one.value for one in cluster.nodes.list()]))
+
+    def tasks(row: dict[str, Any]) -> str:
+        if row["state"] in ("completed", "scheduled"):
+            done = f"{row['completed']}/{row['wanted']} completed"
+            return done if row["state"] == "completed" else "scheduled"
+        completed = f", {row['completed']} completed" if row["completed"] else ""
+        return f"{row['running']}/{row['wanted']}{completed}"
+
+    def ports(row: dict[str, Any]) -> str:
+        return ", ".join(row["ports"][:PORTS_SHOWN])
+
+    def note(row: dict[str, Any]) -> str:
+        return str(row["reason"] or row["problem"] or describe_error(row["note"]))
+
+    print_rows(rows, "name", "mode", tasks, "image", ports, note, quiet=quiet)
+
+
+@click.command()
+@click.argument("service", required=False, shell_complete=SERVICES)
+@click.option("-a", "--all", "ended", is_flag=True, help="Show tasks that have ended, too.")
+@CONTROL
+@JSON
+def ps(service: str | None, ended: bool, control: str, as_json: bool) -> None:
+    """List the tasks, of one SERVICE or of all."""
+    from pyswarm.model import TaskState
+    from pyswarm.orchestrator.diagnosis import last_failures, place_of
+
+    with connected(control) as cluster:
+        nodes = {node.id: node.hostname for node in cluster.nodes.list()}
+        found = cluster.tasks.list(service=service or None)
+        tasks = [one.value for one in found]
+    live = [task for task in tasks if ended or task.desired_state <= TaskState.RUNNING]
+    live.sort(key=lambda task: (task.service_name, task.slot))
+    failures = last_failures(tasks)
+    why = {
+        task.id: failures.get(place_of(task), "") for task in live if task.state < TaskState.RUNNING
+    }
+    print_tasks(live, nodes, as_json, why)
+
+
+@click.command()
+@click.argument("reference", metavar="SERVICE|TASK", shell_complete=SERVICES)
+@click.option("-f", "--follow", is_flag=True, help="Keep streaming new output.")
+@click.option("-n", "--tail", metavar="N", help="The last N lines of each task.")
+@click.option(
+    "--since",
+    metavar="TIME",
+    help="Show only lines since this time: a duration such as 10m, or a date and time.",
+)
+@click.option("-t", "--timestamps", is_flag=True, help="Show the time of each line.")
+@CONTROL
+@json_option("Print one JSON object a line.")
+def logs(
+    reference: str,
+    follow: bool,
+    tail: str | None,
+    since: str | None,
+    timestamps: bool,
+    control: str,
+    as_json: bool,
+) -> None:
+    """Print the logs of a service or a task."""
+    with connected(control) as cluster:
+        of = service_or_task(cluster, reference)
+        options: dict[str, Any] = {"follow": follow, "timestamps": timestamps}
+        options |= {"tail": tail} if tail else {}
+        options |= {"since": since} if since else {}
+        with of.logs(**options) as lines:
+            for line in lines:
+                if as_json:
+                    form = {"task": line.task_name, "stream": line.stream, "time": line.time}
+                    print_json({**form, "text": line.text})
+                else:
+                    # a task with a terminal ends its lines with CR LF
+                    text = str(line).removesuffix("\r")
+                    print_line(f"{line.task_name.rpartition('.')[0]} | {text}")

@@ -1,0 +1,222 @@
+"""``pyswarm swarm``: makes a daemon create, join, leave or unlock a swarm."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from pyswarm.cli.address import CONTROL, ON, connected, connected_daemon
+from pyswarm.cli.options import with_options
+from pyswarm.cli.output import JSON, print_result
+from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
+
+if TYPE_CHECKING:
+    from pyswarm.blocking import Cluster
+
+NODE_OPTIONS = with_options(
+    click.option(
+        "--advertise-addr",
+        metavar="ADDRESS",
+        help="The IP address or interface, with an optional port, at which other nodes reach this "
+        "one.",
+    ),
+    click.option(
+        "--listen-addr",
+        metavar="ADDRESS",
+        help="The address to listen at (default: 0.0.0.0:2377). Port 0 chooses a free port.",
+    ),
+    click.option(
+        "--data-path-addr", metavar="ADDRESS", help="The address for traffic between tasks."
+    ),
+    click.option(
+        "--availability",
+        type=click.Choice(["active", "pause", "drain"]),
+        help="Whether the node takes tasks (default: active).",
+    ),
+)
+ROTATE = click.option("--rotate", is_flag=True, help="Replace it with a new one first.")
+QUIET = click.option("-q", "--quiet", is_flag=True, help="Print only the token or key.")
+
+
+@click.group()
+@ON
+def swarm() -> None:
+    """Create, join, leave or unlock a swarm.
+
+    These commands act on a running `pyswarm daemon`.
+    """
+
+
+def _given(options: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in options.items() if value not in (None, ())}
+
+
+@contextmanager
+def _address_hints() -> Iterator[None]:
+    """Name the option that solves a problem with the node's addresses."""
+    from pyswarm.docker.api.host_operations import AlreadyInSwarm
+
+    try:
+        yield
+    except AlreadyInSwarm as error:
+        error.hint = "for another daemon on this host, add --on with its state directory"
+        raise
+    except AlreadyExists as error:
+        error.hint = error.hint or (
+            "each node on a host needs its own port: add --listen-addr 127.0.0.1:0 for a free one"
+        )
+        raise
+    except InvalidArgument as error:
+        if error.hint == "specify the address to advertise":
+            error.hint = "add --advertise-addr ADDRESS; 127.0.0.1 will do for a swarm on one host"
+        raise
+
+
+def _join_instructions(cluster: Cluster, role: str, token: str) -> list[str]:
+    own = cluster.status()
+    address = next((one.addr for one in own.managers if one.node_id == own.node_id), own.addr)
+    return [
+        f"To add a {role} to this swarm, start `pyswarm daemon` on its host, and run there:",
+        "",
+        f"    pyswarm swarm join --token {token} {address}",
+        "",
+        "For another node on this host, see `pyswarm swarm join --help`.",
+    ]
+
+
+def _unlock_instructions(key: str) -> list[str]:
+    return [
+        "After a manager restarts, run `pyswarm swarm unlock` and enter this key:",
+        "",
+        f"    {key}",
+        "",
+        "Keep it in a password manager: a manager cannot restart without it.",
+    ]
+
+
+@swarm.command()
+@NODE_OPTIONS
+@click.option("--autolock", is_flag=True, help="Require an unlock key to restart a manager.")
+@click.option("--data-path-port", type=int, metavar="PORT", help="The UDP port of overlay traffic.")
+@click.option(
+    "--default-addr-pool",
+    "default_addr_pools",
+    multiple=True,
+    metavar="CIDR",
+    help="A pool for the subnets of networks (repeatable; default: 10.0.0.0/8).",
+)
+@click.option(
+    "--default-addr-pool-mask-length",
+    "subnet_size",
+    type=int,
+    metavar="BITS",
+    help="The prefix length of those subnets (default: 24).",
+)
+@click.option(
+    "--force-new-cluster",
+    is_flag=True,
+    help="Recover from a lost quorum, with this node as the only manager.",
+)
+@CONTROL
+@JSON
+def init(control: str, **options: Any) -> None:
+    """Create a swarm, with this daemon as its first manager."""
+    del options["as_json"]
+    with connected_daemon(control) as daemon, _address_hints():
+        node_id = daemon.init(**_given(options))
+        cluster = daemon.cluster
+        token, key = cluster.join_token("worker"), cluster.unlock_key()
+        print_result(
+            {"node_id": node_id, "addr": cluster.addr, "token": token, "unlock_key": key},
+            f"Swarm initialized: this node ({cluster.node.name}) is now a manager.",
+            "",
+            *_join_instructions(cluster, "worker", token),
+            *(["", *_unlock_instructions(key)] if key else []),
+        )
+
+
+@swarm.command()
+@click.argument("managers", metavar="HOST:PORT...", nargs=-1, required=True)
+@click.option("--token", required=True, help="The token from `pyswarm swarm join-token`.")
+@NODE_OPTIONS
+@CONTROL
+@JSON
+def join(
+    managers: tuple[str, ...], token: str, control: str, as_json: bool, **options: Any
+) -> None:
+    """Join a swarm; the token decides whether as a worker or a manager.
+
+    Several nodes on one host each need their own state directory, name and port:
+
+    \b
+      pyswarm daemon --state-dir n2 --hostname n2    # keeps running
+      pyswarm swarm join --on n2 --listen-addr 127.0.0.1:0 \\
+          --token TOKEN 127.0.0.1:2377
+    """
+    with connected_daemon(control) as daemon, _address_hints():
+        daemon.join(managers, token, **_given(options))
+        state = daemon.state()
+    role = "manager" if state.control_available else "worker"
+    print_result({"node_id": state.node_id, "role": role}, f"This node joined a swarm as a {role}.")
+
+
+@swarm.command("join-token")
+@click.argument("role", type=click.Choice(["worker", "manager"]))
+@ROTATE
+@QUIET
+@CONTROL
+@JSON
+def join_token(role: str, rotate: bool, quiet: bool, control: str, as_json: bool) -> None:
+    """Print the command with which a node joins this swarm."""
+    with connected(control, write=rotate) as cluster:
+        token = cluster.rotate_join_token(role) if rotate else cluster.join_token(role)
+        lines = [token] if quiet else _join_instructions(cluster, role, token)
+        print_result({"role": role, "token": token, "addr": cluster.addr}, *lines)
+
+
+@swarm.command()
+@click.option("-f", "--force", is_flag=True, help="Leave even if this node is a manager.")
+@CONTROL
+@JSON
+def leave(force: bool, control: str, as_json: bool) -> None:
+    """Leave the swarm, and delete this node's state."""
+    with connected_daemon(control) as daemon:
+        daemon.leave(force=force)
+    print_result({"left": True}, "This node left the swarm.")
+
+
+@swarm.command()
+@CONTROL
+@JSON
+def unlock(control: str, as_json: bool) -> None:
+    """Unlock a restarted manager.
+
+    The key is read from the terminal, or from standard input.
+    """
+    with connected_daemon(control) as daemon:
+        if daemon.state().state != "locked":
+            key = ""  # the daemon says why it cannot be unlocked
+        elif sys.stdin.isatty():
+            key = click.prompt("Please enter unlock key", hide_input=True, err=True)
+        else:
+            key = sys.stdin.buffer.readline().decode("utf-8-sig", "replace")
+        daemon.unlock(key.strip())
+    print_result({"unlocked": True}, "This manager is unlocked.")
+
+
+@swarm.command("unlock-key")
+@ROTATE
+@QUIET
+@CONTROL
+@JSON
+def unlock_key(rotate: bool, quiet: bool, control: str, as_json: bool) -> None:
+    """Print the key that unlocks a restarted manager."""
+    with connected(control, write=rotate) as cluster:
+        key = cluster.rotate_unlock_key() if rotate else cluster.unlock_key()
+    if not key:
+        raise FailedPrecondition("the swarm has no unlock key, because autolock is off")
+    print_result({"unlock_key": key}, *([key] if quiet else _unlock_instructions(key)))

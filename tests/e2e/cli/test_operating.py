@@ -1,0 +1,238 @@
+"""The commands that change a swarm, against daemons in this process."""
+
+from __future__ import annotations
+
+import io
+import json
+import shlex
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, redirect_stdout
+from pathlib import Path
+
+import attrs
+import pytest
+import trio
+from click.testing import CliRunner, Result
+
+from pyswarm import CallableExecutor, Cluster, MemoryNetwork
+from pyswarm.cli.commands import pyswarm
+from pyswarm.daemon import HostConfig, control, open_host
+from pyswarm.daemon.process import DaemonConfig, run_daemon
+from swarms import until
+
+FAST = "--update-monitor 10ms --rollback-monitor 10ms"
+
+
+async def sleeps(task) -> None:
+    await trio.sleep_forever()
+
+
+async def crashes(task) -> int:
+    task.log("no database\x1b[2J")
+    return 1
+
+
+async def greets(task) -> None:
+    task.log("hello")
+
+
+@pytest.fixture(autouse=True)
+def home(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    for name in ("PYSWARM_ON", "PYSWARM_CONTROL"):
+        monkeypatch.delenv(name, raising=False)
+
+
+@asynccontextmanager
+async def daemons(*names: str) -> AsyncIterator[None]:
+    """Serve one daemon for each state directory; ``pyswarm`` is the default one."""
+    network, images = MemoryNetwork(), {"sleeps": sleeps, "crashes": crashes, "greets": greets}
+    async with AsyncExitStack() as stack:
+        for name in names:
+            config = HostConfig(
+                state_dir=name,
+                executor=lambda: CallableExecutor(images),
+                network=network,
+                name=name,
+            )
+            host = await stack.enter_async_context(open_host(config))
+            path = config.state_dir / "control.sock"
+            await stack.enter_async_context(control.serving(host, path, Cluster))
+        yield
+
+
+async def run(line: str, code: int = 0, **options) -> Result:
+    done = await trio.to_thread.run_sync(
+        lambda: CliRunner().invoke(
+            pyswarm, shlex.split(line), catch_exceptions=False, prog_name="pyswarm", **options
+        )
+    )
+    assert done.exit_code == code, f"{line}\n{done.output}"
+    return done
+
+
+async def data(line: str):
+    return json.loads((await run(f"{line} --json")).stdout)
+
+
+async def completed(line: str) -> list[str]:
+    words = {"COMP_WORDS": f"pyswarm {line}", "COMP_CWORD": str(len(line.split(" ")))}
+    done = await run("", env={"_PYSWARM_COMPLETE": "bash_complete", **words})
+    return [one.partition(",")[2] for one in done.stdout.split()]
+
+
+async def test_nodes_join_move_tasks_and_leave() -> None:
+    assert "run `pyswarm daemon`" in (await run("ls", 1)).stderr
+    async with daemons("pyswarm", "b"):
+        outside = (await run("ls", 1)).stderr
+        assert '"pyswarm swarm init"' in outside and "docker" not in outside
+        swarm = await data("swarm init")
+        assert "docker" not in (await run("swarm init", 1)).stderr
+        await run(f"service create --name web --replicas 2 {FAST} sleeps")
+        await run(f"swarm --on b join --token {swarm['token']} {swarm['addr']}")
+        assert "b is a worker" in (await run("--on b status --check")).stdout
+        assert await completed("service scale w") == ["web"]
+        assert await completed("node drain ") == ["b", "pyswarm"]
+        assert await completed("node drain --on b ") == []
+
+        assert "web: 1/1 moved" in (await run("rebalance")).stderr
+        lost = (await run("whatif --lose pyswarm")).stdout
+        assert "nothing would start" in lost and lost.count("start") == 1
+        assert (await data("whatif --lose pyswarm"))["start"] == []
+        assert "web: 1/1 moved" in (await run("node drain b")).stderr
+        assert {task["node"] for task in await data("ps")} == {"pyswarm"}
+        assert "is drained, but web is blocked" in (await run("node drain self", 1)).stderr
+        await run("node activate self b")
+        await run("node label b zone=east old=1")
+        await run("node label b --rm old")
+        assert (await data("node ls"))[0]["labels"] == {"zone": "east"}
+        await run("node promote b")
+        assert (await data("node inspect b"))[0]["spec"]["desired_role"] == "manager"
+        await run("node demote b")
+
+        async def is_worker() -> bool:
+            return (await data("node ls"))[0]["role"] == "worker"
+
+        await until(is_worker)
+        await run("swarm leave --on b --force")
+        await run("node rm --force b")
+        assert [one["hostname"] for one in await data("node ls")] == ["pyswarm"]
+
+
+async def test_a_service_is_broken_explained_and_rolled_back() -> None:
+    async with daemons("pyswarm"):
+        await run("swarm init")
+        await run("secret create key -", input=b"\xff")
+        await run("config create -l a=b conf -", input="text")
+        assert (await data("config ls"))[0]["labels"] == {"a": "b"}
+        await run(f"service create --name web --secret key {FAST} sleeps")
+        await run("secret rm key", 1)
+        await run("service scale web=2")
+        await run("status --check")
+
+        broken = (await run("service update --image crashes --update-monitor 1m web", 1)).stderr
+        assert "web: 0/2 update paused" in broken
+        assert "web: | no database\\x1b[2J\n" in broken and "web: next attempt in " in broken
+        cause, output, *rest = (await run("explain web")).stdout.splitlines()
+        assert "failed on pyswarm: the program ended with exit code 1" in cause
+        assert output == "  | no database\\x1b[2J"
+        assert "tasks of the service" not in "".join(rest)
+        assert "tasks of the service" in (await run("explain --rank web")).stdout
+        await run("status --check", 1)
+        await run("service rollback web")
+        (web,) = await data("service inspect web")
+        assert web["spec"]["task"]["container"]["image"] == "sleeps"
+
+        big = await run("service create --json --name big --reserve-memory 900G sleeps", 1)
+        *_, failure = map(json.loads, big.stderr.splitlines())
+        assert failure["error"]["details"]["services"] == {"big": "blocked"}
+        await run("service create --name job --mode replicated-job --replicas 2 greets")
+        listed = (await run("ls")).stdout
+        assert "needs 900 GiB" in listed and "2/2 completed" in listed
+        await run("service rm web nothing", 1)
+        await run("service rm web big job")
+        await run("secret rm key")
+        assert (await data("ls"), await data("secret ls")) == ([], [])
+        assert (await run("run --image greets x")).stdout == "hello\n"
+        assert "no database\\x1b" in (await run("run --image crashes x", 1)).output
+
+
+@attrs.frozen
+class Database:
+    version: str
+
+
+async def test_stacks_objects_and_events(tmp_path: Path) -> None:
+    file = tmp_path / "compose.yaml"
+    async with daemons("pyswarm"):
+        await run("swarm init")
+        assert "no compose.yaml" in (await run("stack deploy shop", 2)).stderr
+        for replicas in (1, 2):
+            file.write_text(
+                f"services: {{web: {{image: sleeps, deploy: {{replicas: {replicas}}}}}}}"
+            )
+            await run("stack deploy -d shop")
+        assert "shop_web: 1/1 running" in (await run("stack rollback shop")).stderr
+        assert "pyswarm stack diff -c compose.yaml" in (await run("plan compose.yaml", 1)).stderr
+
+        path = tmp_path / "pyswarm" / "control.sock"
+        async with Cluster.connect(path) as cluster, cluster.events() as events:
+            await cluster.objects(Database).create("orders", Database("16"))
+            position = (await anext(events)).position
+        assert (await run("objects")).stdout.splitlines()[1].split() == ["Database", "orders", "1"]
+        assert (await data("objects Database orders"))["spec"] == {"version": "16"}
+
+        await run("service scale -d shop_web=3")
+        line = await trio.to_thread.run_sync(first_event, f"--after {position} -f type=service")
+        assert line.endswith("shop_web was scaled from 1 to 3 replicas\n")
+
+
+class OneLine(io.StringIO):
+    """A terminal whose user presses Ctrl-C after the first line."""
+
+    def write(self, text: str) -> int:
+        written = super().write(text)
+        if text.endswith("\n"):
+            raise KeyboardInterrupt
+        return written
+
+
+def first_event(options: str) -> str:
+    with redirect_stdout(OneLine()) as output, pytest.raises(SystemExit):
+        pyswarm(["events", *options.split()])
+    return output.getvalue()
+
+
+async def test_a_state_directory_leads_to_a_socket_elsewhere(tmp_path: Path) -> None:
+    host = HostConfig(state_dir="state", executor=CallableExecutor, network=MemoryNetwork())
+    config = DaemonConfig(host=host, control=tmp_path / "elsewhere.sock")
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(run_daemon, config, Cluster)
+        await until(trio.Path("state/control-address").exists)
+        await run("swarm init --on state")
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_locked_manager_is_unlocked() -> None:
+    async with daemons("pyswarm"):
+        key = (await data("swarm init --autolock"))["unlock_key"]
+    async with daemons("pyswarm"):
+        assert '"pyswarm swarm unlock"' in (await run("status", 1)).stderr
+        await run("swarm unlock", 1, input="wrong\n")
+        await run("swarm unlock", input=f"{key}\r\n")
+
+
+@pytest.mark.parametrize(
+    ("line", "code", "kind"),
+    [
+        ("ls", 1, "unavailable"),
+        ("ls --on ''", 2, "invalid_argument"),
+        ("ls --colour", 2, "invalid_argument"),
+        ("service scale web", 2, "invalid_argument"),
+        ("stack config -c missing.yml", 1, "invalid_argument"),
+    ],
+)
+async def test_errors_are_json_too(line: str, code: int, kind: str) -> None:
+    done = await run(f"{line} --json", code)
+    assert (done.stdout, json.loads(done.stderr)["error"]["code"]) == ("", kind)
