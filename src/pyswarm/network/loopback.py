@@ -22,13 +22,18 @@ _subnet = lru_cache(maxsize=256)(ip_network)  # parsing it again for each addres
 
 def loopback_of(network: Network, address: str) -> str:
     """Return the loopback address for an IPv4 address of ``network``, or "" for IPv6."""
+    return _loopback_of(network.id, tuple(one.subnet for one in network.ipam), address)
+
+
+@lru_cache(maxsize=4096)  # names, listeners and probes each need the addresses of all tasks
+def _loopback_of(network_id: str, cidrs: tuple[str, ...], address: str) -> str:
     found = ip_address(address)
     if found.version == 6:
         return ""
-    subnets = (_subnet(one.subnet, strict=False) for one in network.ipam)
+    subnets = (_subnet(cidr, strict=False) for cidr in cidrs)
     prefix = max((one.prefixlen for one in subnets if found in one), default=0)
     own = (1 << min(32 - prefix, BITS)) - 1
-    number = crc32(network.id.encode()) >> (32 - BITS)
+    number = crc32(network_id.encode()) >> (32 - BITS)
     return str(IPv4Address(FIRST + (number & ~own | int(found) & own)))
 
 
