@@ -207,6 +207,8 @@ class Leadership:
         run: Any = control.in_slices if isinstance(body, Together) else control.run
         if replaced:
             run = partial(self._run_replacing, replaced)
+        elif lost := replacement.unreachable_managers(self._store, request, self._replica):
+            self._out.observe("manager.extra-voter", "warning", unreachable=",".join(lost))
         if request.scope is not None:
             run = partial(_run_in_scope, run, request.scope)
         self._queue.append(

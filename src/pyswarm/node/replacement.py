@@ -7,7 +7,9 @@ address, or the only manager with the same host name. If the predecessor is unre
 demoted in the same commit, and :mod:`pyswarm.node.membership` then removes its vote.
 
 A manager that answers is never replaced. A wrong guess destroys nothing either: the demoted node
-returns as a worker, and can be promoted again.
+returns as a worker, and can be promoted again. A manager that returns with both a new name and a
+new address cannot be recognized, so the leader warns when it adds a manager while others are
+unreachable.
 """
 
 from __future__ import annotations
@@ -57,6 +59,14 @@ def predecessors(
                 hint="stop that manager to replace it, or give this node its own address and name",
             )
     return found
+
+
+def unreachable_managers(view: Reader, request: Request, replica: Replica) -> list[str]:
+    """Return the node IDs of the unreachable managers, if ``request`` adds a manager."""
+    if _newcomer(view, request) is None:
+        return []
+    active = replica.active_members()
+    return [holder(one).node_id for one in replica.configuration.members if one.id not in active]
 
 
 def demote(tx: Transaction, node_id: str) -> None:

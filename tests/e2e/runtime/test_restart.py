@@ -131,6 +131,17 @@ async def test_a_manager_that_lost_its_disk_replaces_its_old_membership(name, ad
         await first.configs.create("still", "works")
 
 
+async def test_a_manager_that_joins_beside_an_unreachable_one_causes_a_warning() -> None:
+    async with AsyncExitStack() as stack:
+        managers = Managers(stack)
+        first, _, lost = await managers.start()
+        assert "events.manager.extra-voter" not in (await first.status()).counters
+        await lost.crash()
+        await until(lambda: 3 not in first._member.node.machine.manager.replica.active_members())
+        await managers.join("other", "other")
+        assert (await first.status()).counters["events.manager.extra-voter"] == 1
+
+
 async def test_a_manager_that_answers_is_not_replaced() -> None:
     async with AsyncExitStack() as stack:
         managers = Managers(stack)
