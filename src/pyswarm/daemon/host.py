@@ -387,7 +387,7 @@ class Host:
                 await self._begin(again, sdk.reopen(again, as_before), before)
                 raise
         await sdk.until_ready(member)
-        await _apply_settings(member, wish.spec)
+        await _apply_settings(member, wish)
         return member.node_id
 
     def _ended(self, runner: NodeRunner, member: sdk.Member | None) -> None:
@@ -555,11 +555,11 @@ async def open_host(config: HostConfig) -> AsyncIterator[Host]:
         release(lock)
 
 
-async def _apply_settings(member: sdk.Member, given: SwarmSpec) -> None:
-    """Change the swarm's settings for which ``given`` has another value than the default."""
+async def _apply_settings(member: sdk.Member, request: InitSwarm) -> None:
+    """Change the swarm's settings that the request gives, and keep all others."""
     while True:
         swarm = await member.read(lambda store: store.swarm)
-        spec = _merged(swarm.spec, given, SwarmSpec())
+        spec = _merged(swarm.spec, request.spec, SwarmSpec(), request.given)
         if spec == swarm.spec:
             return
         with suppress(OutOfSequence):  # a new leader writes to the swarm object too
@@ -567,14 +567,19 @@ async def _apply_settings(member: sdk.Member, given: SwarmSpec) -> None:
             return
 
 
-def _merged(current: Any, given: Any, default: Any) -> Any:
-    """Return ``current`` with the fields, at any depth, in which ``given`` is not ``default``."""
-    if given == default:
-        return current
+def _merged(current: Any, new: Any, default: Any, given: tuple[str, ...], path: str = "") -> Any:
+    """Return ``current`` with the fields of ``new``, at any depth, that are named in ``given`` or
+    differ from ``default``."""
     if not attrs.has(type(default)):
-        return given
+        return new if new != default or path[1:] in given else current
     changes = {
-        name: _merged(getattr(current, name), getattr(given, name), getattr(default, name))
+        name: _merged(
+            getattr(current, name),
+            getattr(new, name),
+            getattr(default, name),
+            given,
+            f"{path}.{name}",
+        )
         for name in attrs.fields_dict(type(default))
     }
     return attrs.evolve(current, **changes)

@@ -243,3 +243,19 @@ async def test_why_a_join_is_refused(tmp_path: Path) -> None:
         )
         assert await join("nonsense") == (500, "invalid join token")
         assert await join(f"{token}\n") == (200, "")  # as it is read from a file
+
+
+async def test_a_forced_cluster_takes_settings_that_equal_the_defaults(tmp_path: Path) -> None:
+    async def init(engine: Engine, history: int, raft: dict[str, int], **more: bool) -> None:
+        spec = {"Orchestration": {"TaskHistoryRetentionLimit": history}, "Raft": raft}
+        body = json.dumps({"ListenAddr": "0.0.0.0:2377", "Spec": spec, **more}).encode()
+        headers = {"content-type": "application/json"}
+        assert (await engine.respond("POST", "/swarm/init", headers, body)).status == 200
+
+    async with hosted(tmp_path) as host:
+        await init(Engine(host), 2, {"KeepOldSnapshots": 3, "SnapshotInterval": 77})
+        raft = {"KeepOldSnapshots": 0, "SnapshotInterval": 0}
+        await init(Engine(host), 5, raft, ForceNewCluster=True)
+        spec = await host.member().read(lambda store: store.swarm.spec)
+    assert spec.task_history_retention_limit == 5
+    assert (spec.raft.keep_old_snapshots, spec.raft.snapshot_interval) == (0, 77)

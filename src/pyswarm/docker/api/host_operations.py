@@ -181,10 +181,12 @@ class InitSwarm:
     subnet_size: int = 24
     force_new_cluster: bool = False
     """For a manager that lost its quorum: restart the swarm with this manager alone. Address pools
-    and data path port stay as they are, as do settings that ``spec`` leaves at their default."""
+    and data path port stay as they are, as do settings that the caller did not give."""
     availability: str = "active"
     spec: SwarmSpec = SwarmSpec()
     """With ``autolock``, the unlock key protects this host's data from the start."""
+    given: tuple[str, ...] = ()
+    """Settings that count as given even if ``spec`` has their default: ``raft.election_tick``."""
 
 
 @attrs.frozen(kw_only=True)

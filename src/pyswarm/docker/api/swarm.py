@@ -20,7 +20,7 @@ from pyswarm.docker.api.host_operations import (
 from pyswarm.docker.api.messages import DONE, Conversation, HttpRequest, Response, Route
 from pyswarm.docker.api.operations import ChangeSwarm, HostOperation, Live, Read, ShowUnlockKey
 from pyswarm.docker.api.rendering import answer, time_text
-from pyswarm.docker.api.swarm_spec import SPEC, spec_from, spec_json
+from pyswarm.docker.api.swarm_spec import SPEC, given_settings, spec_from, spec_json
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Swarm, SwarmSpec, TLSInfo
 from pyswarm.model.validate import validate_swarm_spec
@@ -93,6 +93,7 @@ def init(request: HttpRequest) -> Conversation:
             force_new_cluster=body.get("ForceNewCluster", False),
             availability=availability,
             spec=settings,
+            given=given_settings(spec),
         ),
     )
     return answer(node_id)

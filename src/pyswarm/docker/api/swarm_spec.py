@@ -72,6 +72,28 @@ def spec_from(body: dict[str, Any]) -> SwarmSpec:
     )
 
 
+_NUMBERS = {
+    "task_history_retention_limit": ("Orchestration", "TaskHistoryRetentionLimit"),
+    "heartbeat_period": ("Dispatcher", "HeartbeatPeriod"),
+    "ca.node_cert_expiry": ("CAConfig", "NodeCertExpiry"),
+    "raft.snapshot_interval": ("Raft", "SnapshotInterval"),
+    "raft.keep_old_snapshots": ("Raft", "KeepOldSnapshots"),
+    "raft.log_entries_for_slow_followers": ("Raft", "LogEntriesForSlowFollowers"),
+    "raft.heartbeat_tick": ("Raft", "HeartbeatTick"),
+    "raft.election_tick": ("Raft", "ElectionTick"),
+}
+_POINTERS = ("TaskHistoryRetentionLimit", "KeepOldSnapshots")  # for all others, zero means unset
+
+
+def given_settings(body: dict[str, Any]) -> tuple[str, ...]:
+    """Return the names of the numeric settings that a decoded body sets."""
+    return tuple(
+        name
+        for name, (part, key) in _NUMBERS.items()
+        if (value := body.get(part, {}).get(key)) or (value == 0 and key in _POINTERS)
+    )
+
+
 def _raft(body: dict[str, Any]) -> RaftSettings:
     default = _NOTHING.raft
     return RaftSettings(
