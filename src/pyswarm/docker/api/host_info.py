@@ -38,6 +38,7 @@ class HostInfo:
     stopped: int = 0
     """The number of this node's tasks in each state."""
     images: int = 0
+    live_restore: bool = False
 
 
 @attrs.frozen

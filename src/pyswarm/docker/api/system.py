@@ -103,7 +103,8 @@ def info(request: HttpRequest) -> Conversation:
             swarm.update((yield Read(_cluster_info, stale=True)))
         except SwarmError as error:
             swarm["Error"] = status_and_text(error, relayed=True)[1]
-    return answer({**_before_swarm(facts), "Swarm": swarm, **_AFTER_SWARM})
+    after = {"LiveRestoreEnabled": facts.live_restore, **_AFTER_SWARM}
+    return answer({**_before_swarm(facts), "Swarm": swarm, **after})
 
 
 def _local(status: HostStatus) -> dict[str, Any]:
@@ -200,7 +201,6 @@ _REGISTRIES = {
 
 _COMMIT = {"ID": "", "Expected": ""}
 _AFTER_SWARM = {
-    "LiveRestoreEnabled": False,
     "Isolation": "",
     "InitBinary": "",
     "ContainerdCommit": _COMMIT,

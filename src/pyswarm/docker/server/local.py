@@ -18,7 +18,13 @@ import trio
 
 from pyswarm import sdk
 from pyswarm.agent import Executor, LogLine, TaskFailed, TaskGone, TaskRejected
-from pyswarm.agent.abilities import HasImages, HasVolumes, ListsProcesses, TakesSignals
+from pyswarm.agent.abilities import (
+    HasImages,
+    HasVolumes,
+    ListsProcesses,
+    RestoresTasks,
+    TakesSignals,
+)
 from pyswarm.docker.api import local, operations
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.host_info import HostInfo
@@ -100,11 +106,14 @@ class LocalNode:
     # -- containers
 
     def counted(self, facts: HostInfo) -> HostInfo:
-        """Return the facts with the numbers of containers and images."""
+        """Return the facts with the numbers of containers and images, and the executor's mode."""
         found = self.containers()
         running = sum(1 for one in found if one.task.state is TaskState.RUNNING)
         try:
-            images = len(images_of(self._executor()))
+            executor = self._executor()
+            images = len(images_of(executor))
+            if isinstance(executor, RestoresTasks):
+                facts = attrs.evolve(facts, live_restore=executor.live_restore)
         except Unavailable:
             images = 0
         return attrs.evolve(facts, running=running, stopped=len(found) - running, images=images)
