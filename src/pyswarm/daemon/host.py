@@ -25,6 +25,7 @@ import trio
 
 from pyswarm import sdk
 from pyswarm.agent import Executor
+from pyswarm.agent.abilities import RestoresTasks
 from pyswarm.daemon.node_runner import FAILED, LEFT, STOPPED, NodeRunner, with_retries
 from pyswarm.daemon.saved_addresses import Addresses, AddressFile
 from pyswarm.docker.api.host_operations import (
@@ -299,6 +300,8 @@ class Host:
                 raise LeaveRefused(LEAVING_LOCKED)
             elif not force and self._state is HostState.ERROR and self._was_manager():
                 raise LeaveRefused(LEAVING_STOPPED_MANAGER)
+            elif isinstance(executor := self._asked(), RestoresTasks):
+                await executor.take_up("", (), is_lasting=False)  # stops the surviving tasks
             await self._forget()
 
     # -- start and end of the node

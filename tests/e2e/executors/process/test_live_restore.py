@@ -12,15 +12,19 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 
+import click
 import pytest
 import trio
 
 from pyswarm import Cluster, FailedPrecondition, InvalidArgument, ProcessExecutor
+from pyswarm.cli.daemon import executor_maker
+from pyswarm.daemon import HostConfig, open_host
+from pyswarm.docker.api.host_operations import HostState, InitSwarm
 from pyswarm.executors import Command, TaskFailed, TaskFile, TaskGone, task_context
 from pyswarm.executors.process import executor as process_executor
 from pyswarm.ioutil.private_paths import private
 from pyswarm.ioutil.process_table import below, is_alive
-from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec, TaskState
+from pyswarm.model import ContainerSpec, Mount, SwarmSpec, Task, TaskSpec, TaskState
 from pyswarm.runtime.node_disk import Disk
 from pyswarm.storage import MemoryDirectory
 from pyswarm.testing.executors import Bench, ShellBehaviours
@@ -242,6 +246,29 @@ async def test_a_node_without_live_restore_replaces_the_survivors(
 
             await until(is_reported)
     assert "live restore is off" in caplog.text
+
+
+# -- daemons
+
+
+async def test_a_locked_daemon_stops_the_survivors_when_it_leaves(tmp_path: Path) -> None:
+    make = executor_maker("process", tmp_path, (), {}, live_restore=True)
+    config = HostConfig(state_dir=tmp_path, executor=make)
+    with trio.fail_after(WAIT_S):
+        async with open_host(config) as host:
+            await host.init(InitSwarm(listen_addr="127.0.0.2:0", spec=SwarmSpec(autolock=True)))
+            service = await Cluster(host.member()).services.create("web", command=SLEEP)
+            [task] = (await service.wait_converged()).tasks
+        async with open_host(config) as host:
+            assert host.state().state is HostState.LOCKED
+            assert is_alive(task.status.pid)
+            await host.leave(force=True)
+            assert not is_alive(task.status.pid)
+
+
+def test_a_daemon_with_an_engine_refuses_the_option(tmp_path: Path) -> None:
+    with pytest.raises(click.UsageError, match="cannot be used with --engine"):
+        executor_maker("process", tmp_path, (), {}, f"unix://{tmp_path}/e.sock", live_restore=True)
 
 
 # -- applications
