@@ -130,6 +130,8 @@ def create(name: str, control: str, **values: Any) -> None:
 def scale(wanted: tuple[str, ...], control: str, **values: Any) -> None:
     """Set the number of tasks of services: web=5."""
     waiting, replicas = _waiting(values), counts(wanted, "scale")
+    if min(replicas.values()) < 0:  # checked first, so that no service is scaled
+        raise click.UsageError("the number of tasks must be 0 or more")
     with connected(control, write=True) as cluster:
         services = [cluster.services.get(name) for name in replicas]
         for one, number in zip(services, replicas.values(), strict=True):

@@ -230,6 +230,7 @@ async def test_a_locked_manager_is_unlocked() -> None:
         ("ls --on ''", 2, "invalid_argument"),
         ("ls --colour", 2, "invalid_argument"),
         ("service scale web", 2, "invalid_argument"),
+        ("service scale a=1 b=-1", 2, "invalid_argument"),
         ("stack config -c missing.yml", 1, "invalid_argument"),
     ],
 )
