@@ -110,5 +110,11 @@ def connected_daemon(address: str) -> Iterator[Daemon]:
     if address == "docker":
         raise click.UsageError("this command manages a pyswarm daemon, not a Docker engine")
     is_socket = "://" in address or Path(address).is_socket()
-    with Daemon.connect(address if is_socket else _socket_of(address)) as daemon:
+    url = address if is_socket else _socket_of(address)
+    with ExitStack() as stack:
+        try:
+            daemon = stack.enter_context(Daemon.connect(url))
+        except Unavailable as error:
+            error.hint = error.hint or "this command needs a state directory or a control socket"
+            raise
         yield daemon
