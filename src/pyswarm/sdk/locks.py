@@ -30,6 +30,7 @@ from pyswarm.model.parse import parse_duration
 from pyswarm.model.requests import AcquireLock, Fence, ReleaseLock, RenewLock, RequestScope
 from pyswarm.node.locks import ERROR_CHARACTERS_MAX, HELD_SHARE, RENEW_SHARE, check_lock
 from pyswarm.sdk.member import Member, with_timeout
+from pyswarm.sdk.object_requests import check_not_worker
 from pyswarm.store import Store
 
 if TYPE_CHECKING:
@@ -59,6 +60,7 @@ class Locks(ApiObject, target="locks"):
         of arrival. A lock that nobody holds is not listed.
         """
         _check_supported(self._member)
+        check_not_worker(self._member, "locks")
 
         def look(store: Store) -> builtins.list[Lock]:
             found = (one for one in store.all("lock") if name in (None, one.name))
@@ -68,6 +70,7 @@ class Locks(ApiObject, target="locks"):
 
     @writes
     async def _acquire(self, id: str, name: str, ttl: float, pid: int, wait: bool) -> Lock | None:
+        check_not_worker(self._member, "locks")
         body = AcquireLock(id, name, ttl, self._member.node_id, pid, wait)
         lock: Lock | None = await self._member.request(body)
         return lock

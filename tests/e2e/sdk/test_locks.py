@@ -142,7 +142,7 @@ async def test_a_lock_survives_its_leader_and_a_worker_stands_by() -> None:
         leader = await swarm.leader()
         holder = next(one for one in swarm.managers if one is not leader)
         (worker,) = swarm.workers
-        with pytest.raises(FailedPrecondition):
+        with pytest.raises(FailedPrecondition, match="locks need a manager"):
             await worker.lock("migrate").start()
         async with worker.singleton("job", print) as job, holder.lock("migrate") as lease:
             await swarm.crash(leader)

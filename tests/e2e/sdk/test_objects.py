@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import attrs
 import pytest
@@ -191,6 +191,8 @@ async def test_a_connection_and_its_watch_continue_after_a_restart_of_the_daemon
             assert await changes(stream, 1) == [("create", "orders", "1")]
             for version in "23":
                 await orders.update(Database(version))
+            held = AsyncExitStack()
+            lease = await held.enter_async_context(cluster.lock("held", ttl=WAIT_S))
             running.cancel()
             await until(lambda: bool(stopped))
             with pytest.raises(Unavailable) as caught:
@@ -200,7 +202,8 @@ async def test_a_connection_and_its_watch_continue_after_a_restart_of_the_daemon
                 await anext(stream)  # waits for the daemon
             await nursery.start(run)
             await cluster.wait_ready(timeout=WAIT_S)
-            await orders.update(Database("4"))
+            await lease.cluster.objects(Database).apply("orders", Database("4"))
+            await held.aclose()
             await orders.remove()
             updates = [("update", "orders", version) for version in "234"]
             assert await changes(stream, 4) == [*updates, ("remove", "orders", "4")]
