@@ -26,7 +26,7 @@ from harness.processes import command, cpu_seconds
 from harness.traffic import BULK_BYTES, COMMON, LOCAL, WEB, answering, ask, configure, free_port
 
 from pyswarm.dataplane.mesh.loop import IN, PollLoop
-from pyswarm.dataplane.mesh.relay import Relay, Side
+from pyswarm.dataplane.mesh.relay import Relay, RelayEnd
 from pyswarm.dataplane.mesh.sockets import connect, send_at_once
 
 CORES = len(os.sched_getaffinity(0))
@@ -42,13 +42,13 @@ COLUMNS = ("value", "cpu_us_per_request", "mib_per_s", "cpu_us_per_mib")
 def proxy(kind: str, port: int, target: int) -> None:
     """Forward ``port`` to ``target`` for ever; the kernel shares the port among processes."""
 
-    def splice_all(side: Side, event: int) -> None:
+    def splice_all(side: RelayEnd, event: int) -> None:
         if event != IN or not side.splice():
             side.handle(event)
 
     loop = PollLoop("proxy")
     if kind == "splice":
-        Side.ready = splice_all  # type: ignore[assignment, method-assign]
+        RelayEnd.ready = splice_all  # type: ignore[assignment, method-assign]
     elif kind == "copy":
         loop.pipe = None
     listener = socket.create_server((LOCAL, port), reuse_port=True)
@@ -60,7 +60,7 @@ def proxy(kind: str, port: int, target: int) -> None:
 
         def join(task: socket.socket | None) -> None:
             assert task is not None
-            Relay(Side(loop, client), Side(loop, task), lambda _: None)
+            Relay(RelayEnd(loop, client), RelayEnd(loop, task), lambda _: None)
 
         connect(loop, (LOCAL, target), join)
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from pyswarm.env import Rng
-from pyswarm.node.formation import Formation, Found, Join, NoAnswer, PeerState, Wait
+from pyswarm.node.formation import Formation, FoundSwarm, Join, NoAnswer, PeerState, Wait
 
 MANAGERS = 3
 FAULTY_STEPS = 1500
@@ -84,8 +84,8 @@ class FormationSimulation:
         listed: list[str] = []
         while not self._disks[addr]:
             formation = self._answering[addr] = Formation(PeerState(self._new_id(), addr), MANAGERS)
-            decision: Found | Join | Wait | None = None
-            while not isinstance(decision, Found | Join):
+            decision: FoundSwarm | Join | Wait | None = None
+            while not isinstance(decision, FoundSwarm | Join):
                 yield
                 if not listed or self._rng.chance(self._refresh_rate):
                     listed = [one for one in self._addrs if one not in self._unlisted]
@@ -110,9 +110,9 @@ class FormationSimulation:
         formation = self._answering.get(peer)
         return UNREACHABLE if formation is None else formation.own
 
-    def _enter(self, addr: str, decision: Found | Join) -> str:
+    def _enter(self, addr: str, decision: FoundSwarm | Join) -> str:
         """Return the swarm that the replica founds or is admitted to; "" if joining fails."""
-        if isinstance(decision, Found):
+        if isinstance(decision, FoundSwarm):
             self.founded += 1
             return self._new_id()
         reachable = [one for one in decision.managers if (addr, one) not in self._cuts]

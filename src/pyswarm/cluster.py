@@ -497,7 +497,7 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
         ``concurrency`` calls run at once, and one for each object. See docs/orchestrators.md.
         """
         objects = self.objects(cls, kind=kind)
-        control = sdk.controllers.Control(objects, reconcile, finalize, concurrency)
+        control = sdk.controllers.ControllerOptions(objects, reconcile, finalize, concurrency)
         seconds = sdk.locks.checked_ttl(self, control.lock, ttl)
         block = sdk.controllers.controller(self, control, seconds)
         return Startable("Singleton", block, self._member.loop)

@@ -1,7 +1,7 @@
 """A value of a stack file, with variable substitution and error collection.
 
 An :class:`Entry` is a :class:`~pyswarm.document.Place` that continues after an error, so that all
-errors are reported at once. :class:`Notes` collects the errors and warnings.
+errors are reported at once. :class:`Diagnostics` collects the errors and warnings.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Severity(IntEnum):
     """An ignored key that changes nothing. All of these share one line."""
 
 
-class Notes:
+class Diagnostics:
     """The mistakes and warnings of a stack's files, and the variables of their values."""
 
     def __init__(self, env: Mapping[str, str], dialect: Dialect = "stack") -> None:
@@ -71,7 +71,7 @@ class Notes:
         """The variables that the files can use."""
         return self.variables.env
 
-    def with_variables(self, variables: Variables) -> Notes:
+    def with_variables(self, variables: Variables) -> Diagnostics:
         """Return notes that share these mistakes and warnings, but have other variables."""
         other = copy.copy(self)
         other.variables = variables
@@ -122,9 +122,9 @@ class Entry(Place):
 
     value: Any
 
-    def __init__(self, value: Any, file: str, path: str, notes: Notes) -> None:
+    def __init__(self, value: Any, file: str, path: str, notes: Diagnostics) -> None:
         super().__init__(value, file, path)
-        self.notes: Notes = notes
+        self.notes: Diagnostics = notes
         if value.__class__ is ScalarNode and "$" in value:
             self._substitute()
 

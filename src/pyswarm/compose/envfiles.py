@@ -13,7 +13,7 @@ from functools import partial
 import attrs
 
 from pyswarm.compose.dotenv import parse_dotenv
-from pyswarm.compose.entry import Entry, Notes, Severity
+from pyswarm.compose.entry import Diagnostics, Entry, Severity
 from pyswarm.compose.values import flag, name, pairs, word
 from pyswarm.compose.variables import USE_COMPOSE
 from pyswarm.document import MappingNode, ScalarNode
@@ -89,7 +89,7 @@ def read_variables(data: bytes, path: str, file: EnvFile) -> dict[str, str]:
     return {key: value for key, value in found.items() if value is not None}
 
 
-def _lines(data: bytes, path: str, notes: Notes) -> dict[str, tuple[str | None, Entry]]:
+def _lines(data: bytes, path: str, notes: Diagnostics) -> dict[str, tuple[str | None, Entry]]:
     """Return each variable's literal value and its place."""
     found = {}
     for number, line in enumerate(decode(data, path).split("\n"), 1):

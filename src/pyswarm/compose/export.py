@@ -14,12 +14,12 @@ from typing import Any
 
 import attrs
 
-from pyswarm.compose.entry import Notes
+from pyswarm.compose.entry import Diagnostics
 from pyswarm.compose.files import ProjectFiles
 from pyswarm.compose.loader import load_stack
 from pyswarm.compose.mounts import Base, VolumeUse
 from pyswarm.compose.security import options_of
-from pyswarm.compose.services import NODES_OWN, Use
+from pyswarm.compose.services import NODES_OWN, ObjectUse
 from pyswarm.compose.stack import IMAGE, NAMESPACE, ExportedStack
 from pyswarm.compose.writer import one_file
 from pyswarm.errors import InvalidArgument
@@ -96,7 +96,7 @@ class _Export:
                 continue
             specs[key] = self._known(service.spec)
             self._raw["services"][key] = self._service(key, specs[key])
-        found = ProjectFiles(Base(FOLDER, ""), Notes({}), _nothing)
+        found = ProjectFiles(Base(FOLDER, ""), Diagnostics({}), _nothing)
         found.raw = {kind: things for kind, things in self._raw.items() if things}
         data = one_file(found)
         labels = {
@@ -177,7 +177,7 @@ class _Export:
             found["stop_grace_period"] = container.stop_grace_period
         return found
 
-    def _network(self, key: str, attachment: Any) -> tuple[str, Use]:
+    def _network(self, key: str, attachment: Any) -> tuple[str, ObjectUse]:
         target = attachment.target
         name = self._key(target)
         if name not in self._raw["networks"]:
@@ -187,7 +187,7 @@ class _Export:
         if target not in NODES_OWN and aliases[-1:] == [key]:
             aliases.pop()
         raw = _filled({"aliases": tuple(aliases), "driver_opts": attachment.driver_options})
-        return name, Use(name, raw, None)  # type: ignore[arg-type]
+        return name, ObjectUse(name, raw, None)  # type: ignore[arg-type]
 
     def _network_keys(self, key: str, name: str, spec: NetworkSpec | None) -> dict[str, Any]:
         if name in NODES_OWN:
@@ -249,7 +249,7 @@ class _Export:
         self._raw["volumes"][key] = _filled(raw)
         return key
 
-    def _file(self, kind: str, reference: Any) -> Use:
+    def _file(self, kind: str, reference: Any) -> ObjectUse:
         name = named(reference).name
         key = self._payload(kind, name)
         raw = {
@@ -262,7 +262,7 @@ class _Export:
         for field, usual in (("uid", "0"), ("gid", "0"), ("mode", 0o444)):
             if raw[field] == usual:
                 del raw[field]
-        return Use(key, raw, None)  # type: ignore[arg-type]
+        return ObjectUse(key, raw, None)  # type: ignore[arg-type]
 
     def _payload(self, kind: str, name: str) -> str:
         """Put a secret or config into the file; return its key."""

@@ -17,12 +17,12 @@ import attrs
 
 from pyswarm.compose import resources
 from pyswarm.compose.dotenv import parse_dotenv
-from pyswarm.compose.entry import Entry, Notes
+from pyswarm.compose.entry import Diagnostics, Entry
 from pyswarm.compose.envfiles import EnvFile, read_variables
-from pyswarm.compose.keys import IgnoredKey, Key, Keys, Rejected, merge_values
+from pyswarm.compose.keys import IgnoredKey, Key, Keys, RejectedKey, merge_values
 from pyswarm.compose.mounts import Base, VolumeUse
 from pyswarm.compose.resources import undefined_error
-from pyswarm.compose.services import SERVICE, WRONG, Use
+from pyswarm.compose.services import SERVICE, WRONG, ObjectUse
 from pyswarm.compose.values import name, one_or_more, text
 from pyswarm.compose.variables import Variables
 from pyswarm.document import MappingNode, ScalarNode, read_documents
@@ -103,7 +103,7 @@ FILE: Keys = {
     "version": Key(_version, "has no effect; must be 2.x or 3.x if present"),
     "name": IgnoredKey(),
     "include": Key(_includes, "other compose files whose objects are added", keys=INCLUDE),
-    "models": Rejected("run the model server as a service"),
+    "models": RejectedKey("run the model server as a service"),
 }
 
 
@@ -123,7 +123,9 @@ def clear(raw: dict[str, Any], node: MappingNode) -> None:
 class ProjectFiles:
     """The merged values of one project's files, and the ``origins`` of services in them."""
 
-    def __init__(self, base: Base, notes: Notes, read: Read, within: tuple[str, ...] = ()) -> None:
+    def __init__(
+        self, base: Base, notes: Diagnostics, read: Read, within: tuple[str, ...] = ()
+    ) -> None:
         """``within`` lists the files and services through which this project was reached."""
         self.base = base
         self.notes = notes
@@ -134,7 +136,7 @@ class ProjectFiles:
 
     @classmethod
     def of_project(
-        cls, base: Base, notes: Notes, read: Read, within: tuple[str, ...] = ()
+        cls, base: Base, notes: Diagnostics, read: Read, within: tuple[str, ...] = ()
     ) -> ProjectFiles:
         """Return an empty project, whose variables include its ``.env`` if the dialect reads it."""
         path, env = base.path(".env"), notes.env
@@ -236,7 +238,7 @@ class ProjectFiles:
         for files, values in (("env_file", "environment"), ("label_file", "labels")):
             if files in service:
                 service[values] = {**self._variables(service.pop(files)), **service.get(values, {})}
-        parent: Use | None = service.pop("extends", None)
+        parent: ObjectUse | None = service.pop("extends", None)
         if parent is None:
             return service, (origin,)
         within = _deeper(within, f"{key} in {root.file}", parent.entry)

@@ -68,7 +68,7 @@ class Ignored:
 
 
 @attrs.frozen
-class Rejected:
+class RejectedKey:
     """A key that cannot be ignored safely: an error that says what to write ``instead``."""
 
     instead: str
@@ -88,7 +88,7 @@ class IgnoredKey:
         """Read nothing."""
 
 
-Keys = Mapping[str, Key | Ignored | Rejected | IgnoredKey]
+Keys = Mapping[str, Key | Ignored | RejectedKey | IgnoredKey]
 
 
 def merge_values(keys: Keys, old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:

@@ -10,7 +10,7 @@ from typing import Any, get_args
 import attrs
 
 from pyswarm.compose import resources
-from pyswarm.compose.entry import Entry, Notes, Severity
+from pyswarm.compose.entry import Diagnostics, Entry, Severity
 from pyswarm.compose.files import FILE, ProjectFiles, Read
 from pyswarm.compose.mounts import Base
 from pyswarm.compose.normalize import normalize, without_dropped_keys
@@ -18,7 +18,7 @@ from pyswarm.compose.order import waits
 from pyswarm.compose.resources import SharedResource
 from pyswarm.compose.rules import Rules, refusals, wrong_constraints
 from pyswarm.compose.services import DEFAULT_NETWORK, NODES_OWN, WRONG
-from pyswarm.compose.specs import Origin, Shared, check_uses, spec_of
+from pyswarm.compose.specs import Origin, StackContext, check_uses, spec_of
 from pyswarm.compose.stack import External, Kind, Stack
 from pyswarm.compose.variables import Dialect
 from pyswarm.compose.writer import one_file
@@ -131,7 +131,7 @@ def _read(
     if dialect not in get_args(Dialect):
         raise InvalidArgument(f"the dialect must be 'stack' or 'compose', not {dialect!r}")
     base = Base(folder or posixpath.dirname(files[0]), env.get("HOME", ""))
-    found = ProjectFiles.of_project(base, Notes(env, dialect), read)
+    found = ProjectFiles.of_project(base, Diagnostics(env, dialect), read)
     for file in files:
         found.add(file)
     return found
@@ -145,7 +145,7 @@ def _assembled(
     top = Entry(None, files[0], "", found.notes)
     if not services and not found.notes.mistakes:
         top.warn("the file defines no services", "add one under 'services:'")
-    shared = Shared(
+    shared = StackContext(
         name,
         networks={
             DEFAULT_NETWORK: resources.default_network(name, top),
@@ -201,7 +201,7 @@ def _made(found: Iterable[SharedResource]) -> dict[str, SharedResource]:
     return {one.name: one for one in found if not one.external}
 
 
-def _external(specs: Iterable[ServiceSpec], shared: Shared) -> Iterator[External]:
+def _external(specs: Iterable[ServiceSpec], shared: StackContext) -> Iterator[External]:
     """Yield the objects that services use and the files do not define."""
     used: set[tuple[Kind, str]] = set()
     for spec in specs:

@@ -13,7 +13,7 @@ from typing import Any
 from pyswarm.compose.entry import Severity
 from pyswarm.compose.files import ProjectFiles
 from pyswarm.compose.mounts import VolumeUse
-from pyswarm.compose.services import DEFAULT_NETWORK, WRONG, Use
+from pyswarm.compose.services import DEFAULT_NETWORK, WRONG, ObjectUse
 from pyswarm.compose.specs import Origin
 from pyswarm.compose.variables import USE_COMPOSE
 from pyswarm.model.parse import parse_cpus
@@ -160,7 +160,7 @@ def _network_mode(service: Service, raw: dict[str, Any], origin: Origin) -> None
         key = f"network-mode-{mode}"
         network = {"name": mode, "external": True, "entry": place}
         raw["networks"] = {**raw.get("networks", {}), key: network}
-        service["networks"] = {key: Use(key, {}, place)}
+        service["networks"] = {key: ObjectUse(key, {}, place)}
         del service["network_mode"]
 
 
@@ -173,12 +173,12 @@ def _links(service: Service, services: Mapping[str, Service]) -> None:
             continue
         if alias in ("", name) or "network_mode" in services[name]:
             continue
-        default = {DEFAULT_NETWORK: Use(DEFAULT_NETWORK, {}, link.entry)}
+        default = {DEFAULT_NETWORK: ObjectUse(DEFAULT_NETWORK, {}, link.entry)}
         networks = services[name]["networks"] = dict(services[name].get("networks") or default)
         for key in service.get("networks") or default:
             if key in networks and alias not in (aliases := networks[key].raw.get("aliases", ())):
                 raw = {**networks[key].raw, "aliases": (*aliases, alias)}
-                networks[key] = Use(key, raw, networks[key].entry)
+                networks[key] = ObjectUse(key, raw, networks[key].entry)
 
 
 def _one_shots(service: Service, services: Mapping[str, Service]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from pyswarm.compose.services import Use
+from pyswarm.compose.services import ObjectUse
 from pyswarm.compose.stack import Condition
 
 CONDITIONS: dict[str, Condition] = {
@@ -51,7 +51,9 @@ def waits(services: Mapping[str, Mapping[str, Any]]) -> dict[str, dict[str, Cond
     return found
 
 
-def _condition(name: str, use: Use, services: Mapping[str, Mapping[str, Any]]) -> Condition | None:
+def _condition(
+    name: str, use: ObjectUse, services: Mapping[str, Mapping[str, Any]]
+) -> Condition | None:
     if name not in services:
         if use.raw.get("required", True):
             use.entry.warn(f"there is no service {name!r} to wait for", "leave it out")

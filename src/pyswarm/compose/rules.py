@@ -11,7 +11,7 @@ from typing import Any
 
 import attrs
 
-from pyswarm.compose.entry import Entry, Notes
+from pyswarm.compose.entry import Diagnostics, Entry
 from pyswarm.compose.specs import Origin
 from pyswarm.compose.stack import Kind, Stack
 from pyswarm.document import SequenceNode
@@ -52,7 +52,7 @@ class Rules:
 
 def check_stack(stack: Stack, rules: Rules) -> None:
     """Check a stack that was loaded without ``rules``. Raises all that they refuse as one error."""
-    notes = Notes({})
+    notes = Diagnostics({})
     origins = {
         name: Origin((place,))
         for (kind, name), place in stack.places.items()

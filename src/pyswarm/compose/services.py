@@ -16,7 +16,7 @@ from pyswarm.compose.keys import (
     Key,
     Keys,
     Merge,
-    Rejected,
+    RejectedKey,
     by_name,
     joined,
     later,
@@ -136,7 +136,7 @@ def _restart(entry: Entry) -> RestartPolicy | str:
 
 
 @attrs.frozen
-class Use:
+class ObjectUse:
     """The use of a network, secret or config, with its place."""
 
     key: str
@@ -183,26 +183,26 @@ FILE_USE: Keys = {
 }
 
 
-def _networks(entry: Entry) -> dict[str, Use]:
+def _networks(entry: Entry) -> dict[str, ObjectUse]:
     if entry.value.__class__ is MappingNode:
         return {
-            key: Use(key, {} if one.is_null else one.attempt(_network_use, {}) or {}, one)
+            key: ObjectUse(key, {} if one.is_null else one.attempt(_network_use, {}) or {}, one)
             for key, one in entry.named().items()
         }
-    return {text(item): Use(text(item), {}, item) for item in entry.entries()}
+    return {text(item): ObjectUse(text(item), {}, item) for item in entry.entries()}
 
 
 def _network_use(entry: Entry) -> dict[str, Any]:
     return entry.fields(NETWORK_USE)
 
 
-def _file_uses(entry: Entry) -> tuple[Use, ...]:
+def _file_uses(entry: Entry) -> tuple[ObjectUse, ...]:
     found = []
     for item in entry.entries():
         is_name = item.value.__class__ is ScalarNode
         raw = {"source": text(item)} if is_name else item.attempt(_file_use)
         if raw is not None:
-            found.append(Use(raw["source"], raw, item))
+            found.append(ObjectUse(raw["source"], raw, item))
     return tuple(found)
 
 
@@ -213,7 +213,7 @@ def _file_use(entry: Entry) -> dict[str, Any]:
     return raw
 
 
-def _merged_files(old: tuple[Use, ...], new: tuple[Use, ...]) -> tuple[Use, ...]:
+def _merged_files(old: tuple[ObjectUse, ...], new: tuple[ObjectUse, ...]) -> tuple[ObjectUse, ...]:
     """Merge two lists by name; a later file replaces all earlier uses of an object."""
     named = {use.key for use in new}
     return (*(use for use in old if use.key not in named), *new)
@@ -228,14 +228,14 @@ DEPENDENCY: dict[str, Callable[[Any], Any]] = {
 }
 
 
-def depends_on(entry: Entry) -> dict[str, Use]:
+def depends_on(entry: Entry) -> dict[str, ObjectUse]:
     """Read the other services, and the condition for each."""
     if entry.value.__class__ is MappingNode:
         return {
-            key: Use(key, {} if one.is_null else one.fields(DEPENDENCY), one)
+            key: ObjectUse(key, {} if one.is_null else one.fields(DEPENDENCY), one)
             for key, one in entry.named().items()
         }
-    return {text(item): Use(text(item), {}, item) for item in entry.entries()}
+    return {text(item): ObjectUse(text(item), {}, item) for item in entry.entries()}
 
 
 # -- the keys
@@ -274,16 +274,16 @@ EXTENDS: Keys = {
 }
 
 
-def _extends(entry: Entry) -> Use:
+def _extends(entry: Entry) -> ObjectUse:
     is_name = entry.value.__class__ is ScalarNode
     raw = {"service": name(entry)} if is_name else entry.fields(EXTENDS)
     if "service" not in raw:
         raise entry.refuse("'service' is missing")
-    return Use(raw["service"], raw, entry)
+    return ObjectUse(raw["service"], raw, entry)
 
 
-def _links(entry: Entry) -> tuple[Use, ...]:
-    return tuple(Use(name(item), {}, item) for item in entry.entries())
+def _links(entry: Entry) -> tuple[ObjectUse, ...]:
+    return tuple(ObjectUse(name(item), {}, item) for item in entry.entries())
 
 
 def _platform(entry: Entry) -> str:
@@ -420,7 +420,7 @@ SERVICE: Keys = {
     "oom_kill_disable": Ignored("see oom_score_adj"),
     **_unsupported_limits("cpuset", "cpu_shares", "cpu_count", "cpu_percent"),
     **_unsupported_limits("cpu_rt_runtime", "cpu_rt_period"),
-    "use_api_socket": Rejected("mount /var/run/docker.sock under volumes"),
-    "provider": Rejected("run the service from an image"),
-    "models": Rejected("run the model server as a service"),
+    "use_api_socket": RejectedKey("mount /var/run/docker.sock under volumes"),
+    "provider": RejectedKey("run the service from an image"),
+    "models": RejectedKey("run the model server as a service"),
 }

@@ -16,7 +16,7 @@ from pyswarm.compose.entry import Entry
 from pyswarm.compose.mounts import Base, mounts
 from pyswarm.compose.resources import SharedResource, undefined_error
 from pyswarm.compose.security import privileges
-from pyswarm.compose.services import DEFAULT_NETWORK, NODES_OWN, Use
+from pyswarm.compose.services import DEFAULT_NETWORK, NODES_OWN, ObjectUse
 from pyswarm.compose.stack import IMAGE, NAMESPACE
 from pyswarm.model.build import KEYWORDS, service_spec
 from pyswarm.model.images import ImageReference
@@ -72,7 +72,7 @@ class Origin:
 
 
 @attrs.frozen
-class Shared:
+class StackContext:
     """The common data of a stack's services: its name, objects by kind, and base directory."""
 
     stack: str
@@ -85,7 +85,7 @@ class Shared:
     """Returns the content of a file that a service names."""
 
 
-def spec_of(key: str, raw: Mapping[str, Any], origin: Origin, shared: Shared) -> ServiceSpec:
+def spec_of(key: str, raw: Mapping[str, Any], origin: Origin, shared: StackContext) -> ServiceSpec:
     """Return the spec of the service ``key``. Raises ``InvalidArgument`` with the place."""
     if "image" not in raw:
         hint = "a swarm does not build images: push the image, and give its name"
@@ -135,7 +135,7 @@ def spec_of(key: str, raw: Mapping[str, Any], origin: Origin, shared: Shared) ->
     return attrs.evolve(spec, task=_as_sent(_with_swap(spec.task, raw), wanted))
 
 
-def check_uses(key: str, raw: Mapping[str, Any], origin: Origin, shared: Shared) -> None:
+def check_uses(key: str, raw: Mapping[str, Any], origin: Origin, shared: StackContext) -> None:
     """Collect uses of undefined objects by a service that has other mistakes, and so no spec."""
     if "image" in raw:
         _image(raw["image"], origin)
@@ -152,7 +152,7 @@ def _image(written: str, origin: Origin) -> str:
     return written
 
 
-def _mounts(raw: Mapping[str, Any], shared: Shared) -> list[Mount]:
+def _mounts(raw: Mapping[str, Any], shared: StackContext) -> list[Mount]:
     found = mounts(raw.get("volumes", ()), shared.volumes, shared.base)
     for index, mount in enumerate(found if "volume_driver" in raw else ()):
         options = mount.volume or VolumeOptions()
@@ -197,13 +197,13 @@ def _given(task: TaskSpec, wanted: Mapping[str, Any]) -> tuple[str, ...]:
 
 
 def _attachments(
-    key: str, service: Mapping[str, Any], shared: Shared, entry: Entry
+    key: str, service: Mapping[str, Any], shared: StackContext, entry: Entry
 ) -> list[NetworkAttachmentConfig]:
     """Return the networks by name; the service's own name is the last of its aliases."""
     if service.get("network_mode") == "none":
         return []
     found = []
-    uses = service.get("networks") or {DEFAULT_NETWORK: Use(DEFAULT_NETWORK, {}, entry)}
+    uses = service.get("networks") or {DEFAULT_NETWORK: ObjectUse(DEFAULT_NETWORK, {}, entry)}
     for name, use in uses.items():
         if name not in shared.networks:
             use.entry.note(undefined_error("network", name, shared.networks, use.entry))
@@ -221,7 +221,7 @@ def _attachments(
 
 
 def _files(
-    cls: type[R], kind: str, uses: Iterable[Use], known: Mapping[str, SharedResource]
+    cls: type[R], kind: str, uses: Iterable[ObjectUse], known: Mapping[str, SharedResource]
 ) -> list[R]:
     """Return the references to secrets or configs, by name."""
     found: dict[str, R] = {}

@@ -16,7 +16,7 @@ from pyswarm.compose.files import FILE, ProjectFiles
 from pyswarm.compose.keys import Key, Keys
 from pyswarm.compose.mounts import LONG, VolumeUse, tmpfs_mode
 from pyswarm.compose.security import SecurityOption
-from pyswarm.compose.services import SERVICE, Use, depends_on, hosts
+from pyswarm.compose.services import SERVICE, ObjectUse, depends_on, hosts
 from pyswarm.compose.values import seconds
 from pyswarm.model.resources import GenericResource
 from pyswarm.model.specs import IPAMConfig, PortConfig, Preference, RestartPolicy, Ulimit
@@ -58,7 +58,7 @@ def _value(key: Key, value: Any, found: ProjectFiles) -> Any:
         return write(value)
     if not isinstance(value, Mapping):
         return _plain(value, found)
-    if key.keys and not any(isinstance(one, Use) for one in value.values()):
+    if key.keys and not any(isinstance(one, ObjectUse) for one in value.values()):
         return _section(key.keys, value, found)
     return {name: _plain(one, found) for name, one in value.items()}
 
@@ -78,7 +78,7 @@ def _plain(value: Any, found: ProjectFiles) -> Any:
     if isinstance(value, SecurityOption):
         path = found.base.path(value.value)
         return _text(f"seccomp={path}" if value.is_file else str(value))
-    if isinstance(value, Use):
+    if isinstance(value, ObjectUse):
         return {key: _plain(one, found) for key, one in value.raw.items()} or None
     write = FORMS.get(value.__class__)
     return value if write is None else write(value)
@@ -119,7 +119,7 @@ def _hosts(lines: tuple[str, ...]) -> list[str]:
     return [f"{line.partition(' ')[2]}:{line.partition(' ')[0]}" for line in lines]
 
 
-def _is_conditional(use: Use) -> bool:
+def _is_conditional(use: ObjectUse) -> bool:
     """Return whether an entry of ``depends_on`` says more than its name in a list would."""
     return use.raw not in ({}, {"condition": "service_started"})
 

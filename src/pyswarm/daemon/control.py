@@ -71,7 +71,7 @@ class NodeSource(Protocol):
         ...
 
 
-class Control:
+class ControlServer:
     """All connections to one host."""
 
     def __init__(self, host: NodeSource, make_cluster: MakeCluster) -> None:
@@ -318,7 +318,7 @@ async def serving(host: Host, path: Path, make_cluster: MakeCluster) -> AsyncIte
 
     The new socket replaces that of a dead process. Raises ``AlreadyExists`` and ``Unavailable``.
     """
-    control = Control(host, make_cluster)
+    control = ControlServer(host, make_cluster)
     places = trio.CapacityLimiter(CONNECTIONS_MAX)
     async with (
         listening([Address(path=os.fspath(path))]) as sockets,

@@ -19,7 +19,7 @@ import attrs
 import trio
 
 from pyswarm import sdk
-from pyswarm.daemon.control import Control, MakeCluster
+from pyswarm.daemon.control import ControlServer, MakeCluster
 from pyswarm.daemon.listener import Address, accept_all, listening
 from pyswarm.daemon.remote import Connection
 from pyswarm.errors import AlreadyExists, InvalidArgument, Unavailable
@@ -118,7 +118,7 @@ class SharedNode:
             listening([Address(path=path)]) as (sock,),
             sdk.running(self.settings, self._prepare, self.wait) as member,
         ):
-            control = Control(_Running(member), self.make_cluster)
+            control = ControlServer(_Running(member), self.make_cluster)
             await accept_all(sock, control.serve, trio.CapacityLimiter(PROCESSES_MAX))
 
     async def _prepare(self) -> Prepared:

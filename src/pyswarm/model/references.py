@@ -30,7 +30,7 @@ SECRETS_ROOT = "/run/secrets"
 CONFIGS_ROOT = "/"  # the directory of relative targets in the task
 
 
-class Named(NamedTuple):
+class ReferenceParts(NamedTuple):
     """The parts of a reference. ``file`` is "" for a config that is for the runtime alone."""
 
     kind: Literal["secret", "config"]
@@ -39,14 +39,14 @@ class Named(NamedTuple):
     file: str
 
 
-def named(reference: Reference) -> Named:
+def named(reference: Reference) -> ReferenceParts:
     """Return the object that ``reference`` names, and the file that the task gets."""
     target = reference.target
     if isinstance(reference, SecretReference):
         id, name = reference.secret_id, reference.secret_name
-        return Named("secret", id, name, target or name)
+        return ReferenceParts("secret", id, name, target or name)
     id, name = reference.config_id, reference.config_name
-    return Named("config", id, name, "" if reference.runtime else target or name)
+    return ReferenceParts("config", id, name, "" if reference.runtime else target or name)
 
 
 def renamed(reference: Any, id: str, name: str) -> Any:

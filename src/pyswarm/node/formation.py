@@ -60,7 +60,7 @@ Survey = Mapping[str, PeerState | NoAnswer]
 
 
 @attrs.frozen
-class Found:
+class FoundSwarm:
     """The decision to found a swarm."""
 
 
@@ -92,7 +92,7 @@ class Formation:
         considers unhealthy, and that replica may have state."""
         self.own = attrs.evolve(self.own, peers=tuple(sorted({*self.own.peers, *addrs})))
 
-    def step(self, survey: Survey) -> Found | Join | Wait:
+    def step(self, survey: Survey) -> FoundSwarm | Join | Wait:
         """Decide on a survey of ``own.peers`` that began after the previous one had ended.
 
         Raises ``DuplicateIdentity``, ``ForeignPeer`` and ``WrongSecret``.
@@ -116,7 +116,7 @@ class Formation:
             return Wait(reason)
         self._confirming = runs
         if self._is_confirmed(previous):
-            return Found()
+            return FoundSwarm()
         return Wait(_waiting("the peers to confirm that they have no state", ()))
 
     def _is_confirmed(self, previous: dict[str, str]) -> bool:

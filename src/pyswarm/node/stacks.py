@@ -105,7 +105,7 @@ def deployed_stack(view: Reader, name: str) -> DeployedStack:
 
 
 @attrs.frozen
-class Chosen:
+class ChosenVersion:
     """The version of a secret or config that a stack's services are to use."""
 
     name: str
@@ -152,7 +152,7 @@ def steps_to(
     view: Reader,
     stack: Stack,
     services: Mapping[str, ServiceSpec],
-    chosen: Mapping[tuple[Kind, str], Chosen],
+    chosen: Mapping[tuple[Kind, str], ChosenVersion],
     *,
     prune: bool,
 ) -> tuple[Step, ...]:
@@ -228,7 +228,7 @@ def _specs(stack: Stack, kind: Kind) -> Mapping[str, Any]:
 
 
 def _payload_steps(
-    view: Reader, kind: Kind, spec: Any, chosen: Chosen, stack: str
+    view: Reader, kind: Kind, spec: Any, chosen: ChosenVersion, stack: str
 ) -> Iterator[Step]:
     """Yield the creation of a new version, or the update of changed labels, unless the object
     belongs to another stack."""
@@ -248,7 +248,7 @@ def _leftovers(
     view: Reader,
     stack: Stack,
     steps: Iterable[Step],
-    chosen: Mapping[tuple[Kind, str], Chosen],
+    chosen: Mapping[tuple[Kind, str], ChosenVersion],
     *,
     prune: bool,
 ) -> Iterator[Step]:
@@ -316,7 +316,7 @@ def named_by(spec: TaskSpec) -> Iterator[str]:
 
 
 def with_chosen_versions(
-    view: Reader, spec: ServiceSpec, chosen: Mapping[tuple[Kind, str], Chosen]
+    view: Reader, spec: ServiceSpec, chosen: Mapping[tuple[Kind, str], ChosenVersion]
 ) -> ServiceSpec:
     """Return ``spec`` with references to the chosen versions, under the same targets, and with the
     ids of objects that exist already."""

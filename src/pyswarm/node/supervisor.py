@@ -50,7 +50,7 @@ RETRY_MAX_S = 300.0
 ERROR_CHARACTERS_MAX = 500  # the longest exception message that is stored as the reason
 
 
-class Decided(NamedTuple):
+class DecidedTurn(NamedTuple):
     """A complete transaction, its log entry (empty if it wrote nothing), and its reconcilers."""
 
     tx: Transaction
@@ -106,7 +106,7 @@ class Supervisor:
         at = self.reconcilers.wake_at()
         return at if self._retry_at is None else earlier(at, self._retry_at)
 
-    def finish(self, tx: Transaction) -> Generator[None, None, Decided]:
+    def finish(self, tx: Transaction) -> Generator[None, None, DecidedTurn]:
         """Run the reconcilers after the requests in ``tx``, in slices. The result may have another
         transaction, with the same writes of the requests."""
         requested = tx.changes_since(0)
@@ -129,7 +129,7 @@ class Supervisor:
         made = rebuild(cls, view, now, self._make_scheduler, self._admit_rollback)
         reconcilers.add(made, self._rngs[cls])
 
-    def _run(self, tx: Transaction, reconcilers: Reconcilers) -> Generator[None, None, Decided]:
+    def _run(self, tx: Transaction, reconcilers: Reconcilers) -> Generator[None, None, DecidedTurn]:
         reserve_for_reconcilers(tx)
         yield from reconcilers.slices(tx, tx.now)
         reconcilers.wake_at()  # it calls the reconcilers too, so it belongs to the turn
@@ -139,20 +139,22 @@ class Supervisor:
         entry = b"" if tx.is_empty else self._store.encode(tx)
         if len(entry) > ENTRY_BYTES_MAX:
             raise Internal(f"a turn of {len(entry)} bytes is above the limit of {ENTRY_BYTES_MAX}")
-        return Decided(tx, entry, reconcilers)
+        return DecidedTurn(tx, entry, reconcilers)
 
     # -- after a failure
 
-    def _recover(self, requests: _Requests, retried: list[str]) -> Generator[None, None, Decided]:
+    def _recover(
+        self, requests: _Requests, retried: list[str]
+    ) -> Generator[None, None, DecidedTurn]:
         """Resume those of ``retried`` that pass, then set suspects aside until a trial passes."""
         for suspect in retried:
             error = self.set_aside.pop(suspect)
-            if isinstance((yield from self._trial(requests)), Decided):
+            if isinstance((yield from self._trial(requests)), DecidedTurn):
                 self._out.observe("object.resumed", **self._describe(suspect, requests))
             else:
                 self.set_aside[suspect] = error  # now the last, so that the others get their turn
         found = 0
-        while not isinstance(outcome := (yield from self._trial(requests)), Decided):
+        while not isinstance(outcome := (yield from self._trial(requests)), DecidedTurn):
             suspects = self._suspects(requests, objects_last=found < SUSPECTS_PER_TURN_MAX)
             if not suspects:
                 raise outcome
@@ -181,7 +183,7 @@ class Supervisor:
         while fails - passes > 1:
             middle = (passes + fails) // 2
             outcome = yield from self._trial(requests, suspects[middle:])
-            if isinstance(outcome, Decided):
+            if isinstance(outcome, DecidedTurn):
                 passes = middle
             else:
                 fails, problem = middle, outcome
@@ -189,7 +191,7 @@ class Supervisor:
 
     def _trial(
         self, requests: _Requests, hidden: Iterable[str] = ()
-    ) -> Generator[None, None, Decided | Exception]:
+    ) -> Generator[None, None, DecidedTurn | Exception]:
         """Decide the turn with new reconcilers, without ``hidden`` and what is set aside."""
         ignored = dict.fromkeys((*self.set_aside, *hidden))
         reconcilers = Reconcilers(set_aside=ignored)

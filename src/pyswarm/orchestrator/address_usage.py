@@ -15,7 +15,7 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.ipam import AddressesExhausted, AddressInUse, Subnet
 from pyswarm.model.objects import VXLAN_OPTION as VXLAN_OPTION, Network
 from pyswarm.model.specs import NetworkAttachmentConfig, NetworkSpec
-from pyswarm.orchestrator.recent import Age, Recent
+from pyswarm.orchestrator.recent import Age, RecentHolders
 
 """Drivers of node-local networks: the managers allocate no addresses there."""
 
@@ -59,7 +59,7 @@ class NetworkLeases:
         self._nodes: dict[str, None] = {}  # the holders that are nodes
         self.unplaced: dict[str, None] = {}
         """The holders that are tasks which the scheduler has not placed yet."""
-        self._recent: Recent[tuple[str, ...]] = Recent()
+        self._recent: RecentHolders[tuple[str, ...]] = RecentHolders()
 
     def restore(self, holder: str, age: Age, addresses: Sequence[str], *, leased: bool) -> None:
         """Record the addresses of an object in the store; without a lease if its task has ended."""

@@ -90,7 +90,7 @@ def scaled(before: int, after: int, reason: str) -> Reason:
 
 
 @attrs.frozen
-class Limits:
+class ScalingLimits:
     """The range from which a rule may choose, and the cooldown in seconds between changes."""
 
     min: int

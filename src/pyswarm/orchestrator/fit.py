@@ -9,7 +9,7 @@ from pyswarm.model.objects import Node, Service
 from pyswarm.model.policies import policy_of, untolerated
 from pyswarm.model.states import TaskState
 from pyswarm.scheduler.constraint import parse_all
-from pyswarm.scheduler.neighbours import Party, on_neighbours
+from pyswarm.scheduler.neighbours import ConstrainedService, on_neighbours
 from pyswarm.store import Reader
 
 
@@ -49,7 +49,7 @@ def neighbours_fit(view: Reader, service: Service, node: Node) -> bool:
     if not constraints or not on_neighbours(constraints):
         return True
     spec = service.spec
-    party = Party(service.id, spec.name, spec.labels.get(NAMESPACE, ""), constraints)
+    party = ConstrainedService(service.id, spec.name, spec.labels.get(NAMESPACE, ""), constraints)
     held = [
         task
         for task in view.tasks_of_node(node.id)

@@ -24,7 +24,7 @@ from pyswarm.model.objects import Network, Swarm
 from pyswarm.model.specs import IPAMConfig, ServiceSpec
 from pyswarm.orchestrator.address_usage import VXLAN_OPTION, awaits_subnets, is_managed
 from pyswarm.orchestrator.ports import PublishedPorts, check_ports, published_ports
-from pyswarm.orchestrator.recent import Recent
+from pyswarm.orchestrator.recent import RecentHolders
 from pyswarm.store import Change, Reader, Transaction
 
 
@@ -49,7 +49,7 @@ class Leases:
         self._pool: AddressPool | None = None  # None until there is a swarm
         self._ids = VxlanIds(journal=self._journal)
         self._shared: dict[int, int] = {}  # VXLAN id -> its networks beyond the first
-        self._recent: Recent[int] = Recent()  # by network: the last id chosen for it
+        self._recent: RecentHolders[int] = RecentHolders()  # by network: the last id chosen for it
         self._published = PublishedPorts()
         self._ingress: dict[str, None] = {}  # the id of the ingress network, if there is one
         self._tx: Transaction | None = None

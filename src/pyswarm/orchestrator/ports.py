@@ -18,7 +18,7 @@ from pyswarm.ipam.ports import DYNAMIC_LOW, PROTOCOLS
 from pyswarm.model.objects import Service
 from pyswarm.model.specs import PortConfig, ServiceSpec
 from pyswarm.model.states import PublishMode
-from pyswarm.orchestrator.recent import Age, Recent
+from pyswarm.orchestrator.recent import Age, RecentHolders
 from pyswarm.store import Reader
 
 PortKey = tuple[str, int]  # protocol and published port
@@ -117,7 +117,7 @@ class IngressPorts:
     def __init__(self) -> None:
         self._leases = PortAllocator()
         self._held: dict[str, tuple[PortKey, ...]] = {}  # by service
-        self._recent: dict[str, Recent[int]] = {name: Recent() for name in PROTOCOLS}
+        self._recent: dict[str, RecentHolders[int]] = {name: RecentHolders() for name in PROTOCOLS}
 
     def restore(self, service: Service, age: Age) -> None:
         """Lease the ports that the service's endpoint has."""

@@ -18,7 +18,7 @@ _SLACK = 64
 """The list is rebuilt when its stale entries outnumber the live ones by more than this."""
 
 
-class Recent(Generic[V]):
+class RecentHolders(Generic[V]):
     """Holders in order of creation, each with a value."""
 
     __slots__ = ("_ages", "_order", "_values")

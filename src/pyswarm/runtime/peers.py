@@ -23,7 +23,7 @@ EXAMPLE = 'pass a list such as ["10.0.0.5", "10.0.0.6:2377"], or one DNS name'
 
 
 @attrs.frozen
-class Peers:
+class PeerList:
     """The checked arguments that say who the peers are; :meth:`parse` creates them."""
 
     entries: tuple[Address, ...]
@@ -38,7 +38,7 @@ class Peers:
         managers: int | None,
         secret: str | Sequence[str],
         listen: Address,
-    ) -> Peers:
+    ) -> PeerList:
         """Check the arguments. A peer's default port is that of ``listen``. Raises
         ``InvalidArgument``."""
         given = [peers] if isinstance(peers, str) else peers

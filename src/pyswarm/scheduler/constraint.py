@@ -30,12 +30,12 @@ from pyswarm.model.objects import Node
 from pyswarm.scheduler.nearest import nearest
 from pyswarm.scheduler.values import (
     PARSED_MAX,
+    ExistsTest,
     InNetworks,
     IPAddress as IPAddress,
     IPNetwork as IPNetwork,
     OneOf,
-    Ordered,
-    Present,
+    OrderTest,
     ValueTest,
     fold as fold,
     parse_cidr as parse_cidr,
@@ -54,7 +54,7 @@ NODE_KEYS = ("node.id", "node.hostname", "node.ip")
 
 CLASS_KEYS = ("node.role", "node.platform.os", "node.platform.arch")
 NEIGHBOURS = "services"  # the key that stands for the other services with tasks on the node
-EXISTS = Present()
+EXISTS = ExistsTest()
 
 
 class Neighbours(Protocol):
@@ -300,7 +300,7 @@ def _read_one(part: str, start: int) -> Constraint:
     if made.folded_key == NEIGHBOURS and (sign or word.lower() == "exists"):
         raise _MalformedError("services can be compared with ==, != and in", at)
     if sign:
-        return attrs.evolve(made, test=Ordered(sign, rest))
+        return attrs.evolve(made, test=OrderTest(sign, rest))
     if word.lower() == "exists":
         if rest:
             raise _MalformedError(f"nothing can follow 'exists', not {rest!r}", at)

@@ -39,7 +39,7 @@ class NeighbourNames:
 
 
 @attrs.frozen
-class Party:
+class ConstrainedService:
     """A service with constraints on neighbours, or named in theirs. ``stack`` is "" without one."""
 
     service_id: str
@@ -48,7 +48,7 @@ class Party:
     constraints: tuple[str, ...]
 
     @classmethod
-    def of(cls, task: Task) -> Party:
+    def of(cls, task: Task) -> ConstrainedService:
         stack = task.service_labels.get(NAMESPACE, "")
         name = task.service_name or task.service_id
         return cls(task.service_id, name, stack, task.spec.placement.constraints)
@@ -59,7 +59,9 @@ class Party:
         if self.stack and name.startswith(f"{self.stack}_"):
             yield name.removeprefix(f"{self.stack}_")
 
-    def sees(self, tasks: Iterable[Task], newcomer: Party | None = None) -> NeighbourNames:
+    def sees(
+        self, tasks: Iterable[Task], newcomer: ConstrainedService | None = None
+    ) -> NeighbourNames:
         """Return the other services among ``tasks``, as if ``newcomer`` had a task there too."""
         active: dict[str, None] = {}
         present: dict[str, None] = {}
@@ -79,16 +81,16 @@ class Party:
         seen = self.sees(tasks) if wanted else None
         return [one for one in wanted if not one.matches(node, seen)]
 
-    def avoided_by(self, node: Node, tasks: Iterable[Task]) -> Party | None:
+    def avoided_by(self, node: Node, tasks: Iterable[Task]) -> ConstrainedService | None:
         """Return a service with a task on ``node`` whose constraints exclude this one."""
         listed = list(tasks)
-        asked: dict[Party, None] = {}
+        asked: dict[ConstrainedService, None] = {}
         for task in listed:
             if task.service_id == self.service_id or not on_neighbours(
                 task.spec.placement.constraints
             ):
                 continue
-            other = Party.of(task)
+            other = ConstrainedService.of(task)
             if other in asked:
                 continue
             asked[other] = None

@@ -25,7 +25,7 @@ NO_VICTIM = -(1 << 62)  # below every priority
 
 
 @attrs.frozen
-class Room:
+class NodeAfterEviction:
     """A node as it will be once ``victims`` and its stopping tasks have ended."""
 
     node: NodeInfo
@@ -40,7 +40,7 @@ class Preemption:
         self.victims: dict[str, Task] = {}
         self._state, self._accepts = state, accepts
         self._group: TaskGroup | None = None
-        self._rooms: dict[str, Room | None] = {}  # for ``_group``, by node id
+        self._rooms: dict[str, NodeAfterEviction | None] = {}  # for ``_group``, by node id
 
     def take_room(self, group: TaskGroup, node_id: str = "") -> NodeInfo | None:
         """Return the best node for one more task, without its victims; None if there is none.
@@ -63,7 +63,7 @@ class Preemption:
                 self._rooms.pop(task.node_id, None)
         return best.node
 
-    def _room(self, info: NodeInfo, group: TaskGroup) -> Room | None:
+    def _room(self, info: NodeInfo, group: TaskGroup) -> NodeAfterEviction | None:
         if not group.shape.admits(info):
             return None
         trial = NodeInfo(info.index, info.node, info.class_id)
@@ -85,7 +85,7 @@ class Preemption:
                 victims.append(task)
         highest = max(map(self._priority, victims), default=NO_VICTIM)
         stopped = {task.id for victim in victims for task in self._with_gang(victim)}
-        return Room(trial, tuple(victims), (highest, len(stopped), info.index))
+        return NodeAfterEviction(trial, tuple(victims), (highest, len(stopped), info.index))
 
     def _priority(self, task: Task) -> int:
         return self._state.policy(task.service_id).priority

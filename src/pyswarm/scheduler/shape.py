@@ -21,7 +21,7 @@ from pyswarm.model.specs import Preference, TaskSpec
 from pyswarm.model.states import MountType
 from pyswarm.model.value import since
 from pyswarm.scheduler.constraint import NODE_KEYS, Constraint, fold, parse_all, parse_ip
-from pyswarm.scheduler.neighbours import Party
+from pyswarm.scheduler.neighbours import ConstrainedService
 from pyswarm.scheduler.node import NodeInfo, Port, host_ports
 
 BUILT_IN_NETWORKS = ("overlay", "bridge", "host", "null")
@@ -67,7 +67,7 @@ class Needs:
     memory_bytes: int = 0
     generic: tuple[GenericResource, ...] = ()
     ports: tuple[Port, ...] = ()
-    party: Party | None = None
+    party: ConstrainedService | None = None
     """The service, if it has constraints on neighbours or is named in theirs."""
     tolerations: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
 
@@ -183,7 +183,7 @@ class Shape:
         """The constraints on id, host name or address of a single node."""
         # Nodes may offer named resources, but Swarm lets tasks reserve numbers only.
         self.discrete: bool = not any(need.names for need in needs.generic)
-        self.party: Party | None = needs.party
+        self.party: ConstrainedService | None = needs.party
         self.dynamic: bool = bool(
             needs.nano_cpus or needs.memory_bytes or needs.generic or needs.ports or needs.party
         )

@@ -21,7 +21,7 @@ from pyswarm.scheduler.changelog import ChangeLog
 from pyswarm.scheduler.constraint import fold
 from pyswarm.scheduler.failures import Failures, is_failure
 from pyswarm.scheduler.group import GroupKey, TaskGroup, group_key, single_key
-from pyswarm.scheduler.neighbours import Party, may_mean, on_neighbours
+from pyswarm.scheduler.neighbours import ConstrainedService, may_mean, on_neighbours
 from pyswarm.scheduler.node import ClassKey, NodeInfo, class_key
 from pyswarm.scheduler.shape import NO_NEEDS, Needs, PluginNeed, Shape, needs_of, network_needs
 from pyswarm.scheduler.tree import Tree
@@ -550,5 +550,5 @@ class ClusterState:
         if on_neighbours(needs.constraints) or any(
             may_mean(constraints, name) for constraints in self.on_neighbours
         ):
-            return attrs.evolve(needs, party=Party.of(task))
+            return attrs.evolve(needs, party=ConstrainedService.of(task))
         return needs

@@ -133,7 +133,7 @@ class InNetworks:
 
 
 @attrs.frozen
-class Ordered:
+class OrderTest:
     """Passes a number or version that compares to ``value`` as ``operator`` says."""
 
     operator: str
@@ -145,7 +145,7 @@ class Ordered:
 
 
 @attrs.frozen
-class Present:
+class ExistsTest:
     """Passes every value, even an empty one; the constraint itself checks that there is one."""
 
     def holds(self, actual: str) -> bool:

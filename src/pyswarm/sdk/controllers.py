@@ -29,7 +29,7 @@ from pyswarm.node.object_watch import ObjectMirror
 from pyswarm.node.objects import object_name
 from pyswarm.orchestrator.work_queue import WorkQueue
 from pyswarm.sdk.locks import Lease
-from pyswarm.sdk.object_requests import ObjectRequests, Updates
+from pyswarm.sdk.object_requests import ObjectRequests, ObjectUpdates
 from pyswarm.sdk.objects import ObjectHandle, Objects, S
 from pyswarm.sdk.singletons import Singleton, singleton
 from pyswarm.sdk.sync import to_blocking
@@ -55,7 +55,7 @@ class Requeue:
 
 
 @attrs.frozen
-class Control(Generic[S]):
+class ControllerOptions(Generic[S]):
     """The arguments of ``cluster.controller``."""
 
     objects: Objects[S]
@@ -110,7 +110,7 @@ def _outcome_of(result: object, resource: Resource, observed_generation: int) ->
 class _ActiveController(Generic[S]):
     """A controller for as long as it holds its lock."""
 
-    def __init__(self, control: Control[S], lease: Lease) -> None:
+    def __init__(self, control: ControllerOptions[S], lease: Lease) -> None:
         self._control = control
         self._lease = lease
         self._member = lease.cluster._member
@@ -135,7 +135,7 @@ class _ActiveController(Generic[S]):
 
     async def _follow(self, kind: str) -> None:
         objects, queue = self._mirror.objects, self._queue
-        with closing(Updates(self._member, kind, owned=True)) as source:
+        with closing(ObjectUpdates(self._member, kind, owned=True)) as source:
             while (updates := await source.take()) is not None:
                 for verb, content in updates:
                     before = objects.get(content.id) if verb == "put" else None
@@ -248,7 +248,9 @@ class _ActiveController(Generic[S]):
 
 
 @asynccontextmanager
-async def controller(cluster: Cluster, control: Control[S], ttl: float) -> AsyncIterator[Singleton]:
+async def controller(
+    cluster: Cluster, control: ControllerOptions[S], ttl: float
+) -> AsyncIterator[Singleton]:
     """Stand by as the controller of a kind during this block, and run it when elected."""
     kind = control.objects.kind
     if control.finalize is not None:  # before the block begins, so that no removal overtakes it

@@ -37,7 +37,7 @@ from pyswarm.node.stack_undo import inverse
 from pyswarm.node.stacks import (
     PAYLOAD_KINDS,
     SERVICE_STEPS,
-    Chosen,
+    ChosenVersion,
     Payload,
     is_equivalent_spec,
     keeping_force_count,
@@ -115,7 +115,7 @@ def _load(
 
 
 @attrs.frozen
-class Draft:
+class StackDraft:
     """A request for a stack, and the warnings about it. ``back`` are the steps that undo it."""
 
     stack: str
@@ -171,7 +171,7 @@ def _keeping_auth(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
 
 async def draft_deployment(
     member: Member, stack: Stack, *, prune: bool, resolve_image: ResolveImage = "changed"
-) -> Draft:
+) -> StackDraft:
     """Return the steps from the swarm's current state to ``stack``. Raises ``NotFound`` for missing
     external objects, ``InvalidArgument`` for invalid payloads.
     """
@@ -215,17 +215,17 @@ async def draft_deployment(
                 nursery.start_soon(prepare, spec, current)
     services = {name: ready[name] for name in stack.services}
 
-    def decide(view: Reader) -> Draft:
+    def decide(view: Reader) -> StackDraft:
         for name, setting in kept_networks(view, stack):
             warnings.append(_kept(stack, name, setting))
         steps = steps_to(view, stack, services, chosen, prune=prune)
-        return Draft(stack.name, steps, inverse(view, steps), tuple(warnings))
+        return StackDraft(stack.name, steps, inverse(view, steps), tuple(warnings))
 
     return await member.read(decide)
 
 
 def _keeping_dockers_reading(
-    stack: Stack, chosen: Mapping[tuple[Kind, str], Chosen], view: Reader
+    stack: Stack, chosen: Mapping[tuple[Kind, str], ChosenVersion], view: Reader
 ) -> Stack:
     """Leave alone the services that ``docker stack deploy`` created from the same files.
 
@@ -279,7 +279,7 @@ def _check_external(view: Reader, stack: Stack) -> None:
 # -- which version of each secret and config
 
 
-async def _choose(member: Member, stack: Stack) -> dict[tuple[Kind, str], Chosen]:
+async def _choose(member: Member, stack: Stack) -> dict[tuple[Kind, str], ChosenVersion]:
     chosen = {}
     for kind in PAYLOAD_KINDS:
         specs: Mapping[str, Any] = stack.secrets if kind == "secret" else stack.configs
@@ -296,15 +296,15 @@ async def _choose(member: Member, stack: Stack) -> dict[tuple[Kind, str], Chosen
 
 async def _version(
     member: Member, kind: Kind, spec: Any, payload: bytes | None, taken: list[str]
-) -> Chosen:
+) -> ChosenVersion:
     """Return the latest version with the same payload, or a new version."""
     stack_rules.check_content(kind, spec, payload)
     for one in await member.read(lambda view: versions(view, kind, spec.name, taken)):
         if await _is_same(member, one, spec, payload):
-            return Chosen(one.spec.name)
+            return ChosenVersion(one.spec.name)
     name = await member.read(lambda view: next_name(view, kind, spec.name, taken))
     sealed = None if payload is None else await member.seal(payload)
-    return Chosen(name, is_new=True, sealed=sealed)
+    return ChosenVersion(name, is_new=True, sealed=sealed)
 
 
 async def _is_same(member: Member, present: Payload, spec: Any, payload: bytes | None) -> bool:

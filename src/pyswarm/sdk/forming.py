@@ -28,7 +28,7 @@ from pyswarm.model import Identity, Role, Swarm
 from pyswarm.node import NodeMachine
 from pyswarm.node.formation import (
     Formation,
-    Found,
+    FoundSwarm,
     Join,
     PeerState,
     Survey,
@@ -40,7 +40,7 @@ from pyswarm.node.formation import (
 from pyswarm.node.nodes import TOKEN_ERROR
 from pyswarm.runtime import bootstrap
 from pyswarm.runtime.bootstrap import Prepared, Settings
-from pyswarm.runtime.peers import Peers
+from pyswarm.runtime.peers import PeerList
 from pyswarm.runtime.recovery import Resuming, check_not_backup
 from pyswarm.runtime.tls import Credentials, NodeNetwork, TlsNetwork
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
@@ -85,7 +85,7 @@ class Replica:
         self._swarm = swarm
         self._how = how
         self._listen = addresses.listen_address(settings.listen_addr)
-        self._peers = Peers.parse(peers, managers, secret, self._listen)
+        self._peers = PeerList.parse(peers, managers, secret, self._listen)
         self._timeout = math.inf if timeout is None else checked_timeout(timeout)
         self._deadline = self._report_at = math.inf
         self._reason: SwarmError = PeerUnreachable("waiting for the peers to answer")
@@ -148,7 +148,7 @@ class Replica:
             decision, addr = await self._decide()
         self._is_new = True
         settings = attrs.evolve(self._settings, advertise_addr=addr)
-        if isinstance(decision, Found):
+        if isinstance(decision, FoundSwarm):
             self._observe("form.founding", "info")
             return await bootstrap.init_swarm(settings, self._swarm)()
         self._observe("form.joining", "info", peers=list(decision.managers))
@@ -169,7 +169,7 @@ class Replica:
         if foreign is not None:
             self._observe("form.foreign-peer", "warning", reason=foreign.message, **foreign.details)
 
-    async def _decide(self) -> tuple[Found | Join, str | None]:
+    async def _decide(self) -> tuple[FoundSwarm | Join, str | None]:
         """Survey the peers until there is a decision; return it with the address to advertise."""
         formation = Formation(self._new_run(self._given_addr()), self._peers.managers)
         pause = PAUSE_FIRST_S

@@ -140,7 +140,7 @@ class _StoreUpdates:
         self._cursor.close()
 
 
-class Updates:
+class ObjectUpdates:
     """The updates of one kind, from a stream that is opened again whenever it fails.
 
     Updates are passed on only together with the bookmark that follows them, so a stream that breaks

@@ -24,7 +24,7 @@ from pyswarm.node.object_watch import ObjectMirror
 from pyswarm.node.objects import check_kind, object_name
 from pyswarm.sdk.handles import retry_on_conflict
 from pyswarm.sdk.member import Member
-from pyswarm.sdk.object_requests import ObjectRequests, Updates
+from pyswarm.sdk.object_requests import ObjectRequests, ObjectUpdates
 from pyswarm.sdk.streams import Stream
 
 S = TypeVar("S")
@@ -268,7 +268,7 @@ class _Changes(Generic[S]):
 
     def __init__(self, objects: Objects[S]) -> None:
         self._objects = objects
-        self._updates = Updates(objects._member, objects.kind)
+        self._updates = ObjectUpdates(objects._member, objects.kind)
         self._mirror = ObjectMirror()
         self._changes: list[ObjectChange[S]] = []
         self._has_listed = self._is_resyncing = self._has_unreported_gap = False

@@ -23,9 +23,9 @@ from pyswarm.ioutil.operations import ApiObject, local
 from pyswarm.model import Replicated
 from pyswarm.model.parse import parse_duration
 from pyswarm.orchestrator.autoscale import (
-    Limits,
     Load as Load,
     Rule as Rule,
+    ScalingLimits,
     by_cpu as by_cpu,
     load_of,
 )
@@ -37,7 +37,7 @@ class Autoscaler(ApiObject):
     """A service that is scaled by a rule. ``last`` describes the latest decision or error."""
 
     def __init__(
-        self, service: ServiceHandle, rule: Rule | None, limits: Limits, every: float
+        self, service: ServiceHandle, rule: Rule | None, limits: ScalingLimits, every: float
     ) -> None:
         self._member = service._member
         self.service = service
@@ -124,7 +124,7 @@ class Scaling:
         """Check the arguments. Raises ``InvalidArgument``."""
         if self.rule is not None and not callable(self.rule):
             raise InvalidArgument(f"a scaling rule must be a function, not {self.rule!r}")
-        limits = Limits(self.min, self.max, parse_duration(self.cooldown))
+        limits = ScalingLimits(self.min, self.max, parse_duration(self.cooldown))
         if self.rule is None and not self.min:
             raise InvalidArgument(
                 "min must be at least 1 for the rule by CPU use",

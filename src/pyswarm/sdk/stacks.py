@@ -56,9 +56,9 @@ from pyswarm.orchestrator.depends_on import awaited_services
 from pyswarm.scheduler.explain import show_rejections
 from pyswarm.sdk.convergence import wait_stable
 from pyswarm.sdk.deployment import (
-    Draft,
     Files,
     ResolveImage,
+    StackDraft,
     compare_secrets,
     draft_deployment,
     read_stack,
@@ -442,7 +442,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
             name, services, networks=networks, configs=configs, contents=contents, nodes=nodes
         )
 
-    async def _drafted(self, stack: Stack, prune: bool, resolve_image: ResolveImage) -> Draft:
+    async def _drafted(self, stack: Stack, prune: bool, resolve_image: ResolveImage) -> StackDraft:
         try:
             return await draft_deployment(
                 self._member, stack, prune=prune, resolve_image=resolve_image
@@ -450,7 +450,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
         except SwarmError as error:
             raise _placed(error, stack) from None
 
-    async def _write(self, draft: Draft) -> None:
+    async def _write(self, draft: StackDraft) -> None:
         if draft.steps:
             await self._member.request(draft.request)
 
@@ -481,7 +481,7 @@ def _deployed(name: str, store: Store) -> DeployedStack:
         return DeployedStack(name)
 
 
-def _plain(draft: Draft) -> tuple[Any, ...]:
+def _plain(draft: StackDraft) -> tuple[Any, ...]:
     """Return the steps of a draft without payloads and credentials, which are sealed differently
     each time."""
 

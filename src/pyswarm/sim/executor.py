@@ -46,7 +46,7 @@ class _Running:
 
 
 @attrs.frozen
-class Later:
+class DelayedAnswer:
     """An answer for the agent, due after ``delay`` seconds."""
 
     delay: float
@@ -70,7 +70,7 @@ class SimulatedExecutor:
         """The ids of the tasks that run now, in order of their start."""
         return tuple(self._running)
 
-    def perform(self, now: float, effect: Perform) -> tuple[int, Later]:
+    def perform(self, now: float, effect: Perform) -> tuple[int, DelayedAnswer]:
         """Begin an operation; return its number, and its answer with the delay until then.
 
         A later operation on the same task replaces an earlier one: check :meth:`is_current`
@@ -81,7 +81,7 @@ class SimulatedExecutor:
         self._latest[task_id] = self._count
         delay, result, error = self._outcome(now, effect)
         done = OperationDone(task_id, effect.operation, result, error)
-        return self._count, Later(delay, done)
+        return self._count, DelayedAnswer(delay, done)
 
     def is_current(self, task_id: str, number: int) -> bool:
         """Return False for an operation that a later one has replaced."""
@@ -105,11 +105,11 @@ class SimulatedExecutor:
             case _:
                 pass
 
-    def kill(self, task_id: str) -> Later | None:
+    def kill(self, task_id: str) -> DelayedAnswer | None:
         """End a running task from outside; return the answer, or None if it does not run."""
         if task_id not in self._running:
             return None
-        return Later(0.001, OperationDone(task_id, Operation.WAIT, Exited(137)))
+        return DelayedAnswer(0.001, OperationDone(task_id, Operation.WAIT, Exited(137)))
 
     def _outcome(
         self, now: float, effect: Perform

@@ -31,7 +31,7 @@ class Recording:
 
 
 @attrs.frozen
-class Difference:
+class ReplayDifference:
     """A step whose effects differ in the replay."""
 
     step: int
@@ -39,7 +39,7 @@ class Difference:
     replayed: tuple[Effect, ...]
 
 
-def replay(recording: Recording) -> Iterator[Difference]:
+def replay(recording: Recording) -> Iterator[ReplayDifference]:
     """Run a recording again; yield every step whose effects differ from the recorded ones.
 
     Effects are compared by value; exceptions among them by their text.
@@ -49,4 +49,4 @@ def replay(recording: Recording) -> Iterator[Difference]:
         replayed = tuple(machine.step(now, input))
         recorded = recording.effects[step]
         if replayed != recorded and repr(replayed) != repr(recorded):
-            yield Difference(step, recorded, replayed)
+            yield ReplayDifference(step, recorded, replayed)

@@ -70,7 +70,7 @@ class LogSegment(NamedTuple):
     key_id: int
 
 
-class Terms:
+class TermRuns:
     """The term of each index from ``first`` to ``last``, as runs: terms never decrease. The runs
     are replaced and never changed in place, because each commit copies them and few begin a
     term."""
@@ -91,8 +91,8 @@ class Terms:
         self.starts: tuple[int, ...] = (last,)
         self.terms: tuple[int, ...] = (term,)
 
-    def copy(self) -> Terms:
-        twin = Terms.__new__(Terms)
+    def copy(self) -> TermRuns:
+        twin = TermRuns.__new__(TermRuns)
         twin.first, twin.last, twin.last_term = self.first, self.last, self.last_term
         twin.starts, twin.terms = self.starts, self.terms
         return twin
@@ -145,7 +145,7 @@ class WriteAheadLog:
         self.next_sequence: int = 1
         self.hard_state: HardState = HardState()
         self.mark: SnapshotMark | None = None
-        self.terms: Terms = Terms()
+        self.terms: TermRuns = TermRuns()
         self.entries: list[Entry] = []
         self.notes: list[str] = []
         self.torn: tuple[str, int] | None = None
@@ -372,7 +372,9 @@ class WriteAheadLog:
         return encode_mark(self.mark)
 
     def write_group(
-        self, records: list[tuple[int, bytes]], before: tuple[HardState, SnapshotMark | None, Terms]
+        self,
+        records: list[tuple[int, bytes]],
+        before: tuple[HardState, SnapshotMark | None, TermRuns],
     ) -> None:
         size = sum([len(body) for _, body in records]) + FRAME_BYTES * len(records)
         if not self.has_room(size):
@@ -389,7 +391,7 @@ class WriteAheadLog:
         return self.codec is not None and self.offset + size <= self.reserved
 
     def begin_segment(
-        self, hard_state: HardState, mark: SnapshotMark | None, terms: Terms, room: int = 0
+        self, hard_state: HardState, mark: SnapshotMark | None, terms: TermRuns, room: int = 0
     ) -> None:
         """Start a new segment with at least ``room`` bytes for records after its state. It is valid
         from the moment the manifest names it."""

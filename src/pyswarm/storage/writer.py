@@ -41,7 +41,7 @@ FRESH_SECONDS = 0.004
 commit. A sync that seems long is followed by a new reading."""
 
 
-class CoreWait:
+class RunQueueWait:
     """Counts how long its thread waits for a core; 0 if the kernel (Linux) does not report it.
 
     Timing a disk on a busy machine includes this: other threads may take the core for ten
@@ -145,7 +145,7 @@ class DiskThread:
         self._held: tuple[Writer, Any, Done | None] | None = None
         self._thread: threading.Thread | None = None
         self._closed = False
-        self._loop_waits: CoreWait | None = None
+        self._loop_waits: RunQueueWait | None = None
         self._submitted = self._finished = 0  # items: counted on the loop, and on the thread
         self._completed: deque[tuple[Done, BaseException | None]] = deque()  # answers, for the loop
         self.times: SyncTimes = SyncTimes()
@@ -162,7 +162,7 @@ class DiskThread:
         if not (self._is_idle() and self.estimate.is_quick(perf_counter())):
             return False
         if self._loop_waits is None:
-            self._loop_waits = CoreWait()
+            self._loop_waits = RunQueueWait()
         error, seconds = self._time(writer, [item], self._loop_waits)
         self.estimate.add(seconds)
         if seconds >= STALL_SECONDS:
@@ -228,7 +228,7 @@ class DiskThread:
     # -- on the thread
 
     def _loop(self) -> None:
-        open, waits = True, CoreWait()
+        open, waits = True, RunQueueWait()
         while open:
             groups, open = self._take()
             for writer, items, dones in groups:
@@ -252,7 +252,7 @@ class DiskThread:
         waits.close()
 
     def _time(
-        self, writer: Writer, items: list[Any], waits: CoreWait
+        self, writer: Writer, items: list[Any], waits: RunQueueWait
     ) -> tuple[BaseException | None, float]:
         """Write ``items`` as one group, on the thread of ``waits``. Return the error, and the
         seconds that the disk took."""

@@ -15,7 +15,7 @@ from pyswarm.orchestrator.task import is_unplaced
 from pyswarm.scheduler.explain import Candidate, Explanation, together
 from pyswarm.scheduler.filters import show_bytes, show_cpus
 from pyswarm.sdk.events import Event
-from pyswarm.web.feed import ClusterView
+from pyswarm.web.feed import DashboardSource
 from pyswarm.web.overview import is_current
 
 EVENTS_MAX = 100
@@ -23,7 +23,7 @@ TASKS_MAX = 50  # tasks of a service that are listed; those with a problem come 
 
 
 async def about_task(
-    cluster: ClusterView, id: str, past: Iterable[Event], *, stale: bool = False
+    cluster: DashboardSource, id: str, past: Iterable[Event], *, stale: bool = False
 ) -> dict[str, Any]:
     """Describe a task: why it is on its node, the earlier ones in its slot, and its events.
 
@@ -53,7 +53,7 @@ async def about_task(
 
 
 async def about_service(
-    cluster: ClusterView, id: str, past: Iterable[Event], *, stale: bool = False
+    cluster: DashboardSource, id: str, past: Iterable[Event], *, stale: bool = False
 ) -> dict[str, Any]:
     """Describe a service: its settings, what its pending tasks lack, its tasks and its events."""
     nodes, absent = await _nodes(cluster, stale)
@@ -109,7 +109,7 @@ def _cpus_and_memory(amounts: Limits | Resources) -> list[str]:
     return cpus + ([f"{show_bytes(amounts.memory_bytes)} memory"] if amounts.memory_bytes else [])
 
 
-async def _nodes(cluster: ClusterView, stale: bool) -> tuple[dict[str, str], set[str]]:
+async def _nodes(cluster: DashboardSource, stale: bool) -> tuple[dict[str, str], set[str]]:
     """Return the host names by id, and the ids of the nodes whose tasks' states may be outdated."""
     nodes: list[Node] = [one.value for one in await cluster.nodes.list(stale=stale)]
     absent = {one.id for one in nodes if stale or one.state is not NodeState.READY}
@@ -179,7 +179,7 @@ def _tasks(number: int, other: str = "") -> str:
     return f"{number or 'no'} {other}task{'s' if number > 1 else ''}"
 
 
-async def what_if(cluster: ClusterView, query: Mapping[str, Sequence[str]]) -> dict[str, Any]:
+async def what_if(cluster: DashboardSource, query: Mapping[str, Sequence[str]]) -> dict[str, Any]:
     """Return the tasks that would move if nodes were drained or lost, or services scaled.
 
     ``query`` has ids of nodes under ``drain`` and ``lose``, and ``NAME=REPLICAS`` under ``scale``.

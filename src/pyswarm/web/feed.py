@@ -34,7 +34,7 @@ from pyswarm.store.sizes import retained_size
 from pyswarm.web.overview import KINDS, Overview
 
 
-class ClusterView(Protocol):
+class DashboardSource(Protocol):
     """The part of :class:`pyswarm.Cluster` that the dashboard needs."""
 
     nodes: Any
@@ -55,7 +55,9 @@ class ClusterView(Protocol):
     async def plan(self, change: Sequence[Hypothesis]) -> WhatIf: ...
 
 
-FindCluster = Callable[[], ClusterView]  # returns the cluster to show, or raises why there is none
+FindCluster = Callable[
+    [], DashboardSource
+]  # returns the cluster to show, or raises why there is none
 
 PAUSE_S = 0.1  # the interval between two messages: changes of this time are sent together
 STATUS_S = 2.0  # the polling interval for data without events: the leader, and reachability
@@ -182,7 +184,7 @@ class Feed:
         self._is_known = False
         scope.cancel()
 
-    async def _follow(self, cluster: ClusterView) -> None:
+    async def _follow(self, cluster: DashboardSource) -> None:
         status = await cluster.status()
         if not status.leader_id:  # a stream of events cannot be opened without a leader
             await self._load(cluster, stale=True)
@@ -201,7 +203,7 @@ class Feed:
                     self._take(event, is_new=event.version > status.version)
                 nursery.cancel_scope.cancel()
 
-    async def _load(self, cluster: ClusterView, *, stale: bool) -> None:
+    async def _load(self, cluster: DashboardSource, *, stale: bool) -> None:
         """List the objects and send all rows."""
         handles: list[Any] = [
             *await cluster.nodes.list(stale=stale),
@@ -244,7 +246,7 @@ class Feed:
             self._overview.summarize(self._status["stale_since"] or self._clock.realtime())
             await trio.sleep(max(PAUSE_S, REST_FACTOR * (time.thread_time() - began)))
 
-    async def _explain_often(self, cluster: ClusterView) -> None:
+    async def _explain_often(self, cluster: DashboardSource) -> None:
         """Keep the specific reasons of pending tasks up to date, the least recent one first."""
         due: dict[str, float] = {}
         while True:
@@ -259,17 +261,17 @@ class Feed:
                 self._overview.set_reason(id, specific_reason(await cluster.explain(pending[id])))
             await trio.sleep(min(REST_FACTOR * (trio.current_time() - began), EXPLAIN_S))
 
-    async def _poll_often(self, cluster: ClusterView) -> None:
+    async def _poll_often(self, cluster: DashboardSource) -> None:
         while True:
             await self._poll_status(cluster)
 
-    async def _poll_status(self, cluster: ClusterView) -> None:
+    async def _poll_status(self, cluster: DashboardSource) -> None:
         await trio.sleep(STATUS_S)
         self._status = status_row(await cluster.status(), self._clock.realtime())
         self._send(message("status", self._status))
 
 
-async def _oldest(cluster: ClusterView) -> int:
+async def _oldest(cluster: DashboardSource) -> int:
     """Return the version at which the history of events begins."""
     try:
         async with cluster.events(0, kinds=KINDS) as events:

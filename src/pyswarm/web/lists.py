@@ -14,7 +14,7 @@ from pyswarm.model import Resource, TaskSpec
 from pyswarm.model.references import named, references
 from pyswarm.node.objects import object_name
 from pyswarm.sdk.object_requests import ObjectRequests
-from pyswarm.web.feed import ClusterView
+from pyswarm.web.feed import DashboardSource
 
 ROWS_MAX = 500  # more rows would slow the browser down; a search finds the others
 USERS_MAX = 10  # the services that are named as users of one object
@@ -23,7 +23,7 @@ Row = list[str | float]
 """The cells of a row. A number is a time, in seconds since the epoch."""
 
 
-async def table(cluster: ClusterView, kind: str, search: str, *, stale: bool) -> dict[str, Any]:
+async def table(cluster: DashboardSource, kind: str, search: str, *, stale: bool) -> dict[str, Any]:
     """Return the rows of a table that contain every word of ``search``. Raises ``NotFound``."""
     if kind not in TABLES:
         raise NotFound(f"there is no list of {kind!r}", hint=f"expected {', '.join(TABLES)}")
@@ -38,7 +38,7 @@ async def table(cluster: ClusterView, kind: str, search: str, *, stale: bool) ->
     return {"columns": columns, "rows": rows[:ROWS_MAX], "total": len(rows)}
 
 
-async def _networks(cluster: ClusterView, stale: bool) -> list[Row]:
+async def _networks(cluster: DashboardSource, stale: bool) -> list[Row]:
     users = await _users(cluster, stale, lambda spec: (one.target for one in spec.networks))
     rows: list[Row] = []
     for handle in await cluster.networks.list(stale=stale):
@@ -55,21 +55,21 @@ async def _networks(cluster: ClusterView, stale: bool) -> list[Row]:
     return rows
 
 
-async def _secrets(cluster: ClusterView, stale: bool) -> list[Row]:
+async def _secrets(cluster: DashboardSource, stale: bool) -> list[Row]:
     return await _names(cluster, await cluster.secrets.list(stale=stale), stale)
 
 
-async def _configs(cluster: ClusterView, stale: bool) -> list[Row]:
+async def _configs(cluster: DashboardSource, stale: bool) -> list[Row]:
     return await _names(cluster, await cluster.configs.list(stale=stale), stale)
 
 
-async def _names(cluster: ClusterView, handles: Iterable[Any], stale: bool) -> list[Row]:
+async def _names(cluster: DashboardSource, handles: Iterable[Any], stale: bool) -> list[Row]:
     users = await _users(cluster, stale, lambda spec: (named(one).id for one in references(spec)))
     return [[one.name, users.get(one.id, ""), one.created_at] for one in handles]
 
 
 async def _users(
-    cluster: ClusterView, stale: bool, uses: Callable[[TaskSpec], Iterable[str]]
+    cluster: DashboardSource, stale: bool, uses: Callable[[TaskSpec], Iterable[str]]
 ) -> dict[str, str]:
     """Return the names of the services that use each object, by the object's id."""
     found: dict[str, list[str]] = {}
@@ -83,7 +83,7 @@ async def _users(
     }
 
 
-async def _objects(cluster: ClusterView, stale: bool) -> list[Row]:
+async def _objects(cluster: DashboardSource, stale: bool) -> list[Row]:
     return [
         [
             object_name(one) or one.spec.name,
@@ -106,7 +106,7 @@ def _object_state(one: Resource) -> str:
     return "reconciled" if one.observed_generation == one.generation else "being reconciled"
 
 
-async def _locks(cluster: ClusterView, stale: bool) -> list[Row]:
+async def _locks(cluster: DashboardSource, stale: bool) -> list[Row]:
     nodes = {one.id: one.hostname for one in await cluster.nodes.list(stale=stale)}
     return [
         [
@@ -120,7 +120,9 @@ async def _locks(cluster: ClusterView, stale: bool) -> list[Row]:
     ]
 
 
-TABLES: dict[str, tuple[tuple[str, ...], Callable[[ClusterView, bool], Awaitable[list[Row]]]]] = {
+TABLES: dict[
+    str, tuple[tuple[str, ...], Callable[[DashboardSource, bool], Awaitable[list[Row]]]]
+] = {
     "networks": (("Name", "Driver", "Subnets", "Used by"), _networks),
     "secrets": (("Name", "Used by", "Created"), _secrets),
     "configs": (("Name", "Used by", "Created"), _configs),

@@ -165,13 +165,13 @@ async def test_what_the_system_takes_for_a_slow_reader_is_limited(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     taken: list[int] = []
-    keep = relay.Side._keep
+    keep = relay.RelayEnd._keep
 
-    def noted(self: relay.Side, rest: bytes) -> None:
+    def noted(self: relay.RelayEnd, rest: bytes) -> None:
         taken.append(struct.unpack("i", ioctl(self.fd, TIOCOUTQ, bytes(4)))[0])
         keep(self, rest)
 
-    monkeypatch.setattr(relay.Side, "_keep", noted)
+    monkeypatch.setattr(relay.RelayEnd, "_keep", noted)
     async with served() as at:
         with connected(at, 1) as [deaf]:
             deaf.sendall(b"more")

@@ -12,7 +12,7 @@ import pytest
 
 from pyswarm.dataplane.mesh.loop import PollLoop
 from pyswarm.dataplane.mesh.pipe import Pipe
-from pyswarm.dataplane.mesh.relay import SMALL_BYTES, Relay, Side
+from pyswarm.dataplane.mesh.relay import SMALL_BYTES, Relay, RelayEnd
 
 PATIENCE_S = 60
 
@@ -43,7 +43,7 @@ def relayed(loop: PollLoop, pair: Callable = socket.socketpair) -> Iterator[Join
         inner.setblocking(False)
         outer.settimeout(PATIENCE_S)
     ended = threading.Event()
-    loop.post(lambda: Relay(Side(loop, near), Side(loop, far), lambda _: ended.set()))
+    loop.post(lambda: Relay(RelayEnd(loop, near), RelayEnd(loop, far), lambda _: ended.set()))
     with client, task:
         yield client, task, ended
     assert ended.wait(PATIENCE_S)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from pyswarm.compose.files import FILE
-from pyswarm.compose.keys import Ignored, Key, Keys, Rejected
+from pyswarm.compose.keys import Ignored, Key, Keys, RejectedKey
 
 PAGE = Path(__file__).parents[3] / "docs" / "compose-file.md"
 TABLES = re.compile(r"(?<=<!-- keys -->\n).*?(?=<!-- end of keys -->)", re.DOTALL)
@@ -36,7 +36,10 @@ def tables() -> str:
     lines = [""]
     for heading, keys in HEADINGS.items():
         lines += [f"### {heading}", "", "| Key | Meaning |", "| --- | --- |", *rows(keys), ""]
-    for heading, kind in (("Ignored keys (with a warning)", Ignored), ("Rejected keys", Rejected)):
+    for heading, kind in (
+        ("Ignored keys (with a warning)", Ignored),
+        ("Rejected keys", RejectedKey),
+    ):
         found = [line for keys in HEADINGS.values() for line in others(keys, kind)]
         lines += [f"### {heading}", "", "| Key | What to do instead |", "| --- | --- |", *found, ""]
     return "\n".join(lines) + "\n"

@@ -40,7 +40,7 @@ from unit.node.bench import Bench
 
 PAYLOAD = Sealed(1, b"", bytes(100_000), 100_000, b"")
 
-BOUNDED = {"Recent", "Party"}
+BOUNDED = {"RecentHolders", "ConstrainedService"}
 """Classes that keep a bounded number of stale ids: a list with slack, and cached shapes."""
 
 

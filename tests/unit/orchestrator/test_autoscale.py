@@ -9,7 +9,7 @@ import pytest
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Service, service_spec
-from pyswarm.orchestrator.autoscale import REASON_MAX, Limits, Load, by_cpu, load_of
+from pyswarm.orchestrator.autoscale import REASON_MAX, Load, ScalingLimits, by_cpu, load_of
 
 WEB = Service("web", service_spec("web", image="web", replicas=4, limit_cpu=0.5))
 
@@ -55,7 +55,7 @@ def test_the_share_is_of_what_a_task_may_use() -> None:
     ],
 )
 def test_answers(answer: object, expected: object) -> None:
-    limits = Limits(2, 8, 60.0)
+    limits = ScalingLimits(2, 8, 60.0)
     assert limits.choose(load(None), answer, 60.0) == expected
     assert limits.choose(load(None), answer, 59.0) is None
 
@@ -63,10 +63,10 @@ def test_answers(answer: object, expected: object) -> None:
 @pytest.mark.parametrize("answer", ["many", True, float("nan"), float("inf"), (1, 2, 3), [4]])
 def test_answers_that_are_no_number(answer: Any) -> None:
     with pytest.raises(InvalidArgument, match="the scaling rule returned"):
-        Limits(2, 8, 60.0).choose(load(None), answer, 60.0)
+        ScalingLimits(2, 8, 60.0).choose(load(None), answer, 60.0)
 
 
 @pytest.mark.parametrize(("low", "high"), [(5, 4), (-1, 4), (1, True), (1, 2.5), ("1", 4)])
 def test_wrong_limits(low: Any, high: Any) -> None:
     with pytest.raises(InvalidArgument):
-        Limits(low, high, 60.0)
+        ScalingLimits(low, high, 60.0)

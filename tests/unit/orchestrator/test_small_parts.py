@@ -14,7 +14,7 @@ from pyswarm.model.specs import ContainerSpec, TaskSpec
 from pyswarm.model.states import TaskState
 from pyswarm.orchestrator.deadlines import Deadlines
 from pyswarm.orchestrator.reasons import CODES, because, sentence
-from pyswarm.orchestrator.recent import Age, Recent
+from pyswarm.orchestrator.recent import Age, RecentHolders
 from pyswarm.orchestrator.replicated import victim_slots
 
 
@@ -35,7 +35,7 @@ def _age(created_at: float, name: str = "") -> Age:
 
 
 def test_recent_falls_back_to_who_is_left() -> None:
-    recent: Recent[int] = Recent()
+    recent: RecentHolders[int] = RecentHolders()
     assert recent.last() is None
     for number in (3, 1, 2):
         recent.set(f"h{number}", _age(number), number)

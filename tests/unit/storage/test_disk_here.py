@@ -17,7 +17,13 @@ from pyswarm.raft import Entry, EntryKind
 from pyswarm.storage import DiskFull, DiskThread, FileStorage, writer
 from pyswarm.storage.files import SystemFiles
 from pyswarm.storage.filestorage import PROMPT_BYTES_MAX, PROMPT_ENTRIES_MAX
-from pyswarm.storage.writer import HERE_SECONDS, REST_SECONDS, STALL_SECONDS, CoreWait, SyncEstimate
+from pyswarm.storage.writer import (
+    HERE_SECONDS,
+    REST_SECONDS,
+    STALL_SECONDS,
+    RunQueueWait,
+    SyncEstimate,
+)
 
 
 class Desk:
@@ -214,7 +220,7 @@ def test_a_busy_core_does_not_make_the_disk_slow(tmp_path, monkeypatch) -> None:
             queue.waited += time.perf_counter() - began
 
     queue = Queue()
-    monkeypatch.setattr(writer, "CoreWait", lambda: queue)
+    monkeypatch.setattr(writer, "RunQueueWait", lambda: queue)
     desk = Desk(tmp_path, files=Busy()).quick()
     assert desk.put(batch(entry(1)))
     assert desk.disk.estimate.rests_until == 0.0, "the loop may write the next one, too"
@@ -223,13 +229,13 @@ def test_a_busy_core_does_not_make_the_disk_slow(tmp_path, monkeypatch) -> None:
 
 
 def test_waits_for_a_core_are_counted_where_the_kernel_tells(monkeypatch) -> None:
-    waits = CoreWait()
+    waits = RunQueueWait()
     before = waits.seconds()
     time.sleep(0.001)
     assert waits.seconds() >= before >= 0.0
     waits.close()
     monkeypatch.setattr(writer, "SCHEDSTAT", "/proc/no-such-file")
-    waits = CoreWait()
+    waits = RunQueueWait()
     assert waits.seconds() == 0.0
     waits.close()
 

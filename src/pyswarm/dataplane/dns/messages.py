@@ -43,7 +43,7 @@ _ANSWER_BIT, _QUERY, _INTERNET, _ANY = 0x80, 0, 1, 255
 
 
 @attrs.frozen
-class Question:
+class DnsQuestion:
     """A client's question. ``size`` is the largest answer that the client accepts over UDP."""
 
     name: str
@@ -61,7 +61,7 @@ class Refusal(Exception):
         self.reply = reply
 
 
-def read(data: bytes) -> Question:
+def read(data: bytes) -> DnsQuestion:
     """Parse the question in a message. Raises :class:`Refusal` if it cannot be answered."""
     if len(data) < HEAD_BYTES or data[2] & _ANSWER_BIT:
         raise Refusal  # answering an answer could start an endless loop
@@ -79,7 +79,7 @@ def read(data: bytes) -> Question:
         raise Refusal(refusal(data, "REFUSED"))
     sizes = [one.rclass for one in record.ar if one.rtype == QTYPE.OPT]
     size = min(max(sizes[0], PLAIN_BYTES_MAX), UDP_BYTES_MAX) if sizes else PLAIN_BYTES_MAX
-    return Question(name, str(QTYPE.get(record.q.qtype)), size, record)
+    return DnsQuestion(name, str(QTYPE.get(record.q.qtype)), size, record)
 
 
 def refusal(question: bytes, code: str) -> bytes:
@@ -95,7 +95,7 @@ def refusal(question: bytes, code: str) -> bytes:
     return question[:2] + head + b"\0\1" + bytes(6) + question[HEAD_BYTES : end + 5]
 
 
-def write(question: Question, answer: Answer, *, size: int, turn: int = 0) -> bytes:
+def write(question: DnsQuestion, answer: Answer, *, size: int, turn: int = 0) -> bytes:
     """Return ``answer`` as a message. One that exceeds ``size`` bytes keeps the records that fit,
     for clients that never use TCP, and is marked as truncated. ``turn`` rotates the records."""
     asked = question.record
@@ -130,7 +130,7 @@ def _truncated(reply: DNSRecord, size: int) -> bytes:
     return pack(bisect_right(range(1, len(records) + 1), size, key=lambda n: len(pack(n))))
 
 
-def _lines(records: Iterable[Record], question: Question) -> Iterable[RR]:
+def _lines(records: Iterable[Record], question: DnsQuestion) -> Iterable[RR]:
     asked = question.name.rstrip(".").lower()
     for one in records:
         name = question.record.q.qname if one.name == asked else DNSLabel(one.name)

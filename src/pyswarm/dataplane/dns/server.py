@@ -17,7 +17,7 @@ import trio
 
 from pyswarm.dataplane.dns import messages
 from pyswarm.dataplane.dns.forwarder import Forwarder, read_message
-from pyswarm.dataplane.dns.messages import TCP_BYTES_MAX, Question, Refusal
+from pyswarm.dataplane.dns.messages import TCP_BYTES_MAX, DnsQuestion, Refusal
 from pyswarm.ioutil import fork
 from pyswarm.network import Answer, Asker, Names, answer as answer_of
 
@@ -80,7 +80,7 @@ class NameServer:
             self._remembered[key] = reply[2:]
         return reply
 
-    def _write(self, question: Question, answer: Answer, *, by_tcp: bool) -> bytes:
+    def _write(self, question: DnsQuestion, answer: Answer, *, by_tcp: bool) -> bytes:
         self._turn += 1
         size = TCP_BYTES_MAX if by_tcp else question.size
         return messages.write(question, answer, size=size, turn=self._turn)

@@ -33,7 +33,7 @@ buffer."""
 Bytes = bytes | memoryview
 
 
-class Side:
+class RelayEnd:
     """One side of a relay: the socket of a client or of a task."""
 
     __slots__ = (
@@ -52,7 +52,7 @@ class Side:
         "sock",
     )
     relay: Relay
-    other: Side
+    other: RelayEnd
 
     def __init__(
         self, loop: PollLoop, sock: socket.socket, send: Callable[[Bytes], int] | None = None
@@ -90,7 +90,7 @@ class Side:
             self.end()
             return
         self.sends_much = len(data) == SMALL_BYTES
-        if type(other) is not Side:
+        if type(other) is not RelayEnd:
             other.put(data)
             return
         try:
@@ -132,7 +132,7 @@ class Side:
     def splice(self) -> bool:
         """Forward the available data inside the kernel; return False if none came that way."""
         loop, other = self.loop, self.other
-        if loop.pipe is None or type(other) is not Side or other.rest:
+        if loop.pipe is None or type(other) is not RelayEnd or other.rest:
             return False
         size, rest = loop.pipe.move(self.fd, other.fd, len(loop.window))
         if size:
@@ -232,13 +232,13 @@ class Relay:
 
     __slots__ = ("at", "client", "is_open", "loop", "on_end", "task")
 
-    def __init__(self, client: Side, task: Side, on_end: Callable[[Relay], None]) -> None:
+    def __init__(self, client: RelayEnd, task: RelayEnd, on_end: Callable[[Relay], None]) -> None:
         self.loop: PollLoop = client.loop
         self.at: float = self.loop.now  # when a byte last came
         self.on_end: Callable[[Relay], None] = on_end
         self.is_open: bool = True
-        self.client: Side = client
-        self.task: Side = task
+        self.client: RelayEnd = client
+        self.task: RelayEnd = task
         client.other, task.other = task, client
         for side in (client, task):
             side.relay = self

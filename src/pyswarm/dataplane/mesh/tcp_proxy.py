@@ -11,9 +11,9 @@ from collections.abc import Sequence
 
 from pyswarm.dataplane.mesh.loop import IN, PollLoop
 from pyswarm.dataplane.mesh.proxy import REFUSED_S, RETRY_S, UNREACHED_S, Proxy, ProxyCallbacks
-from pyswarm.dataplane.mesh.relay import SWEEP_S, Relay, Side
+from pyswarm.dataplane.mesh.relay import SWEEP_S, Relay, RelayEnd
 from pyswarm.dataplane.mesh.sockets import Place, connect, send_at_once
-from pyswarm.dataplane.mesh.tunnel import Stream, StreamRequest
+from pyswarm.dataplane.mesh.tunnel import StreamRequest, TunnelStream
 from pyswarm.ioutil import fork
 from pyswarm.network import Port, Target
 from pyswarm.network.proxy_protocol import proxy_header
@@ -110,7 +110,7 @@ class TcpProxy(Proxy):
             for listener in self._listeners:
                 self._serve(listener)
 
-    def join(self, client: Side, task: Side, task_id: str, first: bytes) -> None:
+    def join(self, client: RelayEnd, task: RelayEnd, task_id: str, first: bytes) -> None:
         """Join a client and its task; the task receives ``first`` before the client's data."""
         relay = Relay(client, task, self._ended)
         self.relays[relay] = task_id
@@ -178,11 +178,11 @@ class PendingClient:
             self.proxy.places.pop(self.target.task_id, None)
             self._refused()
         else:
-            self._join(Side(self.proxy.loop, task))
+            self._join(RelayEnd(self.proxy.loop, task))
 
     # -- a task of another node
 
-    def _answered(self, stream: Stream | None, is_reached: bool) -> None:
+    def _answered(self, stream: TunnelStream | None, is_reached: bool) -> None:
         if stream is None:
             self._refused(REFUSED_S if is_reached else UNREACHED_S)
         else:
@@ -190,7 +190,7 @@ class PendingClient:
 
     # -- either
 
-    def _join(self, task: Side) -> None:
+    def _join(self, task: RelayEnd) -> None:
         """Join the client and its task."""
         target, self.target = self.target, None
         assert target is not None
@@ -202,7 +202,7 @@ class PendingClient:
                 header = proxy_header(self.client.getpeername(), self.client.getsockname())
             except OSError:
                 pass  # the client has gone already: the relay will notice
-        self.proxy.join(Side(self.proxy.loop, self.client), task, target.task_id, header)
+        self.proxy.join(RelayEnd(self.proxy.loop, self.client), task, target.task_id, header)
 
     def _refused(self, rest: float = REFUSED_S) -> None:
         target, self.target = self.target, None

@@ -26,7 +26,7 @@ import attrs
 import msgpack
 
 from pyswarm.dataplane.mesh.loop import IN, OUT, PollLoop
-from pyswarm.dataplane.mesh.relay import Bytes, Side
+from pyswarm.dataplane.mesh.relay import Bytes, RelayEnd
 from pyswarm.dataplane.mesh.sockets import send_at_once
 from pyswarm.ioutil.channel import RECORD_BYTES, Channel
 
@@ -81,7 +81,7 @@ class Tunnel:
         self,
         loop: PollLoop,
         channel: Channel,
-        on_asked: Callable[[Stream, bytes], None] | None = None,
+        on_asked: Callable[[TunnelStream, bytes], None] | None = None,
         on_closed: Callable[[], object] = lambda: None,
     ) -> None:
         """Take over ``channel``, whose TLS handshake is done. Only an end with ``on_asked`` accepts
@@ -92,8 +92,8 @@ class Tunnel:
         send_at_once(self.sock)
         self.is_open: bool = True
         self.is_blocked: bool = False  # whether the socket's buffer is full
-        self.streams: dict[int, Stream] = {}
-        self.waiting: dict[Stream, None] = {}
+        self.streams: dict[int, TunnelStream] = {}
+        self.waiting: dict[TunnelStream, None] = {}
         """Streams that have data to send while the tunnel is blocked."""
         self.since: float = loop.now  # when its last stream ended
         self._on_asked, self._on_closed = on_asked, on_closed
@@ -110,11 +110,11 @@ class Tunnel:
         loop.watch(self._fd, IN, self._ready)
         loop.post(self._decipher)  # data that arrived with the end of the handshake
 
-    def ask(self, question: StreamRequest, answered: Callable[[bool], None]) -> Stream:
+    def ask(self, question: StreamRequest, answered: Callable[[bool], None]) -> TunnelStream:
         """Open a stream. ``answered`` is called with whether the task accepts it, and never if the
         other end does not answer."""
         self._last += 1
-        stream = self.streams[self._last] = Stream(self, self._last)
+        stream = self.streams[self._last] = TunnelStream(self, self._last)
         stream.on_answer = answered
         self.send_frame(stream.number, ASK, question.to_bytes())
         return stream
@@ -276,11 +276,11 @@ class Tunnel:
         if self._on_asked is None or stream is not None:
             self.close()
             return
-        stream = self.streams[self._number] = Stream(self, self._number)
+        stream = self.streams[self._number] = TunnelStream(self, self._number)
         self._on_asked(stream, word)
 
 
-class Stream(Side):
+class TunnelStream(RelayEnd):
     """One client in a tunnel, as a side of a relay."""
 
     __slots__ = (
@@ -416,6 +416,6 @@ def _ignore(_: bool) -> None:
     """Ignore an answer that matches no request."""
 
 
-Answered = Callable[[Stream | None, bool], None]
+Answered = Callable[[TunnelStream | None, bool], None]
 """``answered(stream, is_reached)``: a stream to the task, or None if it is refused; ``is_reached``
 tells whether the task's node has answered."""

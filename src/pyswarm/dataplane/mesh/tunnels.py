@@ -8,9 +8,9 @@ from collections.abc import Callable
 from typing import Protocol
 
 from pyswarm.dataplane.mesh.loop import PollLoop
-from pyswarm.dataplane.mesh.relay import SWEEP_S, Relay, Side
+from pyswarm.dataplane.mesh.relay import SWEEP_S, Relay, RelayEnd
 from pyswarm.dataplane.mesh.sockets import Place, connect
-from pyswarm.dataplane.mesh.tunnel import ANSWER_S, Answered, Stream, StreamRequest, Tunnel
+from pyswarm.dataplane.mesh.tunnel import ANSWER_S, Answered, StreamRequest, Tunnel, TunnelStream
 from pyswarm.dataplane.mesh.udp_proxy import connect_datagrams
 from pyswarm.ioutil.channel import Channel
 from pyswarm.network import Target
@@ -111,13 +111,13 @@ class Tunnels:
     def serve(self, channel: Channel, peer: str) -> None:
         """Serve the node ``peer``, which has opened ``channel`` to reach tasks of this node."""
 
-        def asked(stream: Stream, word: bytes) -> None:
+        def asked(stream: TunnelStream, word: bytes) -> None:
             self._asked(stream, peer, word)
 
         tunnel = Tunnel(self.loop, channel, asked, on_closed=lambda: self._open.pop(tunnel, None))
         self._open[tunnel] = 2 * FREE_S  # longer, so that the node that opened it ends it
 
-    def _asked(self, stream: Stream, peer: str, word: bytes) -> None:
+    def _asked(self, stream: TunnelStream, peer: str, word: bytes) -> None:
         try:
             question = StreamRequest.from_bytes(word)
         except ValueError:
@@ -140,7 +140,7 @@ class Tunnels:
         else:
             self._node.locate(question, found, peer=peer)
 
-    def _serve_datagrams(self, stream: Stream, place: Place) -> None:
+    def _serve_datagrams(self, stream: TunnelStream, place: Place) -> None:
         way = connect_datagrams(self.loop, place, stream.send_datagram) if stream.is_open else None
         if way is None:
             stream.drop()
@@ -149,7 +149,7 @@ class Tunnels:
         stream.answer(is_yes=True)
 
     def _answer(
-        self, stream: Stream, peer: str, question: StreamRequest, task: socket.socket | None
+        self, stream: TunnelStream, peer: str, question: StreamRequest, task: socket.socket | None
     ) -> None:
         if task is None:
             self.places.pop((peer, question), None)
@@ -159,7 +159,7 @@ class Tunnels:
             return
         stream.answer(is_yes=task is not None)
         if task is not None:
-            relay = Relay(stream, Side(self.loop, task), self._ended)
+            relay = Relay(stream, RelayEnd(self.loop, task), self._ended)
             self.relays[relay] = question.task_id
 
     def _ended(self, relay: Relay) -> None:

@@ -15,7 +15,7 @@ from functools import partial
 from pyswarm.dataplane.mesh.loop import IN, PollLoop
 from pyswarm.dataplane.mesh.proxy import UNREACHED_S, Proxy, ProxyCallbacks
 from pyswarm.dataplane.mesh.sockets import Place, open_socket
-from pyswarm.dataplane.mesh.tunnel import Stream, StreamRequest
+from pyswarm.dataplane.mesh.tunnel import StreamRequest, TunnelStream
 from pyswarm.network import Port, Target
 from pyswarm.network.proxy_protocol import Address, proxy_header
 
@@ -126,7 +126,7 @@ class UdpProxy(Proxy):
             if self.flows.get((sock, client)) is flow:
                 self._drop((sock, client))
 
-        def answered(stream: Stream | None, _: bool) -> None:
+        def answered(stream: TunnelStream | None, _: bool) -> None:
             if stream is None:
                 lost()
                 return

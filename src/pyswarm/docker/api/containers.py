@@ -27,8 +27,8 @@ from pyswarm.docker.api.host_info import HostInfo
 from pyswarm.docker.api.local import (
     AttachedNetworks,
     Container,
+    ContainerLogOptions,
     Containers,
-    LogOptions,
     Processes,
     Sample,
 )
@@ -247,7 +247,7 @@ def attach(request: HttpRequest, reference: str) -> Conversation:
     one = yield from find_container(reference)
     if is_true(request.param("logs")):
         _check_log(one)
-    options = LogOptions(
+    options = ContainerLogOptions(
         stdout=is_true(request.param("stdout")),
         stderr=is_true(request.param("stderr")),
         follow=is_true(request.param("stream")),

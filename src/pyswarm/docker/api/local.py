@@ -112,7 +112,7 @@ class Processes:
 
 
 @attrs.frozen(kw_only=True)
-class LogOptions:
+class ContainerLogOptions:
     """Which log lines to read. ``since`` and ``until`` are seconds since the epoch."""
 
     stdout: bool = True

@@ -18,7 +18,7 @@ from urllib.parse import quote_plus
 
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.filters import is_true
-from pyswarm.docker.api.local import LogOptions
+from pyswarm.docker.api.local import ContainerLogOptions
 from pyswarm.docker.api.lookup import lookup_query
 from pyswarm.docker.api.messages import ApiVersion, Conversation, HttpRequest, Route, Streamed
 from pyswarm.docker.api.operations import LogsMissing, Read, ReadLogs
@@ -48,11 +48,11 @@ def check_streams(request: HttpRequest) -> None:
     raise Refused(400, "must specify at least one of 'stdout' or 'stderr'")
 
 
-def log_options(request: HttpRequest, *, may_end: bool = True) -> LogOptions:
+def log_options(request: HttpRequest, *, may_end: bool = True) -> ContainerLogOptions:
     """Parse which lines to read. Raises ``Refused`` for a malformed value. ``may_end``: whether
     ``until`` is supported, which is true for containers only."""
     until = request.param("until") if may_end else ""
-    return LogOptions(
+    return ContainerLogOptions(
         stdout=is_true(request.param("stdout")),
         stderr=is_true(request.param("stderr")),
         follow=is_true(request.param("follow")),

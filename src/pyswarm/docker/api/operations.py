@@ -13,7 +13,7 @@ from typing import Any, Literal, TypeAlias
 
 import attrs
 
-from pyswarm.docker.api.local import LogOptions
+from pyswarm.docker.api.local import ContainerLogOptions
 from pyswarm.docker.api.rendering import Rendered
 from pyswarm.machine import frozen
 from pyswarm.model import Service, ServiceSpec, SwarmSpec, Task
@@ -141,7 +141,7 @@ class ReadLogs:
     """Returns the tasks to read; called again while following, until it raises ``NotFound``."""
     task_id: str = ""
     """The id of the task, if there is only one."""
-    options: LogOptions
+    options: ContainerLogOptions
 
 
 @frozen
@@ -205,7 +205,7 @@ class ReadLocalLogs:
     """The log lines of one task on this node, as the source of a ``Streamed``."""
 
     task_id: str
-    options: LogOptions
+    options: ContainerLogOptions
 
 
 @frozen

@@ -28,7 +28,7 @@ import attrs
 import trio
 
 from pyswarm.docker.registry.certificates import registry_context
-from pyswarm.docker.registry.http import Answer, fetch
+from pyswarm.docker.registry.http import RegistryResponse, fetch
 from pyswarm.docker.registry.resolver import ResolvedImage
 from pyswarm.errors import (
     FailedPrecondition,
@@ -274,7 +274,9 @@ class _Asking:
         self._scope = scope
         self._offline = offline
 
-    async def ask(self, url: str, headers: dict[str, str], *, method: str = "GET") -> Answer:
+    async def ask(
+        self, url: str, headers: dict[str, str], *, method: str = "GET"
+    ) -> RegistryResponse:
         """Return the registry's final answer."""
         answer = await self._ask_host(url, headers, method)
         # An anonymous answer says nothing about the credentials of a login.
@@ -284,7 +286,7 @@ class _Asking:
         public = {name: value for name, value in headers.items() if name != "Authorization"}
         return await anonymous._ask_host(answer.foreign_url, public, method)
 
-    async def _ask_host(self, url: str, headers: dict[str, str], method: str) -> Answer:
+    async def _ask_host(self, url: str, headers: dict[str, str], method: str) -> RegistryResponse:
         """Fetch ``url``, and answer a challenge only if it comes from that URL's own host."""
         credentials = self._credentials
         if credentials.registry_token:
@@ -319,7 +321,7 @@ class _Asking:
             raise Unavailable("authorization server did not include a token in the response")
         return token
 
-    async def _ask_for_token(self, wanted: dict[str, str]) -> Answer:
+    async def _ask_for_token(self, wanted: dict[str, str]) -> RegistryResponse:
         credentials, realm = self._credentials, wanted.get("realm", "")
         query = {"service": wanted.get("service", "")}
         if scope := wanted.get("scope") or self._scope:
@@ -350,7 +352,7 @@ def _reason(status: int) -> str:
         return ""
 
 
-def _refusal(answer: Answer) -> SwarmError:
+def _refusal(answer: RegistryResponse) -> SwarmError:
     """Return the error for a registry's refusal, with the registry's message if there is one."""
     text = _error_message(answer) or f"status {answer.status} from the registry"
     match answer.status:
@@ -363,7 +365,7 @@ def _refusal(answer: Answer) -> SwarmError:
     return Unavailable(text)
 
 
-def _error_message(answer: Answer) -> str:
+def _error_message(answer: RegistryResponse) -> str:
     """Return the message of a refusal; some token servers use another form."""
     try:
         body = json.loads(answer.body)
@@ -376,7 +378,7 @@ def _error_message(answer: Answer) -> str:
 
 
 async def _platform_in_config(
-    asking: _Asking, url: str, headers: dict[str, str], manifest: Answer
+    asking: _Asking, url: str, headers: dict[str, str], manifest: RegistryResponse
 ) -> tuple[Platform, ...]:
     """Return the platform of a single-platform image, which only its configuration names."""
     with suppress(SwarmError, ValueError, LookupError, TypeError):
@@ -389,7 +391,7 @@ async def _platform_in_config(
     return ()
 
 
-def _platforms(answer: Answer) -> tuple[Platform, ...]:
+def _platforms(answer: RegistryResponse) -> tuple[Platform, ...]:
     """Return the platforms in a list of manifests."""
     if answer.headers.get("content-type", "").partition(";")[0] not in LISTS:
         return ()

@@ -25,7 +25,7 @@ REDIRECTS_MAX = 5
 
 
 @attrs.frozen
-class Answer:
+class RegistryResponse:
     status: int
     headers: Mapping[str, str]
     """By lower-case name."""
@@ -42,7 +42,7 @@ async def fetch(
     body: bytes = b"",
     tls: ssl.SSLContext | None = None,
     may_be_plain: bool = False,
-) -> Answer:
+) -> RegistryResponse:
     """Return the answer after redirects. No other host gets the ``Authorization`` or the body.
 
     Raises ``Unavailable`` without an answer in HTTP, ``ResourceExhausted`` for too large a body,
@@ -76,7 +76,7 @@ async def _once(
     body: bytes,
     tls: ssl.SSLContext | None,
     may_be_plain: bool,
-) -> Answer:
+) -> RegistryResponse:
     parts = urlsplit(url)
     if parts.scheme not in ("http", "https") or not parts.hostname:
         raise FailedPrecondition(f"unsupported address: {url.partition('?')[0]}")
@@ -96,7 +96,7 @@ async def _once(
             elif proxy is not None:
                 target, sent = f"http://{parts.netloc}{target}", sent | authorization(proxy)
             reply = await exchange(stream, method, target, sent, body, peer=parts.netloc)
-            return Answer(reply.status, reply.headers, await reply.read(BODY_BYTES_MAX))
+            return RegistryResponse(reply.status, reply.headers, await reply.read(BODY_BYTES_MAX))
     except Unavailable as error:
         raise _unavailable(method, url, error.message) from error
 

@@ -96,12 +96,12 @@ class Execs:
                 raise
             raise Refused(400, problem.message) from None
 
-    def run(self, ask: RunExec) -> Running:
+    def run(self, ask: RunExec) -> ExecStreams:
         """Start a command with attached streams, and return them."""
         one = self._known[ask.exec_id]
         one.has_begun = True
         size = ask.size if all(ask.size) else one.command.size
-        return Running(one, lambda: self._launch(one, attrs.evolve(one.command, size=size)))
+        return ExecStreams(one, lambda: self._launch(one, attrs.evolve(one.command, size=size)))
 
     def resize(self, id: str, rows: int, columns: int) -> None:
         """Resize the terminal."""
@@ -141,7 +141,7 @@ class Execs:
         del self._known[oldest.id]
 
 
-class Running:
+class ExecStreams:
     """The streams of a command: an asynchronous iterator over its output, which accepts input."""
 
     def __init__(self, one: _Known, launch: Callable[[], Awaitable[Execution]]) -> None:

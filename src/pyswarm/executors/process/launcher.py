@@ -49,7 +49,7 @@ class ZygoteGone(OSError):
     """The zygote does not answer: it was killed."""
 
 
-class Zygote:
+class ZygoteClient:
     """One zygote process. Methods block for a few milliseconds."""
 
     def __init__(self, python: str) -> None:
@@ -127,12 +127,12 @@ class Launcher:
 
     def __init__(self, python: str) -> None:
         self._python = python
-        self._zygote: Zygote | None = None
+        self._zygote: ZygoteClient | None = None
         self.thread: OwnThread = OwnThread("pyswarm launcher")
 
     async def start(
         self, frame: bytes, given: Sequence[int] = ()
-    ) -> tuple[Zygote, int, socket.socket]:
+    ) -> tuple[ZygoteClient, int, socket.socket]:
         """Start a supervisor; return its zygote, its process id, and our end of its socket.
 
         ``given`` are descriptors of mounts for its task.
@@ -146,10 +146,10 @@ class Launcher:
             self._zygote = None
         self.thread.stop()
 
-    def _start(self, frame: bytes, given: Sequence[int]) -> tuple[Zygote, int, socket.socket]:
+    def _start(self, frame: bytes, given: Sequence[int]) -> tuple[ZygoteClient, int, socket.socket]:
         for _ in range(ATTEMPTS):
             if self._zygote is None:
-                self._zygote = Zygote(self._python)
+                self._zygote = ZygoteClient(self._python)
             try:
                 return self._zygote, *self._zygote.start(frame, given)
             except ZygoteGone:

@@ -28,7 +28,7 @@ from pyswarm.executors.process.execution import (
     command_error,
     encode_frame,
 )
-from pyswarm.executors.process.launcher import Launcher, Zygote
+from pyswarm.executors.process.launcher import Launcher, ZygoteClient
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.process_table import kill_rest
 from pyswarm.model.engine import Command
@@ -137,7 +137,7 @@ class Supervised:
         self,
         launch: Launch,
         launcher: Launcher,
-        zygote: Zygote | None,
+        zygote: ZygoteClient | None,
         pid: int,
         line: socket.socket,
         at_end: Callable[[], object] = lambda: None,

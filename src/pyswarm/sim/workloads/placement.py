@@ -150,7 +150,7 @@ class PlacementWorkload(Workload):
         return changed_node(node, labels=labels)
 
 
-class Rule(ABC):
+class CommitCheck(ABC):
     """A rule that looks at each commit once."""
 
     def __init__(self) -> None:
@@ -168,7 +168,7 @@ class Rule(ABC):
         """Add the violations in ``commit`` to ``found``."""
 
 
-class LongerPauses(Rule):
+class LongerPauses(CommitCheck):
     """Each failure in a slot lengthens the pause before its next task."""
 
     def __init__(self) -> None:
@@ -196,7 +196,7 @@ class LongerPauses(Rule):
                 self.found.append(Violation("back-off", text))
 
 
-class NoGap(Rule):
+class NoGap(CommitCheck):
     """No drain (if start-first) or rebalance stops a running task before its successor runs.
 
     This holds once all managers know how to start successors first."""
@@ -237,7 +237,7 @@ class NoGap(Rule):
         self.found.append(Violation("gap", text))
 
 
-class SmallSteps(Rule):
+class SmallSteps(CommitCheck):
     """A rebalance moves no more tasks of a service at once than the update parallelism."""
 
     def __init__(self) -> None:
@@ -265,7 +265,7 @@ class SmallSteps(Rule):
             moving.pop(task.id, None)
 
 
-class NeverBeside(Rule):
+class NeverBeside(CommitCheck):
     """No task is placed beside one of a service that it excludes, or that excludes it."""
 
     def __init__(self) -> None:

@@ -28,7 +28,7 @@ from pyswarm.model import (
     UpdateConfig,
 )
 from pyswarm.model.requests import CreateConfig, CreateNetwork, CreateSecret, Step, Together
-from pyswarm.node.stacks import Chosen, steps_to, with_chosen_versions
+from pyswarm.node.stacks import ChosenVersion, steps_to, with_chosen_versions
 from pyswarm.secretstore import Kind
 from pyswarm.sim.workloads.services import Workload, activations, changed, changed_node, forced
 from pyswarm.sim.world import SimulatedHost
@@ -75,11 +75,11 @@ class ProductionWorkload(Workload):
         for one in stack.external:
             if store.by_name(one.kind, one.name) is None:
                 first.append(_external(one.kind, one.name))
-        chosen: dict[tuple[Kind, str], Chosen] = {}
+        chosen: dict[tuple[Kind, str], ChosenVersion] = {}
         for name in stack.secrets:
-            chosen["secret", name] = Chosen(name, is_new=True, sealed=PAYLOAD)
+            chosen["secret", name] = ChosenVersion(name, is_new=True, sealed=PAYLOAD)
         for name in stack.configs:
-            chosen["config", name] = Chosen(name, is_new=True, sealed=PAYLOAD)
+            chosen["config", name] = ChosenVersion(name, is_new=True, sealed=PAYLOAD)
         services = {
             name: with_chosen_versions(store, _simulated(spec), chosen)
             for name, spec in stack.services.items()

@@ -31,7 +31,13 @@ from pyswarm.model import (
 )
 from pyswarm.model.requests import Together
 from pyswarm.node.stack_undo import inverse, rollback_of
-from pyswarm.node.stacks import Chosen, deployed_stacks, next_name, steps_to, with_chosen_versions
+from pyswarm.node.stacks import (
+    ChosenVersion,
+    deployed_stacks,
+    next_name,
+    steps_to,
+    with_chosen_versions,
+)
 from pyswarm.secretstore import Kind
 from pyswarm.sim.workloads.services import Workload
 from pyswarm.store import Store
@@ -69,8 +75,8 @@ class StackWorkload(Workload):
             },
         )
         sealed = Sealed(1, b"", b"simulated", 9, b"")
-        new = Chosen(next_name(store, "secret", key, [key]), is_new=True, sealed=sealed)
-        chosen: dict[tuple[Kind, str], Chosen] = {("secret", key): new}
+        new = ChosenVersion(next_name(store, "secret", key, [key]), is_new=True, sealed=sealed)
+        chosen: dict[tuple[Kind, str], ChosenVersion] = {("secret", key): new}
         wanted = {
             one: with_chosen_versions(store, spec, chosen) for one, spec in stack.services.items()
         }

@@ -22,7 +22,7 @@ from pyswarm.testing.placement.fleets import Fleet
 SLOTS_MAX = 3  # the tasks of each service that are asked about
 
 
-class Question(NamedTuple):
+class PluginCall(NamedTuple):
     """The arguments of one call of a plug-in."""
 
     node: NodeInfo
@@ -73,7 +73,7 @@ def _samples() -> Fleet:
     return Fleet(nodes, services)
 
 
-def _questions(fleet: Fleet) -> list[Question]:
+def _questions(fleet: Fleet) -> list[PluginCall]:
     plan = Fleet(fleet.nodes, fleet.services, networks=fleet.networks).plan
     scheduler = plan.scheduler
     tasks = [*(one.task for one in plan.assignments), *(one.task for one in plan.pending)]
@@ -81,13 +81,13 @@ def _questions(fleet: Fleet) -> list[Question]:
     groups = [
         scheduler.group_of(t if not t.slot else replace(t, node_id="")) for t in distinct.values()
     ]
-    return [Question(i, g) for g in groups for i in scheduler.by_id.values() if i.ready]
+    return [PluginCall(i, g) for g in groups for i in scheduler.by_id.values() if i.ready]
 
 
 def _problems(
-    plugin: Any, is_strategy: bool, questions: list[Question]
+    plugin: Any, is_strategy: bool, questions: list[PluginCall]
 ) -> Iterator[tuple[str, Exception | None]]:
-    ask: Callable[[Any, Question], object] = _score if is_strategy else _verdict
+    ask: Callable[[Any, PluginCall], object] = _score if is_strategy else _verdict
     try:
         untouched = deepcopy(plugin)
     except Exception:  # it holds a lock or a connection, for example
@@ -109,7 +109,7 @@ def _problems(
     except Exception as error:
         yield f"failed for {question}: {type(error).__name__}: {error}", error
     if is_strategy and getattr(plugin, "by_shape", False):
-        firsts: dict[Hashable, tuple[Question, object]] = {}
+        firsts: dict[Hashable, tuple[PluginCall, object]] = {}
         for question, answer in zip(questions, answers, strict=True):
             key = (question.node.id, question.group.shape.needs)
             other, expected = firsts.setdefault(key, (question, answer))
@@ -118,7 +118,7 @@ def _problems(
                 yield f"declares by_shape, but {text}, whose tasks have the same needs", None
 
 
-def _score(plugin: Strategy, question: Question) -> object:
+def _score(plugin: Strategy, question: PluginCall) -> object:
     score: tuple[object, ...] = as_score(plugin.score(*question))
     for part in score:
         if not isinstance(part, Real | str) or part != part:
@@ -126,7 +126,7 @@ def _score(plugin: Strategy, question: Question) -> object:
     return score
 
 
-def _verdict(plugin: Filter, question: Question) -> object:
+def _verdict(plugin: Filter, question: PluginCall) -> object:
     answer: object = plugin.check(*question)
     if answer is None or answer != answer or inspect.iscoroutine(answer):
         raise TypeError(f"the result is {_shown(answer)}, expected True or False")
@@ -143,7 +143,7 @@ def _shown(value: object) -> str:
     return repr(value)
 
 
-def _contents(question: Question) -> dict[str, object]:
+def _contents(question: PluginCall) -> dict[str, object]:
     """Return a copy of all that a plug-in could change through its arguments."""
     objects = {"group": question.group, "node": question.node}
     others = (one for one in question.group.cluster.nodes if one is not question.node)

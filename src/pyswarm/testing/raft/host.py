@@ -74,7 +74,7 @@ class Faults:
 
 
 @attrs.define
-class Waiting:
+class PendingOperation:
     """A client's operation in progress."""
 
     client: int
@@ -98,8 +98,8 @@ class RaftHost:
         self.log: list[bytes] = []
         self.applied: int = 0
         self.compacted: int = 0
-        self.writes: dict[int, Waiting] = {}
-        self.reads: dict[int, Waiting] = {}
+        self.writes: dict[int, PendingOperation] = {}
+        self.reads: dict[int, PendingOperation] = {}
         self.role = Role.FOLLOWER
         self.tick_ms = TICK_MS
 

@@ -83,7 +83,7 @@ class ScriptError(Exception):
     """An invalid command."""
 
 
-class Words:
+class CommandArguments:
     """A command's arguments: plain words and ``key=value`` pairs. ``members`` has the valid ids.
 
     All methods raise ``ScriptError`` for invalid arguments."""
@@ -153,7 +153,7 @@ class Script:
         command = COMMANDS.get(name)
         if command is None:
             raise ScriptError(f"unknown command {name!r}")
-        words = Words(rest, self.cluster.nodes)
+        words = CommandArguments(rest, self.cluster.nodes)
         strange = [] if command.options is None else sorted(set(words.named) - {*command.options})
         if strange or not command.least <= len(words.plain) <= command.most:
             raise ScriptError(f"usage: {name} {command.text}".rstrip())
@@ -194,10 +194,10 @@ class Script:
         return bool(waiting)
 
 
-Handler: TypeAlias = Callable[[Script, Words], None]
+Handler: TypeAlias = Callable[[Script, CommandArguments], None]
 
 
-def add_nodes(script: Script, words: Words) -> None:
+def add_nodes(script: Script, words: CommandArguments) -> None:
     learners = words.option("learners")
     settings: dict[str, int | bool] = {}
     for name, value in words.named.items():
@@ -211,29 +211,29 @@ def add_nodes(script: Script, words: Words) -> None:
     script.cluster = LocalRaft(words.number(), learners=learners, **settings)
 
 
-def add_node(script: Script, words: Words) -> None:
+def add_node(script: Script, words: CommandArguments) -> None:
     id = words.number()
     if id in script.cluster.nodes:
         raise ScriptError(f"member {id} already exists")
     script.cluster.add(id)
 
 
-def campaign(script: Script, words: Words) -> None:
+def campaign(script: Script, words: CommandArguments) -> None:
     script.cluster[words.id()].campaign()
 
 
-def propose(script: Script, words: Words) -> None:
+def propose(script: Script, words: CommandArguments) -> None:
     replica = script.cluster[words.id()]
     for data in words.plain[1:]:
         replica.propose(data.encode())
 
 
-def propose_conf_change(script: Script, words: Words) -> None:
+def propose_conf_change(script: Script, words: CommandArguments) -> None:
     index = script.cluster[words.id()].propose_membership(parse_change(words))
     script.out.append(f"proposed at {index}")
 
 
-def parse_change(words: Words) -> MembershipChange:
+def parse_change(words: CommandArguments) -> MembershipChange:
     """Parse ``add [voter]``, ``promote N``, ``demote N`` or ``remove N [force]``."""
     kind = words.plain[1] if len(words.plain) > 1 else ""
     if kind == "add":
@@ -247,25 +247,25 @@ def parse_change(words: Words) -> MembershipChange:
     raise ScriptError(f"unknown change {kind!r}")
 
 
-def transfer_leadership(script: Script, words: Words) -> None:
+def transfer_leadership(script: Script, words: CommandArguments) -> None:
     to = words.number(1) if len(words.plain) > 1 else None
     script.cluster[words.id()].transfer_leadership(to)
 
 
-def read(script: Script, words: Words) -> None:
+def read(script: Script, words: CommandArguments) -> None:
     script.cluster[words.id()].read_index(words.plain[1])
 
 
-def tick(script: Script, words: Words) -> None:
+def tick(script: Script, words: CommandArguments) -> None:
     script.cluster.tick(words.id(), words.number(1))
 
 
-def tick_heartbeat(script: Script, words: Words) -> None:
+def tick_heartbeat(script: Script, words: CommandArguments) -> None:
     for id in words.ids():
         script.cluster.tick(id, script.cluster.nodes[id].config.heartbeat_ticks)
 
 
-def tick_election(script: Script, words: Words) -> None:
+def tick_election(script: Script, words: CommandArguments) -> None:
     for id in words.ids():
         for _ in range(2 * script.cluster.nodes[id].config.election_timeout_ticks):
             before = script.cluster[id].role
@@ -274,7 +274,7 @@ def tick_election(script: Script, words: Words) -> None:
                 break
 
 
-def process_ready(script: Script, words: Words) -> None:
+def process_ready(script: Script, words: CommandArguments) -> None:
     sync = words.named.get("sync", "yes")
     if sync not in ("yes", "no"):
         raise ScriptError("sync must be yes or no")
@@ -283,22 +283,22 @@ def process_ready(script: Script, words: Words) -> None:
             script.out.append(f"ready {id}: nothing")
 
 
-def sync(script: Script, words: Words) -> None:
+def sync(script: Script, words: CommandArguments) -> None:
     for id in words.ids():
         script.cluster.sync(id)
 
 
-def deliver_msgs(script: Script, words: Words) -> None:
+def deliver_msgs(script: Script, words: CommandArguments) -> None:
     if not script.deliver(words.ids(), words.chooses()):
         script.out.append("no messages")
 
 
-def drop(script: Script, words: Words) -> None:
+def drop(script: Script, words: CommandArguments) -> None:
     for message in script.cluster.drop(*words.ids(), choose=words.chooses()):
         script.out.append(f"drop {text_of_message(message)}")
 
 
-def stabilize(script: Script, words: Words) -> None:
+def stabilize(script: Script, words: CommandArguments) -> None:
     for _ in range(ROUNDS_MAX):
         busy = False
         for id in words.ids() or script.cluster.up:
@@ -309,15 +309,15 @@ def stabilize(script: Script, words: Words) -> None:
     raise ScriptError("the members did not stabilize")
 
 
-def isolate(script: Script, words: Words) -> None:
+def isolate(script: Script, words: CommandArguments) -> None:
     script.cluster.isolate(*words.ids())
 
 
-def heal(script: Script, words: Words) -> None:
+def heal(script: Script, words: CommandArguments) -> None:
     script.cluster.heal()
 
 
-def crash(script: Script, words: Words) -> None:
+def crash(script: Script, words: CommandArguments) -> None:
     id, *more = words.id(), *words.plain[1:]
     if more not in ([], ["keep"]):
         raise ScriptError("usage: crash ID [keep]")
@@ -326,7 +326,7 @@ def crash(script: Script, words: Words) -> None:
     script.cluster.crash(id, keep_writes=bool(more))
 
 
-def restart(script: Script, words: Words) -> None:
+def restart(script: Script, words: CommandArguments) -> None:
     id = words.id()
     if id in script.cluster.up:
         raise ScriptError(f"member {id} is up")
@@ -334,30 +334,30 @@ def restart(script: Script, words: Words) -> None:
     script.cluster.restart(id)
 
 
-def compact(script: Script, words: Words) -> None:
+def compact(script: Script, words: CommandArguments) -> None:
     script.cluster.compact(words.id(), words.option("keep"))
 
 
-def report_unreachable(script: Script, words: Words) -> None:
+def report_unreachable(script: Script, words: CommandArguments) -> None:
     script.cluster[words.id()].report_unreachable(words.number(1))
 
 
-def step_down(script: Script, words: Words) -> None:
+def step_down(script: Script, words: CommandArguments) -> None:
     script.cluster[words.id()].step_down()
 
 
-def status(script: Script, words: Words) -> None:
+def status(script: Script, words: CommandArguments) -> None:
     record = script.cluster[words.id()].status()
     script.out.append(text_of_state(script.cluster[words.id()]))
     script.out += [f"  {text_of_follower(follower)}" for follower in record.followers]
 
 
-def raft_state(script: Script, words: Words) -> None:
+def raft_state(script: Script, words: CommandArguments) -> None:
     for id, node in script.cluster.nodes.items():
         script.out.append(f"{id}: down" if node.replica is None else text_of_state(node.replica))
 
 
-def raft_log(script: Script, words: Words) -> None:
+def raft_log(script: Script, words: CommandArguments) -> None:
     for id in words.ids() or list(script.cluster.nodes):
         node = script.cluster.nodes[id]
         script.out.append(f"log of {id}:")

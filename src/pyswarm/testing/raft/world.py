@@ -35,7 +35,7 @@ from pyswarm.sim.network import SimulatedNetwork
 from pyswarm.testing.linearizable import Operation
 from pyswarm.testing.raft.checkers import Checkers
 from pyswarm.testing.raft.copies import OldCopies
-from pyswarm.testing.raft.host import TICK_MS, Faults, RaftHost, Waiting
+from pyswarm.testing.raft.host import TICK_MS, Faults, PendingOperation, RaftHost
 
 EPOCH = 77
 ELECTION_HEARTBEATS = 4  # how many heartbeats may be missed before an election
@@ -322,13 +322,13 @@ class RaftWorld:
             if self.rng.chance(0.6):
                 self.next_value += 1
                 value = b"%d" % self.next_value
-                waiting = Waiting(client, "write", value, self.now, replica.term)
+                waiting = PendingOperation(client, "write", value, self.now, replica.term)
                 index = replica.propose(value)
                 assert index not in host.writes
                 host.writes[index] = waiting
             else:
                 self.next_ctx += 1
-                host.reads[self.next_ctx] = Waiting(client, "read", None, self.now)
+                host.reads[self.next_ctx] = PendingOperation(client, "read", None, self.now)
                 try:
                     replica.read_index(self.next_ctx)
                 except SwarmError:
@@ -349,7 +349,7 @@ class RaftWorld:
             if client >= 0:
                 self.next_turn(client)
 
-    def finish(self, waiting: Waiting, end: int | None) -> None:
+    def finish(self, waiting: PendingOperation, end: int | None) -> None:
         """Add an operation to the history, and let its client continue."""
         self.note("done", waiting.kind, waiting.value, end is not None)
         self.history.append(Operation(waiting.kind, waiting.value, waiting.begin, end))

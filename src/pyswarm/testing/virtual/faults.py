@@ -23,7 +23,7 @@ OUTAGE_MAX_S = 20.0
 lock, so that tasks and locks move in some outages and stay in others."""
 
 
-class Swarm(Protocol):
+class FaultTarget(Protocol):
     """The part of ``LocalSwarm`` that faults need."""
 
     @property
@@ -35,7 +35,7 @@ class Swarm(Protocol):
 class FaultInjector:
     """Each seed has its own mixture of faults, which always includes crashes and partitions."""
 
-    def __init__(self, world: VirtualWorld, swarm: Swarm) -> None:
+    def __init__(self, world: VirtualWorld, swarm: FaultTarget) -> None:
         self._world = world
         self._swarm = swarm
         self._rng = world.rng.child("faults")

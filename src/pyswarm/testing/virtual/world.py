@@ -25,7 +25,7 @@ from pyswarm.testing.virtual.network import VirtualNetwork
 
 
 @attrs.define(eq=False)
-class Host:
+class VirtualHost:
     """A node, as the checkers see it."""
 
     name: str
@@ -46,7 +46,7 @@ class VirtualWorld:
         self.network: VirtualNetwork = VirtualNetwork(
             SimulatedNetwork(NetworkFaults(), self.rng.child("network"))
         )
-        self.hosts: dict[str, Host] = {}
+        self.hosts: dict[str, VirtualHost] = {}
         self.history: list[str] = []
         self._checkers = checkers_by_effect(self.hosts.get)
         self._version = 0
@@ -61,7 +61,9 @@ class VirtualWorld:
 
     def new_directory(self, name: str) -> VirtualDirectory:
         """Add a host, and return its empty state directory."""
-        host = self.hosts[name] = Host(name, LogDisk(DiskFaults(), self.rng.child(f"disk {name}")))
+        host = self.hosts[name] = VirtualHost(
+            name, LogDisk(DiskFaults(), self.rng.child(f"disk {name}"))
+        )
         return VirtualDirectory(disk=host.disk, clock=self.clock)
 
     def note(self, line: str) -> None:
@@ -95,7 +97,7 @@ class VirtualWorld:
         for checker in self._checkers.get(kind, ()):
             self._report(checker.observe(self.clock.now, host, effect))
 
-    def _note_commit(self, host: Host, commit: Commit) -> None:
+    def _note_commit(self, host: VirtualHost, commit: Commit) -> None:
         if commit.version > self._version:  # every manager publishes it
             self._version = commit.version
             changes = [f"{one.kind}:{one.id[:6]}:{one.because}" for one in commit.changes]

@@ -11,7 +11,7 @@ import pytest
 from api_talks import talk, told
 from pyswarm.agent import LogLine
 from pyswarm.docker.api.host_info import HostInfo
-from pyswarm.docker.api.local import Container, Containers, LogOptions, Processes, Sample
+from pyswarm.docker.api.local import Container, ContainerLogOptions, Containers, Processes, Sample
 from pyswarm.docker.api.logs import MULTIPLEXED, RAW
 from pyswarm.docker.api.messages import Response, Streamed
 from pyswarm.docker.api.operations import (
@@ -69,11 +69,13 @@ def streamed(method: str, target: str) -> Streamed:
 def test_attaching() -> None:
     found = streamed("POST", "/v1.42/containers/t1/attach?stream=1&stdout=1&stdin=1")
     assert found.takes_over
-    assert found.source == ReadLocalLogs("t1", LogOptions(stderr=False, follow=True, tail=0))
+    assert found.source == ReadLocalLogs(
+        "t1", ContainerLogOptions(stderr=False, follow=True, tail=0)
+    )
     assert found.content_type == MULTIPLEXED
     assert found.encode(LogLine("stdout", NOW, b"hi")) == b"\1\0\0\0\0\0\0\3hi\n"
     found = streamed("POST", "/v1.41/containers/t2/attach?logs=1&stdout=1&stderr=1")
-    assert found.source == ReadLocalLogs("t2", LogOptions(follow=False, tail=None))
+    assert found.source == ReadLocalLogs("t2", ContainerLogOptions(follow=False, tail=None))
     assert (found.content_type, found.encode(LogLine("stdout", NOW, b"hi"))) == (RAW, b"hi\n")
     assert told(ask("POST", "/containers/nosuch/attach")[0])[0] == 404
 

@@ -12,7 +12,7 @@ import pytest
 from api_talks import talk, told
 from pyswarm.agent import LogLine
 from pyswarm.docker.api.container_view import ago
-from pyswarm.docker.api.local import Container, Containers, LogOptions, container_id
+from pyswarm.docker.api.local import Container, ContainerLogOptions, Containers, container_id
 from pyswarm.docker.api.logs import MULTIPLEXED, RAW
 from pyswarm.docker.api.messages import Response, Streamed
 from pyswarm.docker.api.operations import AwaitEnd, Local, Read, ReadLocalLogs
@@ -260,7 +260,7 @@ def test_how_long_ago(seconds: float, text: str) -> None:
 def test_lines_are_framed_unless_they_come_from_a_terminal(node: Node) -> None:
     found = node.talk("GET", "/v1.42/containers/t1/logs?stdout=1&timestamps=1&tail=3&since=1.5")
     assert isinstance(found, Streamed)
-    assert found.source == ReadLocalLogs("t1", LogOptions(stderr=False, tail=3, since=1.5))
+    assert found.source == ReadLocalLogs("t1", ContainerLogOptions(stderr=False, tail=3, since=1.5))
     assert found.content_type == MULTIPLEXED
     text = b"1970-01-12T13:46:40.250000000Z hi\n"
     assert found.encode(LogLine("stdout", NOW + 0.25, b"hi")) == b"\1\0\0\0\0\0\0\x22" + text

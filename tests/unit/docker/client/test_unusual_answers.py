@@ -12,7 +12,7 @@ import pytest
 
 from pyswarm.docker.client.engine import fields, items
 from pyswarm.docker.registry import RegistryClient, client
-from pyswarm.docker.registry.http import Answer
+from pyswarm.docker.registry.http import RegistryResponse
 from pyswarm.docker.registry.resolver import pin
 from pyswarm.model import ContainerSpec, ServiceSpec, TaskSpec
 from pyswarm.model.images import ImageReference
@@ -28,10 +28,12 @@ async def test_a_registry_that_was_asked_too_often(monkeypatch: pytest.MonkeyPat
     """It is not asked again meanwhile: the service is created with its tag, and a warning."""
     asked: list[str] = []
 
-    async def fetch(url: str, **_: Any) -> Answer:
+    async def fetch(url: str, **_: Any) -> RegistryResponse:
         asked.append(url)
         problem = {"code": "TOOMANYREQUESTS", "message": "You have reached your pull rate limit."}
-        return Answer(429, {"retry-after": "60"}, json.dumps({"errors": [problem]}).encode())
+        return RegistryResponse(
+            429, {"retry-after": "60"}, json.dumps({"errors": [problem]}).encode()
+        )
 
     monkeypatch.setattr(client, "fetch", fetch)
     spec = ServiceSpec("web", TaskSpec(ContainerSpec("nginx:1.25")))
@@ -45,11 +47,11 @@ async def test_only_a_new_manifest_counts_as_a_pull(monkeypatch: pytest.MonkeyPa
     asked: list[str] = []
     manifests = [b"{}"]
 
-    async def fetch(url: str, method: str = "GET", **_: Any) -> Answer:
+    async def fetch(url: str, method: str = "GET", **_: Any) -> RegistryResponse:
         asked.append(method)
         body = manifests[0]
         digest = f"sha256:{hashlib.sha256(body).hexdigest()}"
-        return Answer(200, {client.DIGEST: digest}, b"" if method == "HEAD" else body)
+        return RegistryResponse(200, {client.DIGEST: digest}, b"" if method == "HEAD" else body)
 
     monkeypatch.setattr(client, "fetch", fetch)
     registry, image = RegistryClient(), ImageReference.parse("nginx:1.25")

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from pyswarm.docker.registry import RegistryClient, client
-from pyswarm.docker.registry.http import Answer
+from pyswarm.docker.registry.http import RegistryResponse
 from pyswarm.errors import Unavailable
 from pyswarm.model.images import ImageReference
 
@@ -24,12 +24,12 @@ class Line:
         self.schemes = schemes
         self.asked: list[str] = []
 
-    async def fetch(self, url: str, **_: Any) -> Answer:
+    async def fetch(self, url: str, **_: Any) -> RegistryResponse:
         self.asked.append(url)
         if urlsplit(url).scheme not in self.schemes:
             raise Unavailable(f'Get "{url}": connection refused')
         headers: Mapping[str, str] = {"content-type": "application/json"}
-        return Answer(200, headers, json.dumps({"schemaVersion": 2}).encode())
+        return RegistryResponse(200, headers, json.dumps({"schemaVersion": 2}).encode())
 
 
 @pytest.mark.parametrize("schemes", [("https", "http"), ("https",), ("http",), ()])

@@ -11,7 +11,7 @@ import pytest
 
 from pyswarm.docker.registry import http
 from pyswarm.docker.registry.client import Credentials, RegistryClient
-from pyswarm.docker.registry.http import Answer, fetch
+from pyswarm.docker.registry.http import RegistryResponse, fetch
 from pyswarm.errors import Unauthenticated, Unavailable
 from pyswarm.model.images import ImageReference
 
@@ -23,11 +23,13 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, Mapping[str, str],
     """What was asked. Whoever is asked for a token sends the client elsewhere."""
     found: list[tuple[str, Mapping[str, str], bytes]] = []
 
-    async def once(url: str, method: str, headers: Any, body: bytes, *_: Any) -> Answer:
+    async def once(url: str, method: str, headers: Any, body: bytes, *_: Any) -> RegistryResponse:
         found.append((url, dict(headers), body))
         is_sent_on = "token" in url
         return (
-            Answer(307, {"location": "https://there/"}, b"") if is_sent_on else Answer(200, {}, b"")
+            RegistryResponse(307, {"location": "https://there/"}, b"")
+            if is_sent_on
+            else RegistryResponse(200, {}, b"")
         )
 
     monkeypatch.setattr(http, "_once", once)
@@ -46,8 +48,8 @@ async def test_a_body_stays(asked: list[Any]) -> None:
 
 
 async def test_who_asked_is_not_told(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def once(url: str, *_: Any) -> Answer:
-        return Answer(302, {"location": url}, b"")
+    async def once(url: str, *_: Any) -> RegistryResponse:
+        return RegistryResponse(302, {"location": url}, b"")
 
     monkeypatch.setattr(http, "_once", once)
     with pytest.raises(Unavailable) as caught:
@@ -64,16 +66,18 @@ def mirrored(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str | None, byt
     """The requests to a mirror, to which the registry redirects, and to its token server."""
     found: list[tuple[str, str | None, bytes]] = []
 
-    async def once(url: str, method: str, headers: Any, body: bytes, *_: Any) -> Answer:
+    async def once(url: str, method: str, headers: Any, body: bytes, *_: Any) -> RegistryResponse:
         host = url.split("/")[2]
         if host == "registry.test":
-            return Answer(307, {"location": url.replace(host, "mirror.test")}, b"")
+            return RegistryResponse(307, {"location": url.replace(host, "mirror.test")}, b"")
         found.append((host, headers.get("Authorization"), body))
         if host == "tokens.test":
-            return Answer(200, {}, b'{"token": "public"}')
+            return RegistryResponse(200, {}, b'{"token": "public"}')
         if headers.get("Authorization") == "Bearer public":
-            return Answer(200, {}, b"{}")
-        return Answer(401, {"www-authenticate": 'Bearer realm="https://tokens.test/"'}, b"")
+            return RegistryResponse(200, {}, b"{}")
+        return RegistryResponse(
+            401, {"www-authenticate": 'Bearer realm="https://tokens.test/"'}, b""
+        )
 
     monkeypatch.setattr(http, "_once", once)
     return found
@@ -100,9 +104,9 @@ async def test_a_mirror_cannot_confirm_a_login(mirrored: list[Any]) -> None:
 async def test_an_authorization_does_not_leave_tls(monkeypatch: pytest.MonkeyPatch) -> None:
     sent = []
 
-    async def once(url: str, method: str, headers: Any, *_: Any) -> Answer:
+    async def once(url: str, method: str, headers: Any, *_: Any) -> RegistryResponse:
         sent.append(headers.get("Authorization"))
-        return Answer(307 if url == HERE else 200, {"location": "http://here/"}, b"")
+        return RegistryResponse(307 if url == HERE else 200, {"location": "http://here/"}, b"")
 
     monkeypatch.setattr(http, "_once", once)
     await fetch(HERE, headers={"Authorization": "Basic eA=="}, may_be_plain=True)
