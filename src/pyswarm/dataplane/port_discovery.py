@@ -47,12 +47,16 @@ async def port_failure(executor: Executor, task: Task) -> str:
     was not the reason."""
     ports = task.endpoint.ports if task.endpoint is not None else ()
     closed = next(filter(None, map(_closed, ports)), "")
-    if closed:
-        async with aclosing(executor.logs(task.id, tail=LINES)) as lines:
-            async for line in lines:
-                if any(words in line.data.lower() for words in REFUSED):
-                    return closed
-    return ""
+    return closed if closed and await could_not_bind(executor, task.id) else ""
+
+
+async def could_not_bind(executor: Executor, task_id: str) -> bool:
+    """Return whether a task's last output says that it was refused a port."""
+    async with aclosing(executor.logs(task_id, tail=LINES)) as lines:
+        async for line in lines:
+            if any(words in line.data.lower() for words in REFUSED):
+                return True
+    return False
 
 
 def _closed(port: PortConfig) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import sys
+from contextlib import suppress
 
 import pytest
 import trio
@@ -26,9 +27,9 @@ def server(port: object, delay: float = 0) -> list[str]:
     return [sys.executable, "-S", "-c", SERVER, str(port), str(delay)]
 
 
-def greeting(port: int) -> str:
+def greeting(port: int, timeout: float = WAIT_S) -> str:
     try:
-        with socket.create_connection(("127.0.0.1", port), WAIT_S) as client:
+        with socket.create_connection(("127.0.0.1", port), timeout) as client:
             return client.recv(100).decode()
     except ConnectionRefusedError:
         return ""
@@ -53,13 +54,23 @@ def test_a_published_port_leads_to_every_replica(is_same_number: bool) -> None:
         trio.run(until, lambda: seen.add(greeting(port)) or seen == {one.id for one in tasks})
 
 
-def test_a_slow_program_may_bind_its_published_port_itself(monkeypatch) -> None:
+@pytest.mark.parametrize("target", [None, 80])
+def test_a_slow_program_may_bind_its_published_port_itself(monkeypatch, target) -> None:
     monkeypatch.setattr(proxy, "FIRST_S", 0.01)
     (port,) = free_ports(1)
     with blocking.Cluster.init() as cluster:
-        web = cluster.services.create("web", command=server(port, 0.3), ports=[f"{port}:{port}"])
-        (task,) = web.wait_converged(timeout=WAIT_S).tasks
-        trio.run(until, lambda: greeting(port) == task.id)
+        ports = [f"{port}:{target or port}"]
+        web = cluster.services.create(
+            "web", command=server(port, 0.3), ports=ports, restart_delay=0
+        )
+
+        async def answers() -> bool:
+            with suppress(TimeoutError, ConnectionResetError):
+                return bool(greeting(port, 0.1))
+            return False
+
+        trio.run(until, answers)
+        assert len(web.tasks()) == (2 if target else 1)  # another number is learnt from a failure
 
 
 async def echo(task: TaskContext) -> None:

@@ -24,7 +24,7 @@ from typing import Any, Protocol, runtime_checkable
 import attrs
 import trio
 
-from pyswarm.agent import Agent
+from pyswarm.agent import Agent, Executor
 from pyswarm.agent.abilities import ReachesTasks
 from pyswarm.dataplane.host_ports import HAS_LOOPBACK_NETWORK, connectable, free_port
 from pyswarm.dataplane.mesh.drain import drain
@@ -37,7 +37,7 @@ from pyswarm.dataplane.mesh.tcp_proxy import TcpProxy
 from pyswarm.dataplane.mesh.tunnel import Answered, StreamRequest
 from pyswarm.dataplane.mesh.tunnels import Tunnels
 from pyswarm.dataplane.mesh.udp_proxy import UdpProxy
-from pyswarm.dataplane.port_discovery import EVERYWHERE
+from pyswarm.dataplane.port_discovery import EVERYWHERE, could_not_bind
 from pyswarm.dataplane.rootless import NodeNetworks, obstacle
 from pyswarm.dataplane.rootless.node_networks import ROUTER_ZONE
 from pyswarm.errors import SwarmError
@@ -82,13 +82,18 @@ def published_at(host: str) -> tuple[str, ...]:
     return EVERYWHERE
 
 
-def _same_number_ports(task: Task) -> list[Port]:
-    """Return the ingress ports of a task that are published under their target port's number."""
-    return [
-        Port(str(one.protocol), one.published_port)
+def _ingress_ports(task: Task) -> dict[Port, int]:
+    """Return the ports that the mesh publishes for a task, each with its target port."""
+    return {
+        Port(str(one.protocol), one.published_port): one.target_port
         for one in (task.endpoint.ports if task.endpoint is not None else ())
-        if one.publish_mode is PublishMode.INGRESS and one.target_port == one.published_port
-    ]
+        if one.publish_mode is PublishMode.INGRESS
+    }
+
+
+def _same_number_ports(task: Task) -> list[Port]:
+    """Return those of a task's ingress ports that have the number of their target port."""
+    return [port for port, target in _ingress_ports(task).items() if port.number == target]
 
 
 class Mesh:
@@ -210,7 +215,7 @@ class Mesh:
         """Close ports for a moment before a task starts, so that it can bind them: those that its
         service is known to bind, and published ones that a failed task may have needed itself."""
         ports = self._loopback_proxies.wide_ports(task.service_id) if self.shares_host else ()
-        own = self._own_ports(task)
+        own = await self._own_ports(task)
         if not (ports or own) or self._loop is None:
             return
         self._loop.post(self._loopback_proxies.make_way_in_loop, ports)
@@ -220,9 +225,9 @@ class Mesh:
     async def open_for(self, task: Task) -> None:
         """Open the ports that were held back for a task that has started, if it listens elsewhere.
         So they accept clients by the time that the task is reported as running."""
-        executor = self._executor
-        if self.shares_host and isinstance(executor, ReachesTasks):
-            for port in _same_number_ports(task):
+        executor, ports = self._executor, _same_number_ports(task)
+        if ports and self.shares_host and isinstance(executor, ReachesTasks):
+            for port in ports:
                 with suppress(SwarmError):
                     place = await executor.reach(task.id, port.number, port.protocol)
                     if place is not None and not occupies(place, port):
@@ -250,11 +255,23 @@ class Mesh:
             self._loop.post(self._drain, task_id, limit, lambda: self._in_node(over.set))
             await over.wait()
 
-    def _own_ports(self, task: Task) -> list[Port]:
-        """Return the ports published by their own number, if a task of the service has failed
-        here: perhaps because this node had bound them."""
-        ports = _same_number_ports(task)
-        return ports if ports and TaskState.FAILED in self._agent.states_of(task.service_id) else []
+    async def _own_ports(self, task: Task) -> list[Port]:
+        """Return the published ports that a failed task of the service may have needed itself.
+
+        These are the ones with the number of their target port. On a standalone node, a program
+        that was refused a port gets all of them, as in releases in which such a node opened none.
+        """
+        ports = _ingress_ports(task)
+        if not ports or TaskState.FAILED not in self._agent.states_of(task.service_id):
+            return []
+        if self.is_standalone and isinstance(self._executor, Executor):
+            for id, status in self._agent.tasks():
+                other = self._agent.task(id) if status.state is TaskState.FAILED else None
+                with suppress(SwarmError):
+                    is_sibling = other is not None and other.service_id == task.service_id
+                    if is_sibling and await could_not_bind(self._executor, id):
+                        return list(ports)
+        return _same_number_ports(task)
 
     def _expects_task(self, service_id: str) -> bool:
         """Return whether a task of the service is about to start on this node."""

@@ -96,6 +96,7 @@ class Proxy(ABC):
         self._listeners: list[socket.socket] = []
         self._is_opening = False
         self._expects_task = False
+        self._is_wanted = False  # whether a task may bind the port although its target port differs
 
     @property
     def is_open(self) -> bool:
@@ -119,6 +120,7 @@ class Proxy(ABC):
     def make_way(self) -> None:
         """Close the port for a moment, so that a program of this host that is about to start can
         bind it at all addresses."""
+        self._is_wanted = self.around.is_standalone
         if not self._listeners:
             return
         self._stop_listening()
@@ -160,7 +162,8 @@ class Proxy(ABC):
         """Open now, unless a task of this host may need the published port for itself."""
         if self._listeners or self._is_opening or self.is_closed:
             return
-        if self.forward.target_port != self.port.number or not self.around.shares_host:
+        may_bind = self._is_wanted or self.forward.target_port == self.port.number
+        if not (may_bind and self.around.shares_host):
             self.open()
         elif self.forward.targets or not self._expects_task:  # otherwise a new rule follows
             self._is_opening = True
