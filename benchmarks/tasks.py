@@ -7,7 +7,6 @@ As root, it also measures a start with a sandbox: a mount namespace, control gro
 from __future__ import annotations
 
 import os
-import subprocess
 import time
 from pathlib import Path
 
@@ -125,37 +124,12 @@ async def idle_tasks(count: int) -> list[Row]:
     ]
 
 
-async def jobs() -> list[Row]:
-    """``cluster.run`` of a program that does nothing, one at a time and many at once."""
-
-    async def run(count: int) -> None:
-        for _ in range(count):
-            await cluster.run(["true"])
-
-    async with Cluster.init() as cluster:
-        await run(1)
-        begun = time.perf_counter()
-        for _ in range(STARTS):
-            subprocess.run(["true"], check=True)  # noqa: ASYNC221 - the baseline
-        plain = time.perf_counter() - begun
-        await run(STARTS)
-        serial = time.perf_counter() - begun - plain
-        async with trio.open_nursery() as nursery:
-            for _ in range(STARTS):
-                nursery.start_soon(run, 10)
-        parallel = time.perf_counter() - begun - plain - serial
-    return [
-        row("cluster.run / subprocess.run", serial / plain, "×", "one after the other"),
-        row("jobs of cluster.run", STARTS * 10 / parallel, "/s", f"{STARTS} at once"),
-    ]
-
-
 async def measure(idle: int = IDLE) -> list[Row]:
     raise_open_files_limit()
     rows = await starts(full=False)
     if can_make_namespaces():
         rows += await starts(full=True)
-    return rows + await at_once() + await replicas() + await jobs() + await idle_tasks(idle)
+    return rows + await at_once() + await replicas() + await idle_tasks(idle)
 
 
 if __name__ == "__main__":

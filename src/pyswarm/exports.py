@@ -81,8 +81,11 @@ class LazyModule:
 
     def __init__(self, name: str) -> None:
         self._name = name
+        self._module: object = None
 
     def __getattr__(self, name: str) -> object:
         if name.startswith("_"):  # tools that inspect a module's globals look for such names
             raise AttributeError(name)
-        return getattr(import_module(self._name), name)
+        if self._module is None:
+            self._module = import_module(self._name)
+        return getattr(self._module, name)

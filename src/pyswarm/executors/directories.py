@@ -101,7 +101,7 @@ class Directories:
 
     def task(self, task_id: str) -> Path:
         assert _ID.fullmatch(task_id), task_id  # an id cannot lead out of the directory
-        return self.root / "tasks" / task_id
+        return self.root.joinpath("tasks", task_id)
 
     def logs(self, task_id: str) -> Path:
         return self.task(task_id) / "logs"
@@ -130,10 +130,11 @@ class Directories:
 
     def make(self, task_id: str, user: User) -> Path:
         """Create the task's directories; return its working directory."""
-        make_directory(self.root / "tasks", 0o711)
-        make_directory(self.logs(task_id))
-        os.chmod(self.task(task_id), 0o711)
-        work = self.task(task_id) / "work"
+        task = self.task(task_id)
+        make_directory(task.parent, 0o711)
+        make_directory(task, 0o711)
+        make_directory(task / "logs")
+        work = task / "work"
         make_directory(work)
         _give(work, user)
         return work
@@ -197,8 +198,9 @@ class Directories:
 
     def data_roots(self) -> list[Path]:
         """Return the directories with the files, logs and volumes of all tasks."""
-        make_directory(self.root / "volumes", 0o711)
-        return [self.root / "tasks", self.root / "volumes"]
+        root = self.root
+        make_directory(root / "volumes", 0o711)
+        return [root / "tasks", root / "volumes"]
 
     def remove(self, task_id: str) -> None:
         """Remove all files of this task."""
@@ -209,7 +211,7 @@ class Directories:
 
     def forget_live(self, task_id: str) -> None:
         """Remove the live directory of a task that has ended, if it has one."""
-        if self.live(task_id).exists():
+        if self.state_dir is not None and self.live(task_id).exists():
             remove_tree(self.live(task_id))
 
     def remove_files(self, task_id: str) -> None:

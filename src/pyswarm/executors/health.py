@@ -54,6 +54,9 @@ class HealthWatch:
     def __init__(self, executor: Executor) -> None:
         self._executor = executor
         self._known: dict[str, Health] = {}
+        # A protocol is slow to check, so this is not done for each task.
+        self._can_probe = isinstance(executor, Prober)
+        self._images = executor if isinstance(executor, HasImageChecks) else None
 
     def of(self, task_id: str) -> Health | None:
         """Return the health of a watched task."""
@@ -107,11 +110,11 @@ class HealthWatch:
         container = task.spec.container
         if container is not None and is_probe(container.healthcheck):
             return container.healthcheck
-        if container is None or not isinstance(self._executor, Prober):
+        if container is None or not self._can_probe:
             return None
-        if container.healthcheck is None and isinstance(self._executor, HasImageChecks):
-            own = self._executor.image_healthcheck(container.image)
-            container = attrs.evolve(container, healthcheck=own)
+        if container.healthcheck is None and self._images is not None:
+            own = self._images.image_healthcheck(container.image)
+            container = container if own is None else attrs.evolve(container, healthcheck=own)
         return healthcheck_of(container)
 
     def _begin(self, task: Task, *, healthy: bool) -> Health | None:

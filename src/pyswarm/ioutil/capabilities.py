@@ -58,7 +58,7 @@ def numbers(names: Sequence[str], what: str = "CapDrop") -> frozenset[int]:
 def capabilities_to_drop(add: Sequence[str], drop: Sequence[str]) -> tuple[int, ...]:
     """Return the node's capabilities that the task must lose. Raises :class:`TaskRejected`."""
     wanted, without = numbers(add, "CapAdd"), numbers(drop)
-    own = effective()
+    own = effective() if wanted or without else 0
     missing = sorted(number for number in wanted if not own >> number & 1)
     if missing and "ALL" not in (name.upper().removeprefix("CAP_") for name in add):
         raise TaskRejected(f"this node does not have the capability {NAMES[missing[0]]} itself")

@@ -7,7 +7,7 @@ process table. Fields that need namespaces (mounts, a read-only root, its own ad
 where ignoring them would be wrong, and ignored where they only restrict the task.
 ``docs/executors.md`` lists both.
 
-Blocking work (starting processes, files, the user database) runs in two threads that live as long
+Blocking work (starting processes, files, the user database) runs in threads that live as long
 as the executor; ``aclose()`` ends them and every process.
 """
 
@@ -149,6 +149,7 @@ class ProcessExecutor:
         self._has_searched = False
         self._launcher = Launcher(self._python)
         self._files = OwnThread("pyswarm files")
+        self._removals = OwnThread("pyswarm removals")  # deleting waits for the disk; starts do not
         self._mounts = VolumeMounts()
         self._closed = False
         self._launching = 0
@@ -377,7 +378,7 @@ class ProcessExecutor:
         if task is not None:
             await self._end(task)
         cgroups = task.launch.cgroups if task is not None else ()
-        await self._files.run(self._preparer.remove, task_id, cgroups)
+        await self._removals.run(self._preparer.remove, task_id, cgroups)
         self._tasks.pop(task_id, None)
         self._adopted.pop(task_id, None)
 
@@ -390,10 +391,11 @@ class ProcessExecutor:
             raise TaskGone(f"No such container: {task_id}")
         reader = LogReader(self._directories.logs(task_id))
         try:
-            end = await self._files.run(reader.seek, since, tail)
-            while lines := await self._files.run(reader.read, end):
+            end, lines = await self._files.run(reader.begin, since, tail)
+            while lines:
                 for line in lines:
                     yield line
+                lines = await self._files.run(reader.read, end) if reader.position < end else []
             if follow and task is not None:
                 await task.begun.wait()
             while follow and task is not None and task.process is not None:
@@ -465,6 +467,8 @@ class ProcessExecutor:
                         nursery.start_soon(task.process.detach)
                     else:
                         nursery.start_soon(self._end, task)
+            while not self._removals.is_idle:
+                await self._removals.run(lambda: None)
             await self._files.run(self._directories.close)
             if self._has_searched:  # earlier nodes kept these for tasks that may have ended since
                 await self._files.run(sweep_host)
@@ -473,6 +477,7 @@ class ProcessExecutor:
             await self._launcher.aclose()
         self._tasks.clear()
         self._files.stop()
+        self._removals.stop()
 
     def kill(self) -> None:
         """Kill every task at once, without waiting, as when a node is killed."""

@@ -110,12 +110,12 @@ def with_isolation(
     ``own`` are the paths that the task must still see. With ``may_trace`` the task may inspect
     other processes. Blocks on the disk.
     """
-    kept = [os.path.realpath(path) for path in own]
-    hide = {os.path.realpath(path) for path in hidden}
+    mounted = [os.path.realpath(path) for path in own]
+    kept = list(mounted)
+    hide = {os.path.realpath(path) for path in set(hidden)}
     for path in private_paths.registered():
         hide.add(path)
         kept += _user_files(path)
-    mounted = [os.path.realpath(path) for path in own]
     hide = {path for path in hide if not any(_is_inside(path, top) for top in mounted)}
     kept = [path for path in kept if path not in hide and any(_is_inside(path, x) for x in hide)]
     if method is Method.LANDLOCK:  # its rules cannot deny anything below an allowed directory

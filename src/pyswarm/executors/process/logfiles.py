@@ -50,6 +50,11 @@ class LogReader:
         """The generation and offset up to which everything was read."""
         return self._generation, self._offset
 
+    def begin(self, since: float, tail: int | None) -> tuple[Position, list[LogLine]]:
+        """Return the results of :meth:`seek` and of the first :meth:`read`, which often is all."""
+        end = self.seek(since, tail)
+        return end, self.read(end)
+
     def seek(self, since: float, tail: int | None) -> Position:
         """Skip the lines before ``since`` and before the last ``tail``, reading backwards only as
         far as necessary. Return the position of the current end. Blocks on the disk."""

@@ -74,13 +74,15 @@ class Preparer:
         except BaseException:
             self.remove(task.id, cgroups)
             raise
-        paths = [str(work), self._directories.secrets_dir(task.id)]
+        secrets_dir = self._directories.secrets_dir(task.id)
+        paths = [str(work), secrets_dir]
         paths += () if self._confined else around.env.values()
         if uses_landlock and is_above_private_path("/tmp"):
             named["TMPDIR"] = str(work)
         privileges = container.privileges
-        check = container.healthcheck or image.healthcheck
-        check = healthcheck_of(attrs.evolve(container, healthcheck=check))
+        if container.healthcheck is None and image.healthcheck is not None:
+            container = attrs.evolve(container, healthcheck=image.healthcheck)
+        check = healthcheck_of(container)
         launch = Launch(
             argv=argv,
             env=self._environment(task, image, user, {**named, **around.env}),
@@ -88,7 +90,7 @@ class Preparer:
             log_dir=str(self._directories.logs(task.id)),
             log_size_max=size_max,
             log_files_max=files_max,
-            secrets_dir=self._directories.secrets_dir(task.id),
+            secrets_dir=secrets_dir,
             uid=user.uid,
             gid=user.gid,
             groups=user.groups,

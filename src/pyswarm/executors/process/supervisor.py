@@ -31,6 +31,7 @@ The supervisor also sends ``pid N`` or ``error STEP ERRNO`` once, and ``exit COD
 processes have ended and the log is complete.
 """
 
+import ctypes
 import os
 import resource
 import select
@@ -58,13 +59,15 @@ COMMAND_DESCRIPTORS = 4
 DESCRIPTORS_MAX = 16  # received with one read
 CANNOT_RUN = 126  # the code of shells and Docker for a program that cannot run
 
+# The zygote computes these once. After a fork, every object that is touched costs a copied page.
+_PRCTL = ctypes.CDLL(None).prctl if IS_LINUX else None
+_IGNORED = [one for one in signal.valid_signals() if signal.getsignal(one) == signal.SIG_IGN]
+
 
 def prctl(option: int, value: int) -> None:
     """Set an attribute of this process (Linux only). Refusals are ignored."""
-    if IS_LINUX:
-        import ctypes
-
-        ctypes.CDLL(None).prctl(option, value, 0, 0, 0)
+    if _PRCTL is not None:
+        _PRCTL(option, value, 0, 0, 0)
 
 
 class Supervisor:
@@ -247,7 +250,8 @@ class Supervisor:
             step = "chdir"
             os.chdir(self.directory)
             step = "exec"
-            os.execvpe(argv[0], argv, self.env)
+            program = find_program(argv[0], self.env.get("PATH", os.defpath))
+            (os.execve if "/" in program else os.execvpe)(program, argv, self.env)
         except OSError as error:
             os.write(bad, f"{step} {error.errno or 0} {error.strerror}".encode())
         except BaseException as error:
@@ -432,11 +436,6 @@ class Supervisor:
         if not IS_LINUX:
             self.kill_groups()
         while True:
-            for pid in children() if IS_LINUX else ():
-                try:
-                    os.kill(pid, signal.SIGKILL)
-                except ProcessLookupError:
-                    pass
             try:
                 pid, status = os.waitpid(-1, os.WNOHANG)
             except ChildProcessError:
@@ -444,6 +443,8 @@ class Supervisor:
             if pid == self.main:
                 self.status = status
             if pid == 0:
+                for child in children() if IS_LINUX else ():
+                    os.kill(child, signal.SIGKILL)  # not reaped, so the number is still its own
                 time.sleep(0.001)
 
     def kill_groups(self) -> None:
@@ -490,6 +491,8 @@ class Supervisor:
 
     def remove_secrets(self) -> None:
         """Remove the task's secrets once it or its node has ended."""
+        if not self.secrets_dir:
+            return
         try:
             for root, directories, files in os.walk(self.secrets_dir, topdown=False):
                 for name in files:
@@ -497,8 +500,7 @@ class Supervisor:
                 for name in directories:
                     path = f"{root}/{name}"
                     (os.unlink if os.path.islink(path) else os.rmdir)(path)
-            if self.secrets_dir:
-                os.rmdir(self.secrets_dir)
+            os.rmdir(self.secrets_dir)
         except OSError:
             pass  # the node removes what is left, now or when it starts again
 
@@ -530,9 +532,15 @@ def numbers(text: str) -> "list[int]":
 def hear_all_signals() -> None:
     """Reset all signals, so that the task inherits none that the supervisor ignores."""
     signal.set_wakeup_fd(-1)
-    for number in signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}:
+    for number in (*_IGNORED, signal.SIGCHLD, signal.SIGTERM):
         signal.signal(number, signal.SIG_DFL)
-    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+
+
+def find_program(name: str, path: str) -> str:
+    """Return the program's file in ``path``, or its name. This is faster than ``execvpe``'s own
+    search, which raises an exception for each directory."""
+    files = () if "/" in name else (f"{one or '.'}/{name}" for one in path.split(":"))
+    return next((one for one in files if os.access(one, os.X_OK) and os.path.isfile(one)), name)
 
 
 def children() -> "list[int]":
