@@ -78,7 +78,10 @@ class EngineProcess:
         env = {name: text for name, text in os.environ.items() if not name.startswith("DOCKER_")}
         env |= {"HTTP_PROXY": NOWHERE, "HTTPS_PROXY": NOWHERE, "NO_PROXY": "127.0.0.1,localhost"}
         settings = self.directory / "containers.conf"
-        settings.write_text(PODMAN)
+        networks = (
+            f'[network]\nnetwork_config_dir = "{self.directory}/networks"\n'  # not the host's
+        )
+        settings.write_text(PODMAN + networks)
         env["CONTAINERS_CONF"] = str(settings)
         registries = self.directory / "registries.conf"
         registries.write_text('[[registry]]\nlocation = "127.0.0.1"\ninsecure = true\n')

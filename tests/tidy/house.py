@@ -82,7 +82,8 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "runner": IO | {"cattrs", "executors"},
     "sdk": IO | {"runner", "runtime", "storage", "docker.registry", "opentelemetry"},
     "docker.swarm": FACADE | {"docker.client", "docker.registry"},
-    "docker.server": FACADE | {"daemon", "docker.client", "docker.registry", "executors", "h11"},
+    "docker.server": FACADE
+    | {"daemon", "docker.client", "docker.registry", "executors", "storage", "h11"},
     "web": FACADE | {"daemon", "cryptography", "prometheus_client"},
     "daemon": FACADE | {"docker.registry", "docker.server", "storage", "web"},
     "cluster": FACADE | {"prometheus_client", "cluster_blocks", "cluster_work", "web"},

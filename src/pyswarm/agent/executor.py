@@ -126,8 +126,9 @@ class TaskContext:
     """Reports the progress of ``prepare`` or ``start``; the task's message shows it. Each call
     writes to the swarm's log, so call it every few seconds at most."""
     attach: Attach | None = attrs.field(default=None, repr=False, eq=False)
-    """Makes a network namespace for the task, or completes the one whose descriptor it is given.
-    None if the task shares the host's network."""
+    """Makes a network namespace for the task, or completes the one whose descriptor it is given. A
+    second argument is the ``resolv.conf`` of a namespace that has a DNS server already, which then
+    gets the questions about other names. None if the task shares the host's network."""
     wants_host_network: bool = False
     """Whether the service asks for the host's network, on a node where tasks have their own."""
     wait_stop: Callable[[float | None], bool] = attrs.field(default=_never, repr=False, eq=False)

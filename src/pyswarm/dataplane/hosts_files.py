@@ -288,15 +288,30 @@ class TaskNames:
             given.env |= {DNS: f"{INSIDE}:{DNS_PORT}", ADDRESS: "0.0.0.0"}
         return self._variables(task)
 
-    def serve(self, task_id: str, sockets: Sequence[socket.socket]) -> None:
+    def serve(
+        self, task_id: str, sockets: Sequence[socket.socket], forwarder: Forwarder | None = None
+    ) -> None:
         """Answer the task at these sockets, bound for UDP or listening for TCP, until it is
-        removed. The server closes them."""
+        removed. The server closes them. ``forwarder`` replaces the task's own."""
         given = self._given.get(task_id)
         if given is None or self._nursery is None:
             for sock in sockets:
                 sock.close()
             return
-        self._nursery.start_soon(self._serve, given, sockets)
+        forwarder = forwarder or given.forwarder
+        self._nursery.start_soon(self._serve, given.serving, given.asker, sockets, forwarder)
+
+    def serve_asker(
+        self, asker: Asker, sockets: Sequence[socket.socket], forwarder: Forwarder
+    ) -> trio.CancelScope:
+        """Answer a client that is not a task, until the returned scope is cancelled."""
+        scope = trio.CancelScope()
+        if self._nursery is not None:
+            self._nursery.start_soon(self._serve, scope, asker, sockets, forwarder)
+        else:
+            for sock in sockets:
+                sock.close()
+        return scope
 
     def begun(
         self, task_id: str, executor: object, report: Callable[[tuple[PortConfig, ...]], None]
@@ -343,9 +358,15 @@ class TaskNames:
         self._given[task.id] = given
         return given
 
-    async def _serve(self, given: _Given, sockets: Sequence[socket.socket]) -> None:
-        with given.serving:
-            await self.server.serve(given.asker, sockets, given.forwarder)
+    async def _serve(
+        self,
+        scope: trio.CancelScope,
+        asker: Asker,
+        sockets: Sequence[socket.socket],
+        forwarder: Forwarder | None,
+    ) -> None:
+        with scope:
+            await self.server.serve(asker, sockets, forwarder)
 
     async def _follow(self) -> None:
         """Rewrite the hosts files when names have changed."""

@@ -48,6 +48,7 @@ from pyswarm.agent import (
 )
 from pyswarm.agent.abilities import AdoptedTask, RejoinsNetworks, RestoresTasks
 from pyswarm.agent.executor import STOP_GRACE_SECONDS, Attachment
+from pyswarm.dataplane.attachments import NetworkAttachments
 from pyswarm.dataplane.host_ports import DNS, HostPorts
 from pyswarm.dataplane.hosts_files import TaskNames
 from pyswarm.dataplane.port_discovery import port_failure
@@ -142,6 +143,8 @@ class ExecutorBridge:
         """Gives tasks ports to listen at; set if the node forwards published ports to them."""
         self.networks: NodeNetworks | None = None
         """Creates the tasks' own network namespaces; set if the node has them."""
+        self.attachments: NetworkAttachments | None = None
+        """Takes the tasks that attach stand-alone containers to networks."""
         self.drain: Callable[[str, float], Awaitable[None]] | None = None
         """Waits for a task's connections to end, up to the given number of seconds."""
         self.make_way: Callable[[Task], Awaitable[None]] | None = None
@@ -224,6 +227,8 @@ class ExecutorBridge:
         return OperationDone(task_id, operation, result)
 
     async def _ask(self, effect: Perform) -> Started | Exited | None:
+        if effect.task.spec.attachment is not None and self.attachments is not None:
+            return await self.attachments.perform(effect)
         executor, task_id = self.executor, effect.task.id
         match effect.operation:
             case Operation.PREPARE:
@@ -424,12 +429,20 @@ class ExecutorBridge:
             return context
         if networks.wants_host(context.task):
             return attrs.evolve(context, wants_host_network=True)
+        if local := networks.local_networks(context.task):
+            context = attrs.evolve(context, local_networks=local)
         if not await networks.is_for(context.task):
             return context
 
-        async def attach(namespace: int | None = None) -> Attachment:
+        async def attach(namespace: int | None = None, resolv_conf: str = "") -> Attachment:
             attachment = await networks.attach(context.task, namespace)
-            names.serve(context.id, await networks.open_resolver(context.task))
+            if resolv_conf:
+                from pyswarm.dataplane.dns.redirect import redirect  # it is slow to import
+
+                run = partial(networks.run_within, context.id)
+                names.serve(context.id, *await redirect(resolv_conf, run))
+            else:
+                names.serve(context.id, await networks.open_resolver(context.task))
             return attachment
 
         told = partial(names.in_namespace, context, reports_ports=networks.space is not None)

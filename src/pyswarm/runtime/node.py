@@ -30,6 +30,7 @@ import trio
 from pyswarm.agent import AgentStopped, NetworksChanged, Perform, SaveTask, TrafficChanged
 from pyswarm.agent.abilities import OutlivesNodes, RestoresTasks
 from pyswarm.backoff import backoff
+from pyswarm.dataplane.attachments import NetworkAttachments
 from pyswarm.dataplane.host_ports import HostPorts
 from pyswarm.dataplane.hosts_files import TaskNames
 from pyswarm.dataplane.mesh import Mesh
@@ -176,6 +177,7 @@ class RunningNode:
         self.networks: NetworksView = NetworksView()  # this node's view of its tasks' networks
         self.names: TaskNames = TaskNames(self.networks)
         self.overlay: NodeNetworks = NodeNetworks(self.machine.agent, self.networks, self._observe)
+        self.attachments: NetworkAttachments = NetworkAttachments(self.overlay, self.names)
         # Real sockets cannot be served while a test's clock jumps.
         alone = isinstance(network, DefaultNetwork) and simulated_clock() is None
         self.mesh: Mesh = Mesh(
@@ -500,6 +502,7 @@ class RunningNode:
                 ):
                     self._bridge = bridge
                     bridge.names, bridge.networks = self.names, self.overlay
+                    bridge.attachments = self.attachments
                     if self.mesh.is_on:
                         bridge.host_ports, bridge.drain = HostPorts(), self.mesh.drain
                         bridge.make_way, bridge.open_ports = self.mesh.make_way, self.mesh.open_for

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import secrets
 import socket
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from itertools import count
 
 import trio
@@ -20,11 +20,17 @@ from pyswarm.dataplane.dns.resolvconf import ResolvConf, Server
 NEXT_S = 1.0  # the wait for an answer before the next server, or the same one again, is asked
 GOOD = (0, 3)  # NOERROR and NXDOMAIN; any other code means that the server does not know
 
+OpenSocket = Callable[[int, int], Awaitable[socket.socket]]  # by address family and type
+
 
 class Forwarder:
-    """Forwards each question to the servers that ``conf()`` names at that time."""
+    """Forwards each question to the servers that ``conf()`` names at that time. With
+    ``open_socket``, it can ask servers in another network namespace."""
 
-    def __init__(self, conf: Callable[[], ResolvConf]) -> None:
+    def __init__(
+        self, conf: Callable[[], ResolvConf], open_socket: OpenSocket | None = None
+    ) -> None:
+        self._open_socket = open_socket
         self._conf = conf
         self._turn = count()
 
@@ -43,7 +49,7 @@ class Forwarder:
                     nonlocal found
                     answer = b""
                     with trio.move_on_after(conf.timeout):
-                        answer = await _ask(server, question, by_tcp=by_tcp)
+                        answer = await _ask(server, question, self._open_socket, by_tcp=by_tcp)
                     if answer:
                         found = answer
                     if answer and answer[3] & 15 in GOOD:
@@ -58,7 +64,9 @@ class Forwarder:
         return found
 
 
-async def _ask(server: Server, question: bytes, *, by_tcp: bool) -> bytes:
+async def _ask(
+    server: Server, question: bytes, open_socket: OpenSocket | None, *, by_tcp: bool
+) -> bytes:
     """Return one server's answer, or b"" if it cannot be reached."""
     number = secrets.token_bytes(2)
     sent = number + question[2:]
@@ -66,7 +74,8 @@ async def _ask(server: Server, question: bytes, *, by_tcp: bool) -> bytes:
     try:
         [found, *_] = await trio.socket.getaddrinfo(*server, type=kind, flags=socket.AI_NUMERICHOST)
         # A socket for each question has a random port, which makes answers hard to spoof.
-        with trio.socket.socket(found[0], kind) as sock:
+        own = await open_socket(found[0], kind) if open_socket else socket.socket(found[0], kind)
+        with trio.socket.from_stdlib_socket(own) as sock:
             await sock.connect(found[4])
             if by_tcp:
                 return question[:2] + (await _exchange(trio.SocketStream(sock), sent))[2:]

@@ -48,6 +48,8 @@ TASK_SETTINGS = {
 LISTED_AGAIN = 20
 """The attempts to read a list that changes meanwhile. A thousand addresses take milliseconds."""
 
+ALIAS = "pyswarm"  # marks the interfaces that a node gives to tasks
+
 NTF_SELF, NTF_MASTER = 2, 4
 ISOLATED = "IFLA_BRPORT_ISOLATED"
 
@@ -157,13 +159,17 @@ class Fabric:
                     _configure(links, one)
         return ports
 
-    def clear(self, namespace: int) -> None:
-        """Remove the interfaces that an earlier node gave a task, which the kernel may not have
-        removed yet."""
+    def clear(self, namespace: int, name: str = "") -> list[str]:
+        """Remove the interfaces that an earlier node gave a task (only ``name``, if given), which
+        the kernel may not have removed yet. Return the names of the others, such as an engine's."""
+        others = []
         with namespaces.inside(namespace), IPRoute() as links:
             for link in whole(links.get_links):
-                if link.get(("linkinfo", "kind")) == "veth" and link.get("ifname")[:3] == "eth":
+                if link.get("ifalias") == ALIAS and name in ("", link.get("ifname")):
                     _ignoring(errno.ENODEV, links.link, "del", index=link["index"])
+                else:
+                    others.append(link.get("ifname"))
+        return others
 
     def unplug(self, ports: Iterable[int]) -> None:
         """Remove the interfaces of a task, even if a process still holds its namespace."""
@@ -300,9 +306,9 @@ def _configure(links: IPRoute, plug: TaskInterface) -> None:
     for address in plug.addresses:
         plain, _, prefix = address.partition("/")
         links.addr("add", index=index, address=plain, prefixlen=int(prefix))
-    links.link("set", index=index, state="up")
+    links.link("set", index=index, ifalias=ALIAS, state="up")
     if plug.gateway:
-        links.route("add", dst="default", gateway=plug.gateway, oif=index)
+        links.route("replace", dst="default", gateway=plug.gateway, oif=index)
 
 
 def _ignoring(number: int, function: Any, *words: Any, **fields: Any) -> None:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Sequence
 from functools import wraps
+from itertools import count
 from typing import ParamSpec, TypeVar
 
+import attrs
 from pyroute2.netlink.exceptions import NetlinkError
 
 from pyswarm.dataplane.overlay import namespaces
@@ -85,14 +87,13 @@ class Kernel:
         Return the task's namespace, the indexes of the interfaces' ends here, and the address at
         which the host reaches the task.
         """
-        plugs = list(plugs)
         address = self._gateway.lease()
         own = namespaces.new() if namespace is None else fork.close_on_fork(os.dup(namespace))
         try:
-            if namespace is not None:
-                self._fabric.clear(own)
-            name = f"eth{len(plugs)}"
-            last = self._gateway.plug(name, address, leads_out=leads_out, more=other)
+            taken = self._fabric.clear(own) if namespace is not None else []
+            names = (name for number in count() if (name := f"eth{number}") not in taken)
+            plugs = [attrs.evolve(one, name=next(names)) for one in plugs]
+            last = self._gateway.plug(next(names), address, leads_out=leads_out, more=other)
             return own, self._fabric.plug(own, [*plugs, last]), address
         except BaseException:
             os.close(own)
@@ -100,7 +101,17 @@ class Kernel:
             raise
 
     @_refused
+    def plug_one(self, plug: TaskInterface, namespace: int) -> tuple[int, list[int], str]:
+        """Add one interface to a stand-alone container, and none to the host: its engine provides
+        that. The name is not ``ethN``, which the engine may need later. Return as :meth:`plug`."""
+        plug = attrs.evolve(plug, name=f"overlay{plug.bridge[1:]}")
+        self._fabric.clear(namespace, plug.name)
+        ports = self._fabric.plug(namespace, [plug])
+        return fork.close_on_fork(os.dup(namespace)), ports, ""
+
+    @_refused
     def unplug(self, ports: Iterable[int], address: str) -> None:
         """Remove the interfaces of an ended task, and free its address."""
         self._fabric.unplug(ports)
-        self._gateway.release(address)
+        if address:
+            self._gateway.release(address)

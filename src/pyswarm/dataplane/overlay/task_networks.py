@@ -13,6 +13,7 @@ import shutil
 import sys
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 import attrs
@@ -23,6 +24,7 @@ from pyswarm.agent.abilities import JoinsNetworks
 from pyswarm.agent.executor import Attachment, TaskFailed, TaskRejected, TemporaryFailure
 from pyswarm.dataplane.overlay import filters, keys, namespaces
 from pyswarm.dataplane.overlay.gateway_subnet import configured_pools
+from pyswarm.ioutil import fork
 from pyswarm.ioutil.capabilities import NAMES, can_make_namespaces, effective
 from pyswarm.ioutil.thread import OwnThread
 from pyswarm.model import Network, Task
@@ -151,6 +153,12 @@ class TaskNetworks:
         ids = [one.id for one in self._agent.networks if one.spec.driver == "host"]
         return any(one.network_id in ids for one in task.networks)
 
+    def local_networks(self, task: Task) -> tuple[Network, ...]:
+        """Return the task's node-local networks, except ``host``."""
+        ids = [one.network_id for one in task.networks if not one.addresses]
+        known = {one.id: one for one in self._agent.networks} if ids else {}
+        return tuple([known[id] for id in ids if id in known and known[id].spec.driver != "host"])
+
     async def is_for(self, task: Task) -> bool:
         """Return whether a task gets its own namespace: it has an address on a swarm's network, and
         the leader's version sends that network's members. Waits for the leader's first message."""
@@ -167,7 +175,7 @@ class TaskNetworks:
     async def attach(self, task: Task, namespace: int | None = None) -> Attachment:
         """Make a network namespace for a task, or add the interfaces to ``namespace`` (a
         descriptor). Raises :class:`TemporaryFailure` if a network is not known here in time."""
-        await self._wait_known(task)
+        await self.wait_known(task)
         if not self.is_on:
             raise TaskFailed("the node has stopped")
         async with self._attaching:  # also against a task that is attached twice
@@ -192,12 +200,25 @@ class TaskNetworks:
         known = self._attached.get(task_id)
         if known is None:
             return ()
+        return await self.run_in_namespace(known.namespace, partial(function, *args, **kwargs))
+
+    async def run_in_namespace(
+        self, namespace: int, function: Callable[[], Sequence[T]]
+    ) -> Sequence[T]:
+        """Call a function in a namespace (a descriptor); return nothing if the node has stopped."""
 
         def inside() -> Sequence[T]:
-            with namespaces.inside(known.namespace):
-                return function(*args, **kwargs)
+            with namespaces.inside(namespace):
+                return function()
 
-        return await self._thread.run(inside)
+        return await self._thread.run(inside) if self.is_on else ()
+
+    async def close_namespace(self, namespace: int) -> None:
+        """Close a descriptor after the pending calls of :meth:`run_in_namespace`."""
+        if self.is_on:
+            await self._thread.run(fork.close, namespace)
+        else:
+            fork.close(namespace)
 
     async def detach(self, task_id: str) -> None:
         """Remove the interfaces of an ended task."""
@@ -294,7 +315,7 @@ class TaskNetworks:
         managers = [one.addr.rpartition(":")[0] for one in self._agent.managers]
         return [*managers, *(one.host for one in self._view.nodes().values())]
 
-    async def _wait_known(self, task: Task) -> None:
+    async def wait_known(self, task: Task) -> None:
         """Wait until all networks of a task are in force here."""
         for one in task.networks:
             view = self._view.networks.get(one.network_id)
@@ -335,6 +356,8 @@ class TaskNetworks:
             addresses = tuple([with_prefix(known.network, address) for address in plain])
             name = f"eth{len(plugs)}"
             plugs.append(kernel.plug_of(one.network_id, name, mac_of(plain[0]), addresses))
+        if task.spec.attachment is not None and namespace is not None:
+            return _Attached(*kernel.plug_one(plugs[0], namespace))
         leads_out = bool(other) or not all(one.spec.internal for one in networks)
         return _Attached(*kernel.plug(plugs, other, namespace, leads_out=leads_out))
 

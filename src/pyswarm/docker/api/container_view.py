@@ -331,27 +331,31 @@ def _published(ports: tuple[PortConfig, ...]) -> dict[str, Any]:
 
 def _networks(one: Container, names: Names) -> dict[str, Any]:
     return {
-        names.get(attached.network_id, attached.network_id): _network(one, attached)
+        names.get(attached.network_id, attached.network_id): show_endpoint(
+            attached, one.task.id, one.id
+        )
         for attached in one.task.networks
     }
 
 
-def _network(one: Container, attached: NetworkAttachment) -> dict[str, Any]:
-    address, _, length = next(iter(attached.addresses), "").partition("/")
+def show_endpoint(attached: NetworkAttachment, task_id: str, container_id: str) -> dict[str, Any]:
+    """Return a container's endpoint on one of the swarm's networks."""
+    address, _, length = next((a for a in attached.addresses if ":" not in a), "").partition("/")
+    address6, _, length6 = next((a for a in attached.addresses if ":" in a), "").partition("/")
     octets = address.split(".")
     mac = ":".join(["02", "42", *(f"{int(o):02x}" for o in octets)]) if len(octets) == 4 else ""
     return {
-        "IPAMConfig": {"IPv4Address": address},
+        "IPAMConfig": {"IPv4Address": address, **omitempty(IPv6Address=address6)},
         "Links": None,
-        "Aliases": [*attached.aliases, one.id[:12]],
+        "Aliases": [*attached.aliases, container_id[:12]],
         "NetworkID": attached.network_id,
-        "EndpointID": endpoint_id(one.task.id, attached.network_id),
+        "EndpointID": endpoint_id(task_id, attached.network_id),
         "Gateway": "",
         "IPAddress": address,
         "IPPrefixLen": int(length or 0),
         "IPv6Gateway": "",
-        "GlobalIPv6Address": "",
-        "GlobalIPv6PrefixLen": 0,
+        "GlobalIPv6Address": address6,
+        "GlobalIPv6PrefixLen": int(length6 or 0),
         "MacAddress": mac,
         "DriverOpts": None,
     }

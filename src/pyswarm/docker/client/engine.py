@@ -186,6 +186,16 @@ class EngineClient:
             await _check(reply)
             yield reply
 
+    async def forward(self, method: str, target: str, body: bytes) -> tuple[int, bytes, str]:
+        """Send another client's request unchanged, and return the answer's status, body and content
+        type. It may take as long as the engine answers other requests. Raises as :meth:`ask` does.
+        """
+        headers = {"Content-Type": "application/json"} if body else {}
+        async with beside(self.watch), self._open(method, target, body, headers) as reply:
+            await _check(reply)
+            data = await reply.read(ANSWER_BYTES_MAX)
+        return reply.status, data, reply.headers.get("content-type", "")
+
     async def take_over(
         self, path: str, query: Mapping[str, Any] | None = None, body: Any = None
     ) -> tuple[trio.abc.HalfCloseableStream, bytes]:

@@ -1,9 +1,9 @@
 """Serves a container engine and its swarm mode on one socket.
 
-Requests about swarm mode are answered here. A few requests are about both (``info``, ``events``,
-networks), and get one merged answer. All others are for the engine: its connection is joined to the
-client's, byte by byte, so that whatever the two agree on works, now and in later versions:
-``build``, ``exec -it``, ``logs -f``, ``load``.
+Requests about swarm mode are answered here. A few requests are about both (``info``, ``events`` and
+those of :mod:`.combined.routes`), and get one merged answer. All others are for the engine: its
+connection is joined to the client's, byte by byte, so that whatever the two agree on works, now and
+in later versions: ``build``, ``exec -it``, ``logs -f``, ``load``.
 
 A joined connection ends with its answer, since the next request may not be for the engine.
 """
@@ -12,12 +12,10 @@ from __future__ import annotations
 
 import json
 import logging
-import time
-from collections import deque
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
-from contextlib import aclosing
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack, aclosing
 from typing import Any
-from urllib.parse import parse_qsl, urlsplit
+from urllib.parse import parse_qsl, unquote, urlsplit
 
 import attrs
 import h11
@@ -27,6 +25,8 @@ from pyswarm.docker.api.errors import answer_to, failure
 from pyswarm.docker.api.messages import Response
 from pyswarm.docker.api.versions import MAX_VERSION, MIN_VERSION, version_text
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal, fields, items
+from pyswarm.docker.server.combined.routes import CombinedRoutes, Exchange, is_combined
+from pyswarm.docker.server.engine_events import engine_events
 from pyswarm.docker.server.translation import Translator
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.ioutil.errorgroups import beside
@@ -35,7 +35,7 @@ from pyswarm.ioutil.httpserver import CHUNK_BYTES, Respond, Stream, Streaming
 logger: logging.Logger = logging.getLogger("pyswarm.api")
 
 SWARM = ("swarm", "nodes", "services", "tasks", "secrets", "configs")
-BOTH = ("_ping", "version", "info", "events", "networks")
+BOTH = ("_ping", "version", "info", "events")
 """The first part of a path, after its version."""
 
 MERGED_MAX = 1000  # events that wait for a slow client
@@ -55,16 +55,18 @@ class EngineRelay:
         self,
         client: EngineClient,
         respond: Respond,
+        combined: CombinedRoutes,
         refuses: Callable[[Mapping[str, str]], bool] = lambda headers: False,
     ) -> None:
         self._client = client
         self._respond = respond
+        self._combined = combined
         self._refuses = refuses
         self.translator: Translator = Translator(client)
 
     def is_theirs(self, target: str) -> bool:
         """Return whether a request's connection is joined to the engine's."""
-        return self._is_for_engine(target) and not self.translator.needs_body(target)
+        return self._is_for_engine(target) and not is_combined(subject(target))
 
     def _is_for_engine(self, target: str) -> bool:
         kind = (subject(target) or [""])[0]
@@ -80,26 +82,32 @@ class EngineRelay:
         if self._refuses(named):
             await _refuse(stream, failure(403, "this may come from a web page"))
             return
-        try:
-            target = await self.translator.target(request.target.decode())
-            engine = await self._client.address.dial()
-        except SwarmError as error:
-            self.translator.forget()
-            await _refuse(stream, answer_to(error))
-            return
-        request = h11.Request(method=request.method, target=target, headers=request.headers)
-        async with engine, trio.open_nursery() as nursery:
-            nursery.start_soon(_ask, request, client, stream, engine, nursery.cancel_scope)
+        async with AsyncExitStack() as starting:
             try:
-                data = await self._first(engine)
-                while data:
-                    await stream.send_all(data)
-                    data = bytes(await engine.receive_some(CHUNK_BYTES))
-            except Unavailable as error:
-                await _refuse(stream, answer_to(error))
-            except (trio.BrokenResourceError, trio.ClosedResourceError):
-                pass  # the client or the engine has gone
-            nursery.cancel_scope.cancel()
+                target = await self.translator.target(request.target.decode())
+                match request.method, *subject(target):
+                    case b"POST", "containers", name, "start" | "restart":
+                        networks = self._combined.standalone.starting(unquote(name))
+                        await starting.enter_async_context(networks)
+                engine = await self._client.address.dial()
+            except SwarmError as error:
+                self.translator.forget()
+                await _refuse(stream, _answer_to(error))
+                return
+            request = h11.Request(method=request.method, target=target, headers=request.headers)
+            async with engine, trio.open_nursery() as nursery:
+                nursery.start_soon(_ask, request, client, stream, engine, nursery.cancel_scope)
+                try:
+                    data = await self._first(engine)
+                    await starting.aclose()  # the container has its networks before the answer
+                    while data:
+                        await stream.send_all(data)
+                        data = bytes(await engine.receive_some(CHUNK_BYTES))
+                except Unavailable as error:
+                    await _refuse(stream, answer_to(error))
+                except (trio.BrokenResourceError, trio.ClosedResourceError):
+                    pass  # the client or the engine has gone
+                nursery.cancel_scope.cancel()
 
     async def _first(self, engine: trio.abc.ReceiveStream) -> bytes:
         """Return the engine's first bytes, however long they take, as long as it answers other
@@ -113,54 +121,50 @@ class EngineRelay:
         self, method: str, target: str, headers: Mapping[str, str], body: bytes
     ) -> Response | Streaming:
         """Answer a request whose connection is not joined to the engine's."""
-        kind, *rest = subject(target) or [""]
+
+        async def swarm(method: str, target: str, body: bytes) -> Response:
+            answer = await self._respond(method, target, headers, body)
+            assert isinstance(answer, Response)
+            return answer
+
+        parts = subject(target)
         try:
-            if self.translator.needs_body(target):
-                return await self.translator.respond(method, target, body)
-            if self._is_for_engine(target) or (
-                kind == "networks" and _is_theirs(method, rest, body)
-            ):
+            if is_combined(parts):
+                exchange = Exchange(method, target, parts, body, self._theirs, swarm)
+                return await self._combined.respond(exchange)
+            if self._is_for_engine(target):
                 return await self._theirs(method, target, body)
             own = await self._respond(method, target, headers, body)
             if isinstance(own, Streaming):
-                return own if kind != "events" else self._events(own, target)
-            return await self._both(own, method, kind, rest, target)
-        except EngineRefusal as refusal:
-            return failure(refusal.status, refusal.message)
-        except SwarmError as error:
-            return answer_to(error)
-
-    async def _both(
-        self, own: Response, method: str, kind: str, rest: list[str], target: str
-    ) -> Response:
-        """Return the swarm's answer with the engine's part added."""
-        match kind, method, rest:
-            case "info", "GET", [] if own.status == 200:
+                return own if parts != ["events"] else self._events(own, target)
+            if (method, parts, own.status) == ("GET", ["info"], 200):
                 return _json(await self._info(json.loads(own.body)))
-            case "version", "GET", []:
+            if (method, parts) == ("GET", ["version"]):
                 return _json(_with_own_versions(await self._client.ask("GET", "/version")))
-            case "networks", "GET", [] if own.status == 200:
-                theirs = json.loads((await self._theirs(method, target, b"")).body)
-                swarm = [one for one in json.loads(own.body) if one.get("Scope") == "swarm"]
-                return _json([*swarm, *items(theirs)])
-            case "networks", "GET" | "DELETE", [_] if own.status == 404:
-                return await self._theirs(method, target, b"")
-        return own
+            return own
+        except SwarmError as error:
+            return _answer_to(error)
 
     async def _info(self, own: dict[str, Any]) -> dict[str, Any]:
         """Return the engine's answer with the swarm's part; without the engine, the node's own
         answer."""
         try:
-            return {**await self._client.ask("GET", "/info"), "Swarm": own["Swarm"]}
+            theirs = await self._combined.views.info(await self._client.ask("GET", "/info"))
+            return {**theirs, "Swarm": own["Swarm"]}
         except Unavailable as error:
             return {**own, "Warnings": [f"WARNING: {error.message}"]}
 
     async def _theirs(self, method: str, target: str, body: bytes) -> Response:
-        """Return the engine's answer to a small request."""
-        path, query = "/" + "/".join(subject(target)), urlsplit(target).query
-        said = json.loads(body) if body.strip() else None
-        answer = await self._client.ask(method, path + (f"?{query}" if query else ""), None, said)
-        return Response(204) if answer is None and method != "GET" else _json(answer)
+        """Return the engine's whole answer to a request. Raises its refusal."""
+        try:
+            await self.translator.refresh()
+            if self.translator.needs_body(target):
+                return await self.translator.respond(method, target, body)
+            target = await self.translator.target(target)
+            return Response(*await self._client.forward(method, target, body))
+        except Unavailable:
+            self.translator.forget()
+            raise
 
     def _events(self, own: Streaming, target: str) -> Streaming:
         """Merge the events of the swarm and of the engine, each as soon as it is known."""
@@ -174,7 +178,8 @@ class EngineRelay:
             news = engine_events(self._client, dict(parse_qsl(urlsplit(target).query)))
             async with aclosing(news):
                 async for event in news:
-                    await merged.put(json.dumps(event).encode() + b"\n")
+                    if (shown := await self._combined.views.event(event)) is not None:
+                        await merged.put(json.dumps(shown).encode() + b"\n")
 
         merged = _Merged(swarm, engine)
         return Streaming(attrs.evolve(own.head, encode=bytes), merged)
@@ -272,18 +277,10 @@ def _is_hop(name: bytes) -> bool:
     return name.lower() in (b"connection", b"keep-alive")
 
 
-def _is_theirs(method: str, rest: list[str], body: bytes) -> bool:
-    """Return whether a change is about one of the engine's own networks, or about its
-    containers."""
-    if method != "POST":
-        return False
-    if rest != ["create"]:
-        return True
-    try:
-        requested = fields(json.loads(body))
-    except ValueError:
-        return False
-    return requested.get("Driver") != "overlay" and requested.get("Scope") != "swarm"
+def _answer_to(error: SwarmError) -> Response:
+    if isinstance(error, EngineRefusal):
+        return failure(error.status, error.message)
+    return answer_to(error)
 
 
 def _json(value: Any) -> Response:
@@ -297,38 +294,3 @@ def _with_own_versions(engine: dict[str, Any]) -> dict[str, Any]:
         if component.get("Name") == "Engine":  # the docker CLI shows these details
             component["Details"] = {**fields(component, "Details"), **own}
     return {**engine, **own}
-
-
-RETRY_S = 0.5
-
-KNOWN_MAX = 1000  # events remembered to skip repeated ones: more than engines send in a second
-
-
-async def engine_events(
-    client: EngineClient, query: Mapping[str, str]
-) -> AsyncGenerator[Mapping[str, Any], None]:
-    """Yield the events for ``query``, which is that of ``GET /events``, until its ``until``.
-
-    The stream outlasts a restart of the engine. After a break it asks for the events since the last
-    one, and skips those that it has already yielded, recognised by their content.
-    """
-    asked, began = dict(query), 0 if "since" in query else time.time_ns()
-    before, last = 0, began
-    known: deque[Mapping[str, Any]] = deque(maxlen=KNOWN_MAX)
-    while True:
-        try:
-            async with client.open("GET", "/events", asked) as reply:
-                async for event in reply.values():
-                    at = int(event.get("timeNano") or 0)
-                    if at <= before and (at < began or event in known):
-                        continue
-                    known.append(event)
-                    last = max(last, at)
-                    yield event
-            if "until" in query:
-                return
-        except Unavailable:
-            pass  # it may come back
-        if last:
-            before, asked["since"] = last, str(last // 1_000_000_000)
-        await trio.sleep(RETRY_S)

@@ -51,6 +51,7 @@ from pyswarm.node.manager import NO_LEADER
 from pyswarm.node.nodes import TOKEN_ERROR
 from pyswarm.orchestrator.task import Outdated
 from pyswarm.runtime import callers
+from pyswarm.runtime.node import RunningNode
 from pyswarm.sdk.autolock import unlock_key
 from pyswarm.sdk.logs import LogOptions, TaskLine, read_logs
 from pyswarm.sdk.pinning import pin_image
@@ -393,15 +394,17 @@ async def serve(
     engine = Engine(host, images=images)
     standing, clock = standing_headers(), engine.clock.realtime
     respond: Respond = engine.respond
-    relay = remote_relay = None
+    relay = remote_relay = combined = None
     is_local_engine = False
     if beside:
         from pyswarm.docker.client import EngineClient, find_engine
+        from pyswarm.docker.server.combined.routes import CombinedRoutes
         from pyswarm.docker.server.relay import EngineRelay
 
         client = EngineClient(find_engine(beside))
-        relay = EngineRelay(client, respond)
-        remote_relay = EngineRelay(client, respond, refuses=may_be_from_browser)
+        combined = CombinedRoutes(client, partial(_running_node, host), host.config.state_dir)
+        relay = EngineRelay(client, respond, combined)
+        remote_relay = EngineRelay(client, respond, combined, refuses=may_be_from_browser)
         respond = relay.respond
         is_local_engine = bool(client.address.socket)
         await relay.translator.refresh()
@@ -423,7 +426,14 @@ async def serve(
             async with trio.open_nursery() as nursery:
                 for sock, (server, capacity) in zip(sockets, servers, strict=True):
                     nursery.start_soon(accept_all, sock, partial(_serve_client, server), capacity)
+                if combined is not None:
+                    nursery.start_soon(combined.standalone.run)
                 task_status.started()
+
+
+def _running_node(host: NodeHost) -> RunningNode | None:
+    member = host.node()
+    return member.node if member is not None and member.node.halted is None else None
 
 
 def _first_path(places: Sequence[Address]) -> str:

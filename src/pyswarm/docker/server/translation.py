@@ -18,18 +18,16 @@ from urllib.parse import parse_qsl, quote, urlencode
 import trio
 
 from pyswarm.docker.api.errors import Refused
-from pyswarm.docker.api.filters import filters_of, is_true, strict_bool
+from pyswarm.docker.api.filters import filters_of, strict_bool
 from pyswarm.docker.api.messages import ApiVersion, HttpRequest, Response
 from pyswarm.docker.api.rendering import answer
 from pyswarm.docker.api.routes import PAGE_NOT_FOUND, request_of
-from pyswarm.docker.api.usage import SUMMARIES_SINCE, with_summaries
 from pyswarm.docker.api.versions import MAX_VERSION, MIN_VERSION, version_text
 from pyswarm.docker.api.volumes import ANONYMOUS, PRUNE_NAMED_SINCE
 from pyswarm.docker.client.engine import EngineClient, fields
 from pyswarm.errors import SwarmError
 
 RANGE_KEPT_S = 60.0  # the engine may be upgraded while the daemon runs
-DISK_USAGE_TIMEOUT_S = 600.0  # the engine measures every volume and container
 
 _VERSION_PREFIX = re.compile(r"/v1\.\d{1,4}/")  # not that of Podman's own API, such as /v4.3.1
 
@@ -98,12 +96,11 @@ class Translator:
         return f"/v{version_text(version)}{path}" + (f"?{query}" if query else "")
 
     def needs_body(self, target: str) -> bool:
-        """Return whether a request or its answer must be rewritten, by :meth:`respond`."""
+        """Return whether a request's body must be rewritten, by :meth:`respond`."""
         request = _versioned_request(target)
         if request is None or request.version <= self._newest:
             return False
-        is_summary = request.path == "/system/df" and request.version >= SUMMARIES_SINCE
-        return is_summary or request.path == "/containers/create"
+        return request.path == "/containers/create"
 
     async def respond(self, method: str, target: str, body: bytes) -> Response:
         """Answer a request for which :meth:`needs_body` is true. Raises the engine's refusal."""
@@ -111,9 +108,6 @@ class Translator:
         await self.refresh()
         query = target.partition("?")[2]
         path = request.path + (f"?{query}" if query else "")
-        if (method, request.path) == ("GET", "/system/df"):
-            usage = await self._client.ask(method, path, timeout_s=DISK_USAGE_TIMEOUT_S)
-            return answer(with_summaries(fields(usage), is_true(request.param("verbose"))))
         if (method, request.path) != ("POST", "/containers/create"):
             raise Refused(404, PAGE_NOT_FOUND)
         try:

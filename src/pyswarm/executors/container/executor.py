@@ -15,6 +15,7 @@ import logging
 from collections.abc import AsyncGenerator, AsyncIterable, Callable, Collection, Mapping, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
+from types import MappingProxyType
 
 import trio
 
@@ -45,7 +46,14 @@ from pyswarm.executors.container.healthchecks import health_of
 from pyswarm.executors.container.images import EngineImages
 from pyswarm.executors.container.leftovers import LATE_S, Leftovers
 from pyswarm.executors.container.mutations import create, delete, find, shield_request
-from pyswarm.executors.container.namespaces import TaskNamespaces, in_container
+from pyswarm.executors.container.namespaces import TaskNamespaces, in_container, named_hosts_file
+from pyswarm.executors.container.networks import (
+    Endpoints,
+    LocalNetworks,
+    after_first,
+    connect,
+    on_first_network,
+)
 from pyswarm.executors.container.ownership import PROCESS_LABEL, TASK_LABEL, this_process
 from pyswarm.executors.container.ports import place_of
 from pyswarm.executors.container.states import engine_errors, gone_error, is_live
@@ -93,6 +101,7 @@ class ContainerExecutor:
         self._watch = EngineWatch(self.client, self._leftovers)
         self._files = TaskFiles(self.client.address)
         self._namespaces = TaskNamespaces(self.client)
+        self._networks = LocalNetworks(self.client)
         self._tasks: dict[str, Container] = {}
         self._warned: set[tuple[str, str]] = set()
         self._is_lasting = self._closed = False
@@ -150,47 +159,65 @@ class ContainerExecutor:
             command_line(image, task)
             await self.client.version()
             check(task.container, self.client.api, is_podman=self.client.is_podman)
-            own = {} if self._is_lasting else {PROCESS_LABEL: this_process()}
-            network, address = "host" if task.wants_host_network else "", ""
-            try:
-                if task.attach is not None:
-                    task = in_container(task)
-                    network, address = await self._namespaces.join(task, own)
+            if found is not None:  # its files were lost with the node process that created it
                 with shield_request():
-                    # its files were lost with the node process that created it
-                    if found is not None:
-                        await delete(self.client, found["Id"])
-                    made = await self._create(task, name, image, own, network)
-            except BaseException:
-                with suppress(SwarmError), shield_request():
-                    await self._namespaces.leave(task.id)
-                raise
-            made.address = address
-            self._tasks[task.id] = made
+                    await delete(self.client, found["Id"])
+            self._tasks[task.id] = await self._create_on_networks(task, name, image)
 
-    async def _create(
-        self, task: TaskContext, name: str, image: Image, labels: Mapping[str, str], network: str
-    ) -> Container:
-        await make_ready(self.client, task.container.mounts)
+    async def _create_on_networks(self, task: TaskContext, name: str, image: Image) -> Container:
+        """Create a task's container and its networks; after an error, remove what was created."""
+        labels = {} if self._is_lasting else {PROCESS_LABEL: this_process()}
+        made: list[Container] = []
+
+        async def create_in(network: str, endpoints: Endpoints = MappingProxyType({})) -> str:
+            with shield_request():
+                made.append(await self._create(task, name, image, labels, network, endpoints))
+                await connect(self.client, made[0].container_id, after_first(endpoints))
+            return made[0].container_id
+
         try:
-            files = self._files.write(task.id, task.files.values())
-            is_podman = self.client.is_podman
-            seccomp = self._files.seccomp(task, is_path=is_podman)
-            body = creation(
-                task,
-                name,
-                files,
-                is_podman=is_podman,
-                seccomp=seccomp,
-                network=network,
-                has_selinux=self.client.has_selinux,
-            )
-            body["Labels"].update(labels)
-            made = await create(self.client, task.name, body, TASK_LABEL)
+            endpoints = {} if task.wants_host_network else await self._networks.provide(task)
+            if task.attach is None:
+                await create_in("host" if task.wants_host_network else "", endpoints)
+            else:
+                task = in_container(task)
+                address = await self._namespaces.join(task, labels, endpoints, create_in)
+                made[0].address = address
+                self._files.write(task.id, named_hosts_file(task, made[0].container_id))
         except BaseException:
             self._files.forget(task.id)
+            with suppress(SwarmError), shield_request():
+                for one in made:
+                    await delete(self.client, one.container_id)
+                await self._namespaces.leave(task.id)
             raise
-        if task.task.spec.networks and not network:
+        return made[0]
+
+    async def _create(
+        self,
+        task: TaskContext,
+        name: str,
+        image: Image,
+        labels: Mapping[str, str],
+        network: str,
+        endpoints: Endpoints,
+    ) -> Container:
+        await make_ready(self.client, task.container.mounts)
+        files = self._files.write(task.id, task.files.values())
+        is_podman = self.client.is_podman
+        body = creation(
+            task,
+            name,
+            files,
+            is_podman=is_podman,
+            seccomp=self._files.seccomp(task, is_path=is_podman),
+            network=network,
+            has_selinux=self.client.has_selinux,
+        )
+        body["Labels"].update(labels)
+        on_first_network(body, endpoints)
+        made = await create(self.client, task.name, body, TASK_LABEL)
+        if len(task.task.spec.networks) > len(endpoints) and not network:
             self._warn(task, "its containers are in the engine's own network", self._lack)
         for warning in items(made.get("Warnings")):
             self._warn(task, f"the engine says: {warning}")
@@ -252,8 +279,7 @@ class ContainerExecutor:
         own = await self._get(task.id)
         found = await own.inspect()
         if is_live(fields(found, "State")) and self._namespaces.adopt(task.id, found):
-            pid = int(fields(found, "State").get("Pid") or 0)
-            own.address = await self._namespaces.complete(in_container(task), pid)
+            own.address = await self._namespaces.complete(in_container(task), found)
 
     async def shutdown(self, task_id: str, /) -> None:
         task = await self._get(task_id)
@@ -277,6 +303,7 @@ class ContainerExecutor:
             except TaskGone:
                 pass  # it never had a container
             await self._namespaces.leave(task_id)
+            await self._networks.release(task_id)
         self._files.forget(task_id)
         self._tasks.pop(task_id, None)
         self._leftovers.tasks.discard(task_id)
@@ -462,6 +489,7 @@ class ContainerExecutor:
         task = Container(self.client, self._watch, task_id, container_id)
         found = await task.inspect()
         self._namespaces.adopt(task_id, found)
+        self._networks.adopt(task_id, found)
         task.adopt(found)
         if task.started is not None:
             self._files.leave_placeholders(task_id, found)

@@ -3,7 +3,11 @@
 Podman accepts the path of a namespace, so the node creates one. Docker accepts only the namespace
 of another container, so each task has a second container, a *holder*, which starts before the
 task's own, ends with it, and sleeps. Its image is one program of a few instructions, which the node
-uploads to an engine that lacks it.
+uploads to an engine that lacks it. On Podman, only a task that also uses the engine's networks has
+a holder.
+
+Docker gives a container the host name of its holder, and looks for the holder only at the start. So
+the container is created first, and the holder gets the container's short id as its host name.
 
 A namespace outlives a node that is killed, as the container does. Its interfaces do not: the
 restarted node recreates them (:meth:`TaskNamespaces.complete`).
@@ -15,7 +19,9 @@ import io
 import os
 import struct
 import tarfile
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
 from platform import machine
 from typing import Any
 
@@ -28,6 +34,7 @@ from pyswarm.dataplane.host_ports import in_namespace
 from pyswarm.dataplane.hosts_files import HOSTS, INSIDE
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, fields
 from pyswarm.executors.container.mutations import create, delete, shield_request
+from pyswarm.executors.container.networks import Endpoints, after_first, connect, on_first_network
 from pyswarm.executors.container.ownership import HOLDER_LABEL, NODE_LABEL
 from pyswarm.executors.process.sandbox_plan import hosts_file, resolver_file
 
@@ -39,7 +46,9 @@ BEGIN_S, LOOK_S = 2.0, 0.02
 """How long, and at what interval, to check that a container runs its program: an engine reports it
 as started just before that."""
 
-NAME_LENGTH = 12  # the length of a task's default host name, as in Docker
+NAME_LENGTH = 12  # the digits of a container's id that are its default host name, as in Docker
+
+FILE_BYTES_MAX = 1024 * 1024  # of a hosts file or resolv.conf, which its container can change
 
 SLEEPERS: Mapping[str, tuple[int, str]] = {
     # pause: mov eax, 34; syscall; jmp pause
@@ -49,14 +58,82 @@ SLEEPERS: Mapping[str, tuple[int, str]] = {
 }
 """For each architecture: its ELF machine number, and instructions that sleep forever."""
 
+Create = Callable[[str], Awaitable[str]]
+"""Creates a task's container with this ``NetworkMode``, and returns its id."""
 
-class TaskNamespaces:
-    """The network namespaces of one engine's containers."""
+
+class Holders:
+    """Creates and starts the holders of one engine."""
 
     def __init__(self, client: EngineClient) -> None:
         self._client = client
-        self._holders: dict[str, str] = {}  # task → its holder
         self._making = trio.Lock()
+
+    async def create(
+        self,
+        token: str,
+        labels: Mapping[str, str],
+        settings: Mapping[str, Any],
+        endpoints: Endpoints,
+    ) -> None:
+        """Create the holder ``HOLDER_NAME + token`` on some of the engine's networks. ``settings``
+        are more fields of the container, such as its host name and ports."""
+        body = {
+            **settings,
+            "Image": REPOSITORY,
+            "Entrypoint": [f"/{PROGRAM}"],
+            # it ignores other signals, and a restarting engine would wait for it
+            "StopSignal": "SIGKILL",
+            "Labels": {HOLDER_LABEL: token, **labels},
+            "HostConfig": {
+                **fields(settings, "HostConfig"),
+                "NetworkMode": "none",
+                "ReadonlyRootfs": True,
+                "CapDrop": ["ALL"],
+                "Init": False,  # the engine's default may be otherwise
+                "LogConfig": {"Type": "none"},
+            },
+        }
+        on_first_network(body, endpoints)
+        # People search for a task's container by its service's name: this one must not match.
+        name = HOLDER_NAME + token
+        async with self._making:  # the first one may have to upload the image
+            try:
+                await create(self._client, name, body, HOLDER_LABEL)
+            except NoSuchObject:
+                query = {"fromSrc": "-", "repo": REPOSITORY, "tag": "latest"}
+                query["changes"] = f"LABEL {HOLDER_LABEL}=image"  # which marks its events
+                await self._client.ask("POST", "/images/create", query, image(machine()))
+                await create(self._client, name, body, HOLDER_LABEL)
+        await connect(self._client, name, after_first(endpoints))
+
+    async def start(self, holder: str) -> Mapping[str, Any]:
+        """Start a holder, and return its description as soon as it runs its program."""
+        await self._client.ask("POST", f"/containers/{holder}/start")
+        until = trio.current_time() + BEGIN_S
+        while True:
+            found = fields(await self._client.ask("GET", f"/containers/{holder}/json"))
+            state = fields(found, "State")
+            if not state.get("Running"):
+                what = "the engine has ended the container of the task's networks"
+                raise TemporaryFailure(what)
+            if _runs(int(state.get("Pid") or 0), PROGRAM):
+                return found
+            if trio.current_time() > until:
+                raise TaskFailed(
+                    f"the engine at {self._client.address} does not run on this host",
+                    hint="with PYSWARM_HOST_NETWORK=1 the node leaves networks to the engine",
+                )
+            await trio.sleep(LOOK_S)
+
+
+class TaskNamespaces:
+    """The network namespaces of one engine's tasks."""
+
+    def __init__(self, client: EngineClient) -> None:
+        self._client = client
+        self._maker = Holders(client)
+        self._holders: dict[str, str] = {}  # task → its holder
 
     @property
     def missing(self) -> str:
@@ -70,56 +147,53 @@ class TaskNamespaces:
             return f"overlay networking needs Podman on {machine()}"
         return ""
 
-    async def join(self, task: TaskContext, labels: Mapping[str, str]) -> tuple[str, str]:
-        """Make the namespace of a task. Return the ``NetworkMode`` of its container, and the
-        address at which this host reaches it. :meth:`leave` removes the namespace."""
+    async def join(
+        self, task: TaskContext, labels: Mapping[str, str], endpoints: Endpoints, create: Create
+    ) -> str:
+        """Make the namespace of a task, also on these networks of the engine, and have ``create``
+        make its container. Return the address at which this host reaches the task. :meth:`leave`
+        removes the namespace."""
         assert task.attach is not None
-        if self._client.is_podman:
+        if self._client.is_podman and not endpoints:
             attachment: Attachment = await task.attach()
-            return f"ns:/proc/{os.getpid()}/fd/{attachment.namespace}", attachment.address
+            await create(f"ns:/proc/{os.getpid()}/fd/{attachment.namespace}")
+            return attachment.address
+        holder = self._holders[task.id] = HOLDER_NAME + task.id
+        name = task.container.hostname
+        if not self._client.is_podman:
+            container_id = await create(f"container:{holder}")
+            name = name or container_id[:NAME_LENGTH]
+        servers = list(task.container.dns.nameservers) if task.container.dns and endpoints else None
+        settings = {"Hostname": name, "HostConfig": {"Dns": servers}}
         with shield_request():
-            holder = await self._hold(task, labels)
+            labels = {NODE_LABEL: task.node_id, **labels}
+            await self._maker.create(task.id, labels, settings, endpoints)
             try:
-                await self._client.ask("POST", f"/containers/{holder}/start")
-                pid = await self._process(holder)
+                found = await self._maker.start(holder)
             except EngineRefusal as refusal:
                 # When an engine is back, the holders of tasks that do not run yet are cleaned up.
                 if refusal.status not in (404, 409):
                     raise
                 what = "the container of the task's networks was removed while it started"
                 raise TemporaryFailure(what) from refusal
-        return f"container:{holder}", await self.complete(task, pid)
+        if self._client.is_podman:
+            await create(f"container:{holder}")
+        return await self.complete(task, found, found)
 
-    async def _process(self, holder: str) -> int:
-        """Return the process id of a holder, as soon as the holder runs its program."""
-        until = trio.current_time() + BEGIN_S
-        while True:
-            found = await self._client.ask("GET", f"/containers/{holder}/json")
-            state = fields(found, "State")
-            if not state.get("Running"):
-                what = "the engine has ended the container of the task's networks"
-                raise TemporaryFailure(what)
-            if _runs(pid := int(state.get("Pid") or 0), PROGRAM):
-                return pid
-            if trio.current_time() > until:
-                raise TaskFailed(
-                    f"the engine at {self._client.address} does not run on this host",
-                    hint="with PYSWARM_HOST_NETWORK=1 the node leaves networks to the engine",
-                )
-            await trio.sleep(LOOK_S)
-
-    async def complete(self, task: TaskContext, pid: int) -> str:
-        """Complete the namespace of a process; return the task's address for this host."""
+    async def complete(
+        self, task: TaskContext, found: Mapping[str, Any], holder: Mapping[str, Any] | None = None
+    ) -> str:
+        """Complete the namespace of the running container ``found``; return the task's address for
+        this host."""
         assert task.attach is not None
-        try:
-            namespace = os.open(f"/proc/{pid}/ns/net", os.O_RDONLY | os.O_CLOEXEC)
-        except OSError as error:
-            raise TemporaryFailure("the container has ended meanwhile") from error
-        try:
-            attachment: Attachment = await task.attach(namespace)
-            return attachment.address
-        finally:
-            os.close(namespace)
+        resolv_conf = ""
+        if task.local_networks and task.id in self._holders:  # the engine's DNS server knows these
+            path = f"/containers/{self._holders[task.id]}/json"
+            holder = holder or fields(await self._client.ask("GET", path))
+            resolv_conf = read_network_file(holder, "ResolvConfPath")
+        with network_namespace(found) as namespace:
+            attachment: Attachment = await task.attach(namespace, resolv_conf)
+        return attachment.address
 
     def adopt(self, task_id: str, found: Mapping[str, Any]) -> bool:
         """Return whether a container, as the engine describes it, is in a namespace that a node
@@ -136,33 +210,29 @@ class TaskNamespaces:
             await delete(self._client, holder)
             self._holders.pop(task_id, None)
 
-    async def _hold(self, task: TaskContext, labels: Mapping[str, str]) -> str:
-        """Create the holder of a task."""
-        body = {
-            "Image": REPOSITORY,
-            "Entrypoint": [f"/{PROGRAM}"],
-            "Hostname": task.container.hostname,  # Docker gives it to the task's container
-            # it ignores other signals, and a restarting engine would wait for it
-            "StopSignal": "SIGKILL",
-            "Labels": {HOLDER_LABEL: task.id, NODE_LABEL: task.node_id, **labels},
-            "HostConfig": {
-                "NetworkMode": "none",
-                "ReadonlyRootfs": True,
-                "CapDrop": ["ALL"],
-                "LogConfig": {"Type": "none"},
-            },
-        }
-        # People search for a task's container by its service's name: this one must not match.
-        name = f"{HOLDER_NAME}{task.id}"
-        async with self._making:  # the first one may have to upload the image
-            try:
-                made = await create(self._client, name, body, HOLDER_LABEL)
-            except NoSuchObject:
-                query = {"fromSrc": "-", "repo": REPOSITORY, "tag": "latest"}
-                await self._client.ask("POST", "/images/create", query, image(machine()))
-                made = await create(self._client, name, body, HOLDER_LABEL)
-        holder = self._holders[task.id] = str(made["Id"])
-        return holder
+
+@contextmanager
+def network_namespace(found: Mapping[str, Any]) -> Iterator[int]:
+    """Open the network namespace of a container that the engine describes as ``found``."""
+    try:
+        path = f"/proc/{int(fields(found, 'State').get('Pid') or 0)}/ns/net"
+        namespace = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    except OSError as error:
+        raise TemporaryFailure("the container has ended meanwhile") from error
+    try:
+        yield namespace
+    finally:
+        os.close(namespace)
+
+
+def read_network_file(found: Mapping[str, Any], key: str) -> str:
+    """Read the file at a container's ``HostsPath`` or ``ResolvConfPath``; "" if that fails."""
+    try:
+        path = Path(found.get(key) or "")
+        is_usable = path.is_file() and path.stat().st_size <= FILE_BYTES_MAX
+        return path.read_text(errors="surrogateescape") if is_usable else ""
+    except OSError:
+        return ""
 
 
 def in_container(task: TaskContext) -> TaskContext:
@@ -170,14 +240,24 @@ def in_container(task: TaskContext) -> TaskContext:
     the files of its ``/etc``."""
     task = in_namespace(task)
     env = {name: value for name, value in task.env.items() if name != HOSTS}  # a path of the host
-    name = task.container.hostname or task.id[:NAME_LENGTH]
-    task = attrs.evolve(task, env=env, container=attrs.evolve(task.container, hostname=name))
-    texts = {"hosts": hosts_file(task), "resolv.conf": resolver_file(task.container, INSIDE)}
-    etc = {
-        f"/etc/{name}": TaskFile("config", name, f"/etc/{name}", text.encode(), "0", "0", 0o644)
-        for name, text in texts.items()
-    }
-    return attrs.evolve(task, files={**etc, **task.files})
+    etc = [
+        _etc("hosts", hosts_file(task)),
+        _etc("resolv.conf", resolver_file(task.container, INSIDE)),
+    ]
+    return attrs.evolve(task, env=env, files={**{one.path: one for one in etc}, **task.files})
+
+
+def named_hosts_file(task: TaskContext, container_id: str) -> list[TaskFile]:
+    """Return the hosts file with the default host name, which is known only once the container
+    exists; nothing if the service sets the name or the file."""
+    if task.container.hostname or task.files["/etc/hosts"] != _etc("hosts", hosts_file(task)):
+        return []
+    container = attrs.evolve(task.container, hostname=container_id[:NAME_LENGTH])
+    return [_etc("hosts", hosts_file(attrs.evolve(task, container=container)))]
+
+
+def _etc(name: str, text: str) -> TaskFile:
+    return TaskFile("config", name, f"/etc/{name}", text.encode(), "0", "0", 0o644)
 
 
 def program(name: str) -> bytes:

@@ -1,0 +1,325 @@
+"""Shows an engine's containers as Docker's swarm mode would.
+
+The engine sees a container on overlay networks as sharing the namespace of another one, its holder.
+These views give the container its networks and ports, and leave the holders and their image out of
+lists, counts and events.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+from pyswarm.docker.api.container_view import container_details, show_endpoint
+from pyswarm.docker.api.errors import Refused
+from pyswarm.docker.api.filters import Filters, strict_bool
+from pyswarm.docker.api.local import Container
+from pyswarm.docker.client.engine import EngineClient, NoSuchObject, fields, items
+from pyswarm.docker.server.combined.records import Record
+from pyswarm.docker.server.combined.standalone import StandaloneContainers
+from pyswarm.docker.server.combined.wiring import GATEWAY
+from pyswarm.errors import SwarmError
+from pyswarm.executors.container.mutations import find
+from pyswarm.executors.container.namespaces import REPOSITORY
+from pyswarm.executors.container.ownership import HOLDER_LABEL, RUNNING, TASK_LABEL
+from pyswarm.model import NetworkAttachment, replace
+from pyswarm.runtime.node import RunningNode
+
+Json = dict[str, Any]
+
+OWN_FILTERS = ("network", "publish", "expose", "is-task")
+"""The filters that the engine cannot apply, because it lacks the data."""
+
+FROM_SPEC = ("PortBindings", "Dns", "DnsOptions", "DnsSearch", "ExtraHosts")
+CACHED_MAX = 4096  # images whose ports, and holders whose owners, are remembered
+
+_PORTS = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?(?:/(tcp|udp|sctp))?")
+
+
+class ContainerViews:
+    """Rewrites the engine's answers about containers."""
+
+    def __init__(
+        self,
+        client: EngineClient,
+        node: Callable[[], RunningNode | None],
+        standalone: StandaloneContainers,
+    ) -> None:
+        self._client = client
+        self._node = node
+        self._standalone = standalone
+        self._image_ports: dict[str, Sequence[str]] = {}
+        self._owners: dict[str, str] = {}  # holder id → its container's id, for events
+
+    async def holders(self) -> dict[str, Json]:
+        """Return the holders as the engine lists them, by the value of their label."""
+        query = {"all": True, "filters": {"label": [HOLDER_LABEL]}}
+        rows = items(await self._client.ask("GET", "/containers/json", query))
+        return {fields(one, "Labels")[HOLDER_LABEL]: one for one in rows}
+
+    async def owner(self, token: str) -> str:
+        """Return the id of the container whose holder has this label; "" if there is none."""
+        for record in self._standalone.records.all.values():
+            if record.token == token:
+                return record.id
+        return str(fields(await find(self._client, TASK_LABEL, token)).get("Id") or "")
+
+    # -- lists
+
+    async def rows(self, rows: Sequence[Json]) -> list[Json]:
+        """Return the rows of a list, without holders."""
+        rows = [one for one in rows if HOLDER_LABEL not in fields(one, "Labels")]
+        records = self._standalone.records.all
+        own = [one for one in rows if one["Id"] in records or TASK_LABEL in fields(one, "Labels")]
+        holders = await self.holders() if own else {}
+        for row in own:
+            record, task_id = records.get(row["Id"]), fields(row, "Labels").get(TASK_LABEL, "")
+            holder = holders.get(record.token if record is not None else task_id)
+            networks = self._networks(row, holder, task_id, is_running=row["State"] in RUNNING)
+            shown = {name: {**one, "Aliases": None} for name, one in networks.items()}
+            row["NetworkSettings"] = {**fields(row, "NetworkSettings"), "Networks": shown}
+            if record is not None and record.holder:
+                mode = record.host_config.get("NetworkMode") or "default"
+                row["HostConfig"] = {**fields(row, "HostConfig"), "NetworkMode": mode}
+                row["Ports"] = items(fields(holder).get("Ports")) if row["State"] in RUNNING else []
+            elif task_id:
+                await self._task_row(row, task_id)
+        return rows
+
+    async def _task_row(self, row: Json, task_id: str) -> None:
+        row["Mounts"] = _without_own_files(row.get("Mounts"), task_id)
+        if _is_held(row):
+            row["HostConfig"] = {**row["HostConfig"], "NetworkMode": "default"}
+            if row["State"] in RUNNING:
+                exposed = await self._exposed(str(row.get("ImageID")))
+                row["Ports"] = _port_rows(_ports(self._details(task_id, row["Id"]), exposed))
+
+    async def _exposed(self, image_id: str) -> Sequence[str]:
+        if image_id not in self._image_ports:
+            image = None
+            with suppress(NoSuchObject):
+                image = await self._client.ask("GET", f"/images/{image_id}/json")
+            _remember(self._image_ports, image_id, list(fields(image, "Config", "ExposedPorts")))
+        return self._image_ports.get(image_id, ())
+
+    # -- one container
+
+    async def details(self, found: Json) -> Json:
+        """Return the answer to ``inspect`` for a container that is not a holder."""
+        record = self._standalone.records.all.get(found["Id"])
+        task_id = fields(found, "Config", "Labels").get(TASK_LABEL, "")
+        if record is None and not task_id:
+            return found
+        holder = None
+        kind, _, place = str(fields(found, "HostConfig").get("NetworkMode")).partition(":")
+        is_running = fields(found, "State").get("Status") in RUNNING
+        if kind == "container" and is_running:
+            with suppress(NoSuchObject):
+                holder = await self._client.ask("GET", f"/containers/{place}/json")
+        networks = self._networks(found, holder, task_id, is_running=is_running)
+        found["NetworkSettings"] = {
+            **fields(holder or found, "NetworkSettings"),
+            "Networks": networks,
+        }
+        if record is not None and record.holder:
+            _restore_settings(found, record)
+        elif task_id:
+            self._task_details(found, task_id, is_running=is_running)
+        return found
+
+    def _task_details(self, found: Json, task_id: str, *, is_running: bool) -> None:
+        config, host = found["Config"], found["HostConfig"]
+        found["Mounts"] = _without_own_files(found.get("Mounts"), task_id)
+        if mounts := _without_own_files(host.pop("Mounts", None), task_id):
+            host["Mounts"] = mounts
+        host["Binds"] = _without_own_files(host.get("Binds"), task_id) or None
+        if not _is_held(found):
+            return
+        details = self._details(task_id, found["Id"])
+        host |= {name: fields(details, "HostConfig").get(name) for name in FROM_SPEC}
+        host["NetworkMode"] = "default"
+        ports = _ports(details, list(fields(config, "ExposedPorts")))
+        if ports:
+            config["ExposedPorts"] = {name: {} for name in ports}
+        found["NetworkSettings"]["Ports"] = ports if is_running else {}
+
+    def _details(self, task_id: str, container_id: str) -> Json:
+        """Describe a task of this node as a container; empty if the node does not have it."""
+        node = self._node()
+        if node is None:
+            return {}
+        task, status = node.machine.agent.task(task_id), node.machine.agent.status(task_id)
+        if task is None or status is None:
+            return {}
+        task = replace(task, container_id=container_id, port_status=status.ports)
+        return container_details(Container(task=task, node_id=task.node_id), {}, {})
+
+    def _networks(
+        self, found: Json, holder: Json | None, task_id: str, *, is_running: bool
+    ) -> dict[str, Json]:
+        """Return the container's endpoints on the engine's networks and on the swarm's."""
+        id, node, lookup = found["Id"], self._node(), self._standalone.wiring.swarm_network
+        record = self._standalone.records.all.get(id)
+        hidden = ("none", GATEWAY) if _is_held(found) else ()
+        networks = {
+            name: dict(one)
+            for name, one in fields(holder or found, "NetworkSettings", "Networks").items()
+            if name not in hidden and (holder or not hidden)
+        }
+        for name, endpoint in networks.items():
+            if holder is not None and endpoint.get("Aliases"):
+                own = (holder["Id"][:12], id[:12], str(found.get("Name")).lstrip("/"))
+                endpoint["Aliases"] = [
+                    *(one for one in endpoint["Aliases"] if one not in own),
+                    id[:12],
+                ]
+            if (network := lookup(name)) is not None and network.is_node_local:
+                endpoint["NetworkID"] = network.id
+        tasks = list(node.attachments.of(id)) if node is not None and is_running else []
+        if node is not None and _is_held(found) and (task := node.machine.agent.task(task_id)):
+            tasks.append(task)
+        for task in tasks:
+            for one in task.networks:
+                if one.addresses and (network := lookup(one.network_id)) is not None:
+                    shown = replace(one, aliases=(), addresses=one.addresses if is_running else ())
+                    networks[network.spec.name] = show_endpoint(shown, task.id, id)
+        for reference, settings in record.endpoints.items() if record is not None else ():
+            network = lookup(reference)
+            name = network.spec.name if network is not None else reference
+            unused = NetworkAttachment(network.id if network is not None else "")
+            endpoint = networks.setdefault(name, show_endpoint(unused, "", id))
+            endpoint["Aliases"] = [*items(settings.get("Aliases")), id[:12]]
+            endpoint["IPAMConfig"] = settings.get("IPAMConfig") or endpoint.get("IPAMConfig")
+        return dict(sorted(networks.items()))
+
+    # -- counts and events
+
+    async def info(self, info: Json) -> Json:
+        """Return the answer to ``/info`` without the holders and their image."""
+        for holder in (await self.holders()).values():
+            state = {"running": "Running", "paused": "Paused"}.get(holder["State"], "Stopped")
+            for name in ("Containers", f"Containers{state}"):
+                info[name] = max(info.get(name, 0) - 1, 0)
+        with suppress(NoSuchObject):
+            await self._client.ask("GET", f"/images/{REPOSITORY}/json")
+            info["Images"] = max(info.get("Images", 0) - 1, 0)
+        return info
+
+    async def disk_usage(self, usage: Json) -> Json:
+        """Return the answer to ``/system/df`` without the holders and their image."""
+        if usage.get("Containers"):
+            usage["Containers"] = await self.rows(usage["Containers"])
+        if usage.get("Images"):
+            usage["Images"] = without_holder_image(usage["Images"])
+        return usage
+
+    async def event(self, event: Mapping[str, Any]) -> Mapping[str, Any] | None:
+        """Return an engine's event as clients see it; None if it is about a holder."""
+        actor = fields(event, "Actor")
+        attributes = fields(actor, "Attributes")
+        if HOLDER_LABEL in attributes or str(attributes.get("name")).startswith(REPOSITORY):
+            if event.get("Type") == "container":
+                await self._owner_by_id(str(actor.get("ID")), attributes.get(HOLDER_LABEL, ""))
+            return None
+        if event.get("Type") != "network" or not (id := attributes.get("container")):
+            return event
+        owner = await self._owner_by_id(id)
+        if attributes.get("name") == GATEWAY or (owner != id and attributes.get("name") == "none"):
+            return None
+        return {**event, "Actor": {**actor, "Attributes": {**attributes, "container": owner}}}
+
+    async def _owner_by_id(self, id: str, token: str = "") -> str:
+        """Return the owner of the holder with this id, or the id of any other container."""
+        if id not in self._owners:
+            with suppress(SwarmError):  # the container or the engine may be gone
+                if not token:
+                    found = await self._client.ask("GET", f"/containers/{id}/json")
+                    token = fields(found, "Config", "Labels").get(HOLDER_LABEL, "")
+                _remember(self._owners, id, await self.owner(token) if token else id)
+        return self._owners.get(id, id)
+
+
+def without_holder_image(images: Sequence[Json]) -> list[Json]:
+    """Return a list of images without the holders' one."""
+    return [one for one in images if f"{REPOSITORY}:latest" not in items(one.get("RepoTags"))]
+
+
+def row_filter(filters: Filters) -> Callable[[Json], bool]:
+    """Return the test for :data:`OWN_FILTERS`. Raises ``Refused`` for an invalid value."""
+    networks = filters.get("network", ())
+    is_task = [strict_bool(word) for word in filters.get("is-task", ())]
+    if None in is_task:
+        raise Refused(400, f"invalid filter 'is-task=[{' '.join(filters['is-task'])}]'")
+    ranges = [
+        (key, *_port_range(name, text))
+        for name, key in (("publish", "PublicPort"), ("expose", "PrivatePort"))
+        for text in filters.get(name, ())
+    ]
+
+    def matches(row: Json) -> bool:
+        has_network = any(
+            name == wanted or str(one.get("NetworkID")).startswith(wanted)
+            for name, one in fields(row, "NetworkSettings", "Networks").items()
+            for wanted in networks
+        )
+        has_port = any(
+            port.get(key) in numbers and port.get("Type") == protocol
+            for port in items(row.get("Ports"))
+            for key, numbers, protocol in ranges
+        )
+        is_kind = not is_task or (TASK_LABEL in fields(row, "Labels")) in is_task
+        return is_kind and (has_network or not networks) and (has_port or not ranges)
+
+    return matches
+
+
+def _port_range(name: str, text: str) -> tuple[range, str]:
+    found = _PORTS.fullmatch(text)
+    if found is None:
+        raise Refused(400, f"invalid filter '{name}={text}': expected PORT[-PORT][/PROTOCOL]")
+    return range(int(found[1]), int(found[2] or found[1]) + 1), found[3] or "tcp"
+
+
+def _is_held(found: Json) -> bool:
+    """Return whether a task or a container with a record is in a namespace that the node made."""
+    return ":" in str(fields(found, "HostConfig").get("NetworkMode"))
+
+
+def _restore_settings(found: Json, record: Record) -> None:
+    config = found["Config"]
+    exposed = {**fields(config, "ExposedPorts"), **fields(record.config, "ExposedPorts")}
+    config |= record.config | ({"ExposedPorts": exposed} if exposed else {})
+    found["HostConfig"] |= {"NetworkMode": "default", **record.host_config}
+
+
+def _without_own_files(mounts: Any, task_id: str) -> list[Any]:
+    """Leave out the secrets, configs and network files, which Docker does not show as mounts."""
+    own = (f"/{task_id}/secrets/", f"/{task_id}/configs/")
+    return [one for one in items(mounts) if not any(part in str(one) for part in own)]
+
+
+def _ports(details: Json, exposed: Sequence[str]) -> Json:
+    """Return a task's ``NetworkSettings.Ports``. The node publishes ports for IPv4 and IPv6."""
+    published = {
+        name: [{**one, "HostIp": host} for one in bindings for host in ("0.0.0.0", "::")]
+        for name, bindings in fields(details, "NetworkSettings", "Ports").items()
+    }
+    return dict.fromkeys(exposed) | published
+
+
+def _port_rows(ports: Json) -> list[Json]:
+    rows: list[Json] = []
+    for name, bindings in ports.items():
+        number, _, protocol = name.partition("/")
+        port = {"PrivatePort": int(number), "Type": protocol or "tcp"}
+        public = [{"IP": b["HostIp"], "PublicPort": int(b["HostPort"])} for b in bindings or ()]
+        rows += [{**one, **port} for one in public] or [port]
+    return rows
+
+
+def _remember(cache: dict[str, Any], key: Any, value: Any) -> None:
+    if len(cache) >= CACHED_MAX:
+        del cache[next(iter(cache))]
+    cache[key] = value

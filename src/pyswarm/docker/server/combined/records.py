@@ -1,0 +1,73 @@
+"""The stored network settings of stand-alone containers that use overlay networks.
+
+The engine knows nothing about these networks, and a container's labels cannot change. So the daemon
+keeps the settings in a file of its state directory.
+"""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import attrs
+import trio
+
+from pyswarm.errors import InvalidArgument
+from pyswarm.executors.container.namespaces import HOLDER_NAME
+from pyswarm.storage.errors import disk_errors
+from pyswarm.storage.files import SystemFiles, replace_file
+
+FILE = "containers.json"
+FORMAT = 1
+
+
+@attrs.define(eq=False)
+class Record:
+    """One container. If it was created on an overlay network, it has a holder, which owns its
+    namespace and all its networks. Otherwise ``endpoints`` has only its overlay networks."""
+
+    id: str
+    endpoints: dict[str, dict[str, Any]] = attrs.Factory(dict)
+    """The ``EndpointSettings`` by network, as the client gave them."""
+    token: str = ""
+    """The end of the holder's name; "" without a holder."""
+    config: dict[str, Any] = attrs.Factory(dict)
+    host_config: dict[str, Any] = attrs.Factory(dict)
+    """These two have the settings that were moved from the container to its holder."""
+
+    @property
+    def holder(self) -> str:
+        """The holder's name; "" without a holder."""
+        return self.token and HOLDER_NAME + self.token
+
+
+class Records:
+    """All records, by container id. Raises ``InvalidArgument`` if the file cannot be read."""
+
+    def __init__(self, state_dir: Path) -> None:
+        self._path = state_dir / FILE
+        self._lock = trio.Lock()
+        self.all: dict[str, Record] = {one.id: one for one in self._load()}
+
+    def _load(self) -> list[Record]:
+        try:
+            stored = json.loads(self._path.read_bytes())
+            if stored["format"] != FORMAT:
+                raise ValueError(f"its format is {stored['format']}, expected {FORMAT}")
+            return [Record(**one) for one in stored["containers"]]
+        except FileNotFoundError:
+            return []
+        except (ValueError, LookupError, TypeError) as problem:
+            raise InvalidArgument(
+                f"{self._path} cannot be read: {problem}",
+                hint="restore the file, or remove it and create its containers again",
+            ) from None
+
+    async def save(self) -> None:
+        """Write the file; it is on disk on return."""
+        with trio.CancelScope(shield=True), disk_errors(FILE):
+            async with self._lock:
+                containers = [attrs.asdict(one) for one in self.all.values()]
+                data = json.dumps({"format": FORMAT, "containers": containers}).encode()
+                await trio.to_thread.run_sync(replace_file, SystemFiles(), self._path, data)

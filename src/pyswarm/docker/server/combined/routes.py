@@ -1,0 +1,278 @@
+"""The routes whose answers combine a container engine's objects with the swarm's."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+from urllib.parse import parse_qs, quote, unquote, urlencode
+
+import attrs
+
+from pyswarm.docker.api.errors import Refused
+from pyswarm.docker.api.filters import Filters, filters_of, is_true
+from pyswarm.docker.api.messages import DONE, HttpRequest, Response
+from pyswarm.docker.api.rendering import answer
+from pyswarm.docker.api.usage import SUMMARIES_SINCE, with_summaries
+from pyswarm.docker.api.versions import MAX_VERSION
+from pyswarm.docker.client.engine import EngineClient, NoSuchObject, fields, items
+from pyswarm.docker.server.combined.containers import (
+    OWN_FILTERS,
+    ContainerViews,
+    row_filter,
+    without_holder_image,
+)
+from pyswarm.docker.server.combined.records import Records
+from pyswarm.docker.server.combined.standalone import StandaloneContainers
+from pyswarm.docker.server.combined.wiring import GATEWAY
+from pyswarm.errors import Unavailable
+from pyswarm.executors.container import networks as local_networks
+from pyswarm.executors.container.namespaces import HOLDER_NAME
+from pyswarm.executors.container.ownership import HOLDER_LABEL
+from pyswarm.runtime.node import RunningNode
+
+Send = Callable[[str, str, bytes], Awaitable[Response]]  # ``send(method, target, body)``
+
+
+@attrs.frozen
+class Exchange:
+    """A client's request, with the two sides that can answer it. ``engine`` raises the engine's
+    refusals, and ``swarm`` returns the swarm's."""
+
+    method: str
+    target: str
+    parts: list[str]
+    """The parts of the path after its version."""
+    body: bytes
+    engine: Send
+    swarm: Send
+
+    @property
+    def query(self) -> dict[str, list[str]]:
+        return parse_qs(self.target.partition("?")[2], keep_blank_values=True)
+
+    @property
+    def filters(self) -> Filters:
+        query = {name: tuple(values) for name, values in self.query.items()}
+        return filters_of(HttpRequest(self.method, "", MAX_VERSION, query), None)
+
+    def json(self) -> dict[str, Any]:
+        """Return the body; empty if it is not an object, which the side that gets it reports."""
+        try:
+            return dict(fields(json.loads(self.body)))
+        except (ValueError, RecursionError):
+            return {}
+
+    def about(self, reference: str) -> Exchange:
+        """Return the same request about another object."""
+        old, new = (f"/{self.parts[0]}/{one}" for one in (self.parts[1], quote(reference, safe="")))
+        return attrs.evolve(self, target=self.target.replace(old, new, 1))
+
+    async def to_engine(self) -> Response:
+        return await self.engine(self.method, self.target, self.body)
+
+    async def from_engine(self) -> Any:
+        return json.loads((await self.to_engine()).body)
+
+    async def to_swarm(self) -> Response:
+        return await self.swarm(self.method, self.target, self.body)
+
+
+def is_combined(parts: list[str]) -> bool:
+    """Return whether a path belongs to these routes."""
+    match parts:
+        case ["containers", "json" | "create"] | ["containers", _, "json"] | ["networks", *_]:
+            return True
+    return parts in (["images", "json"], ["system", "df"])
+
+
+class CombinedRoutes:
+    """Answers the requests for which :func:`is_combined` is true."""
+
+    def __init__(
+        self, client: EngineClient, node: Callable[[], RunningNode | None], state_dir: Path
+    ) -> None:
+        self._client = client
+        self.standalone: StandaloneContainers = StandaloneContainers(
+            client, node, Records(state_dir)
+        )
+        self.views: ContainerViews = ContainerViews(client, node, self.standalone)
+
+    async def respond(self, call: Exchange) -> Response:
+        """Answer a request. Raises the engine's refusals."""
+        match call.method, *call.parts:
+            case "GET", "containers", "json":
+                return await self._list_containers(call)
+            case "GET", "containers", _, "json":
+                return await self._inspect_container(call)
+            case "POST", "containers", "create":
+                return await self._create_container(call)
+            case "GET", "images", "json":
+                return answer(without_holder_image(items(await call.from_engine())))
+            case "GET", "system", "df":
+                return await self._disk_usage(call)
+            case "GET", "networks":
+                return await self._list_networks(call)
+            case "POST", "networks", "create":
+                return await self._create_network(call)
+            case "POST", "networks", "prune":
+                return await self._prune_networks(call)
+            case "GET", "networks", reference:
+                return await self._inspect_network(call, unquote(reference))
+            case "DELETE", "networks", reference:
+                return await self._remove_network(call, unquote(reference))
+            case "POST", "networks", reference, "connect" | "disconnect":
+                return await self._connect(call, unquote(reference))
+        return await call.to_engine()
+
+    # -- containers
+
+    async def _list_containers(self, call: Exchange) -> Response:
+        query, filters = call.query, call.filters
+        matches = row_filter(filters)
+        others = {n: dict.fromkeys(v, True) for n, v in filters.items() if n not in OWN_FILTERS}
+        query["filters"] = [json.dumps(others)]
+        # The engine would count holders, and rows that the filters here reject, against a limit.
+        limit = int(text) if (text := query.get("limit", [""])[0]).isdecimal() else 0
+        if limit:
+            query |= {"limit": ["-1"], "all": ["1"]}
+        target = f"{call.target.partition('?')[0]}?{urlencode(query, doseq=True)}"
+        rows = await self.views.rows(items(await attrs.evolve(call, target=target).from_engine()))
+        return answer([row for row in rows if matches(row)][: limit or None])
+
+    async def _inspect_container(self, call: Exchange) -> Response:
+        found = await call.from_engine()
+        if token := fields(found, "Config", "Labels").get(HOLDER_LABEL):
+            # Programs look for their container by the id in /proc/self/mountinfo: the holder's.
+            is_by_id = str(found["Id"]).startswith(call.parts[1])
+            if not is_by_id or not (owner := await self.views.owner(token)):
+                raise Refused(404, f"No such container: {unquote(call.parts[1])}")
+            found = await call.about(owner).from_engine()
+        return answer(await self.views.details(found))
+
+    async def _create_container(self, call: Exchange) -> Response:
+        async def create(config: dict[str, Any]) -> dict[str, Any]:
+            return dict(await attrs.evolve(call, body=json.dumps(config).encode()).from_engine())
+
+        made = await self.standalone.create(call.json(), create)
+        return await call.to_engine() if made is None else answer(made, 201)
+
+    async def _disk_usage(self, call: Exchange) -> Response:
+        """Ask for the lists of older versions, so that totals can leave out the holders."""
+        version = re.match(r"/v1\.(\d{1,4})/", call.target)
+        has_totals = version is not None and (1, int(version[1])) >= SUMMARIES_SINCE
+        if has_totals:
+            rest = call.target[1:].partition("/")[2]
+            call = attrs.evolve(call, target=f"/v1.{SUMMARIES_SINCE[1] - 1}/{rest}")
+        usage = await self.views.disk_usage(await call.from_engine())
+        is_verbose = is_true(call.query.get("verbose", [""])[0])
+        return answer(with_summaries(usage, is_verbose) if has_totals else usage)
+
+    # -- networks
+
+    async def _list_networks(self, call: Exchange) -> Response:
+        own = await call.to_swarm()
+        if own.status != 200:
+            return own
+        theirs = [self._as_swarm_network(one) for one in items(await call.from_engine())]
+        listed = json.loads(own.body)
+        swarm = [one for one in listed if one["Scope"] == "swarm"]
+        ids, names = {one["Id"] for one in swarm}, {one["Name"] for one in theirs}
+        scopes = call.filters.get("scope", ())
+        theirs = [n for n in theirs if n["Id"] not in ids and (not scopes or n["Scope"] in scopes)]
+        # Every node of Docker's has the gateway, but the engine gets it only when it is needed.
+        gateway = [one for one in listed if one["Name"] == GATEWAY and GATEWAY not in names]
+        return answer([*swarm, *theirs, *gateway])
+
+    def _as_swarm_network(self, found: dict[str, Any]) -> dict[str, Any]:
+        """Show the engine's network for a node-local network of the swarm as that network."""
+        network = self.standalone.wiring.swarm_network(found["Name"])
+        if network is None or not network.is_node_local or network.spec.name != found["Name"]:
+            return found
+        return {**found, "Id": network.id, "Scope": "swarm", "Labels": dict(network.spec.labels)}
+
+    async def _find_in_swarm(self, call: Exchange, reference: str) -> Mapping[str, Any]:
+        """Return the swarm's network for a reference; empty if it is the engine's or unknown."""
+        own = await call.swarm("GET", f"/networks/{quote(reference, safe='')}", b"")
+        found = fields(json.loads(own.body))
+        if own.status != 200 or found["Scope"] != "swarm":
+            return {}
+        is_prefix = reference not in (found["Id"], found["Name"])
+        is_theirs = is_prefix and await local_networks.find_network(self._client, reference)
+        return {} if is_theirs else found
+
+    async def _inspect_network(self, call: Exchange, reference: str) -> Response:
+        scope = call.query.get("scope", [""])[0]
+        if scope == "swarm":
+            return await call.to_swarm()
+        own = {} if scope else await self._find_in_swarm(call, reference)
+        if own.get("Driver") == "overlay":
+            return await call.to_swarm()
+        try:
+            found = await call.about(own.get("Name", reference)).from_engine()
+        except NoSuchObject:
+            mine = await call.to_swarm()
+            if own or (mine.status == 200 and json.loads(mine.body)["Name"] == GATEWAY):
+                return mine
+            raise
+        endpoints = {}
+        for id, endpoint in fields(found, "Containers").items():
+            if not str(endpoint.get("Name")).startswith(HOLDER_NAME):
+                endpoints[id] = endpoint
+            elif found["Name"] != "none":
+                with suppress(NoSuchObject):
+                    owner = await self.views.owner(endpoint["Name"].removeprefix(HOLDER_NAME))
+                    named = await self._client.ask("GET", f"/containers/{owner or id}/json")
+                    endpoints[named["Id"]] = {**endpoint, "Name": named["Name"].lstrip("/")}
+        return answer({**self._as_swarm_network(found), "Containers": endpoints})
+
+    async def _create_network(self, call: Exchange) -> Response:
+        wanted = call.json()
+        name = str(wanted.get("Name") or "")
+        conflict = Refused(409, f"network with name {name} already exists")
+        if wanted and wanted.get("Driver") != "overlay" and wanted.get("Scope") != "swarm":
+            if name and (await self._find_in_swarm(call, name)).get("Name") == name:
+                raise conflict
+            return await call.to_engine()
+        with suppress(Unavailable):  # swarm commands work without the engine
+            if name not in ("", "none") and await local_networks.find_network(self._client, name):
+                raise conflict
+        return await call.to_swarm()
+
+    async def _remove_network(self, call: Exchange, reference: str) -> Response:
+        await self.standalone.release_ended()
+        own = await self._find_in_swarm(call, reference)
+        if not own:
+            return await call.to_engine()
+        removed = await call.to_swarm()
+        if removed.status < 300 and own["Driver"] != "overlay":
+            with suppress(Unavailable):
+                await local_networks.remove(self._client, own["Name"])
+        return removed
+
+    async def _prune_networks(self, call: Exchange) -> Response:
+        await self.standalone.release_ended()
+        theirs = items(fields(await call.from_engine()).get("NetworksDeleted"))
+        # The node creates these again when it needs them.
+        lookup = self.standalone.wiring.swarm_network
+        names = [name for name in theirs if name != GATEWAY and lookup(name) is None]
+        own = await call.to_swarm()
+        if own.status != 200:
+            return own
+        names += items(json.loads(own.body)["NetworksDeleted"])
+        return answer({"NetworksDeleted": names or None})
+
+    async def _connect(self, call: Exchange, reference: str) -> Response:
+        is_connect = call.parts[-1] == "connect"
+        change = self.standalone.connect if is_connect else self.standalone.disconnect
+        if await change(reference, call.json()):
+            return DONE
+        network = self.standalone.wiring.swarm_network(reference)
+        if network is None:
+            return await call.to_engine()
+        if network.is_node_local:
+            return await call.about(network.spec.name).to_engine()
+        raise Refused(404, f"No such container: {call.json().get('Container') or ''}")

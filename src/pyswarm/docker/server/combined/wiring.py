@@ -1,0 +1,282 @@
+"""Brings the networks of one stand-alone container in line with its record.
+
+While the container runs, it has an attachment on each of its overlay networks. A container that was
+created on one also has a holder (:mod:`pyswarm.executors.container.namespaces`), so that its
+networks are ready before its program starts. The engine provides the holder with the container's
+other networks, its published ports and its route to the outside. Every step can be repeated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import trio
+
+from pyswarm.agent.context import own_addresses
+from pyswarm.docker.api.errors import Refused, status_and_text
+from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, fields, items
+from pyswarm.docker.server.combined.records import Record
+from pyswarm.errors import DeadlineExceeded, SwarmError
+from pyswarm.executors.container import networks as local_networks
+from pyswarm.executors.container.mutations import delete
+from pyswarm.executors.container.namespaces import Holders, network_namespace, read_network_file
+from pyswarm.model import Network, TaskSpec
+from pyswarm.model.objects import PREDEFINED_LABEL
+from pyswarm.model.requests import SetAttachments
+from pyswarm.model.session import NO_OVERLAY_LABEL
+from pyswarm.model.specs import AttachmentSpec, NetworkAttachmentConfig
+from pyswarm.runtime.node import RunningNode
+
+GATEWAY = "docker_gwbridge"
+"""The engine's network through which holders reach the outside, as in Docker's swarm mode."""
+
+ATTACH_S = 20.0  # how long a container waits for its addresses, as in Docker
+LOOK_S = 0.5  # the interval between checks that the node has its own address on a network too
+SHORT_ID = 12
+ID_PREFIX_MIN = 4  # a shorter reference is taken for a name: "db" is also a prefix of some ids
+
+HOSTS_MARK = "\t# overlay"  # ends the lines that the node adds to a container's /etc/hosts
+
+NO_ADDRESSES = (
+    "attaching to network failed, make sure your network options are correct and check manager "
+    "logs: context deadline exceeded"
+)
+
+
+class Wiring:
+    """Connects and disconnects the stand-alone containers of one engine."""
+
+    def __init__(self, client: EngineClient, node: Callable[[], RunningNode | None]) -> None:
+        self._client = client
+        self._node = node
+        self._holders = Holders(client)
+        self._requested: dict[str, TaskSpec] = {}  # the last request of each container
+        self._creating = trio.Lock()
+
+    def swarm_network(self, reference: str) -> Network | None:
+        """Return the swarm's network with this name or id, if this node knows it."""
+        if (node := self._node()) is None:
+            return None
+        manager = node.machine.manager
+        known = list(manager.store.networks() if manager else node.machine.agent.networks)
+        known = [one for one in known if PREDEFINED_LABEL not in one.spec.labels]
+        named = [one for one in known if one.spec.name == reference]
+        return next(iter(named or [one for one in known if _is_meant(one, reference)]), None)
+
+    async def resolve(self, reference: str) -> tuple[str, bool]:
+        """Return a network's name, and whether it is an overlay network. A worker knows only the
+        networks that it uses, so it leaves any unknown one for the leader to find."""
+        network = self.swarm_network(reference)
+        if network is not None and network.is_node_local:
+            if not network.spec.attachable:
+                raise Refused(403, f"network {network.spec.name} not manually attachable")
+            async with self._creating:
+                await local_networks.provide(self._client, network)
+            return network.spec.name, False
+        with suppress(NoSuchObject):
+            found = await self._client.ask("GET", f"/networks/{quote(reference, safe='')}")
+            name = str(fields(found).get("Name"))
+            if name == reference or (network is None and len(reference) >= ID_PREFIX_MIN):
+                return name, False
+        return reference if network is None else network.spec.name, self._node() is not None
+
+    # -- up
+
+    async def up(self, record: Record, found: Mapping[str, Any]) -> None:
+        """Give networks to the container that the engine describes as ``found``. One without a
+        holder gets its interfaces only once it runs."""
+        overlays: dict[str, Mapping[str, Any]] = {}
+        others: dict[str, Mapping[str, Any]] = {}
+        for reference, settings in record.endpoints.items():
+            name, is_overlay = await self.resolve(reference) if record.holder else (reference, True)
+            (overlays if is_overlay else others)[name] = settings
+        names = str(found["Name"]).lstrip("/"), record.config.get("Hostname") or ""
+        networks = await self._attach(record.id, overlays, names)
+        owner = found
+        if record.holder:
+            endpoints = {name: _with_names(name, one, found) for name, one in others.items()}
+            if not others and not all(one.spec.internal for one in networks):
+                endpoints[GATEWAY] = {}
+            owner = await self._hold(record, found, endpoints)
+        if (node := self._node()) is None or not fields(owner, "State").get("Pid"):
+            return
+        is_internal = bool(record.holder) and not others
+        with network_namespace(owner) as namespace:
+            resolv_conf = read_network_file(owner, "ResolvConfPath")
+            await node.attachments.connect(
+                record.id, namespace, resolv_conf, has_other_networks=not is_internal
+            )
+        addresses = [one for task in node.attachments.of(record.id) for one in own_addresses(task)]
+        _write_hosts(owner, fields(found, "Config"), addresses)
+
+    async def _attach(
+        self, container_id: str, overlays: local_networks.Endpoints, names: Sequence[str]
+    ) -> Sequence[Network]:
+        """Have the leader attach a container to exactly these networks, and return them."""
+        if (node := self._node()) is None:
+            if overlays:
+                raise Refused(404, f"network {next(iter(overlays))} not found")
+            return ()
+        if overlays and not node.overlay.is_on:
+            lacks = node.machine.agent.description.engine_labels.get(NO_OVERLAY_LABEL)
+            reason = lacks or "this node has no overlay networking"
+            raise Refused(501, f"Could not attach to network {next(iter(overlays))}: {reason}")
+        configs = [_config(name, settings, names) for name, settings in overlays.items()]
+        spec = TaskSpec(attachment=AttachmentSpec(container_id), networks=tuple(configs))
+        is_requested = self._requested.get(container_id, TaskSpec(attachment=spec.attachment))
+        if is_requested != spec or _attached(node, container_id, overlays) is None:
+            self._requested[container_id] = TaskSpec()  # the outcome is unknown until it answers
+            try:
+                await node.request(SetAttachments(node.machine.node_id, spec))
+            except SwarmError as error:
+                raise _refusal(error, overlays) from None
+            self._requested[container_id] = spec
+        with trio.move_on_after(ATTACH_S):
+            while (networks := _attached(node, container_id, overlays)) is None:
+                with trio.move_on_after(LOOK_S):
+                    await node.attachments.wait_changed()
+            return networks
+        raise Refused(500, NO_ADDRESSES)
+
+    async def _hold(
+        self, record: Record, found: Mapping[str, Any], endpoints: local_networks.Endpoints
+    ) -> Mapping[str, Any]:
+        """Run the holder on exactly these networks of the engine, and return its description."""
+        path = f"/containers/{record.holder}/json"
+        try:
+            holder = await self._client.ask("GET", path)
+        except NoSuchObject:
+            holder = None
+        if not fields(holder, "State").get("Running"):
+            if fields(found, "State").get("Pid"):
+                return {}  # a new holder would have another namespace than the container
+            if holder is None or GATEWAY in fields(holder, "NetworkSettings", "Networks"):
+                await self._provide_gateway(endpoints if holder is None else {})
+            if holder is None:
+                await self.create_holder(record, fields(found, "Config"), endpoints)
+            holder = await self._holders.start(record.holder)
+        has = fields(holder, "NetworkSettings", "Networks")
+        if has.keys() == endpoints.keys():
+            return fields(holder)
+        await self._provide_gateway(endpoints)
+        missing = {name: one for name, one in endpoints.items() if name not in has}
+        await local_networks.connect(self._client, record.holder, missing)
+        for name in [name for name in has if name not in endpoints]:
+            body = {"Container": record.holder}
+            await self._client.ask("POST", f"/networks/{quote(name)}/disconnect", None, body)
+        return fields(await self._client.ask("GET", path))
+
+    async def create_holder(
+        self, record: Record, config: Mapping[str, Any], endpoints: local_networks.Endpoints
+    ) -> None:
+        """Create the holder of a container with this ``Config``."""
+        await self._provide_gateway(endpoints)
+        settings = {
+            **record.config,
+            "Hostname": record.config.get("Hostname") or record.id[:SHORT_ID],
+            "ExposedPorts": {
+                **fields(config, "ExposedPorts"),
+                **fields(record.config, "ExposedPorts"),
+            },
+            "HostConfig": record.host_config,
+        }
+        await self._holders.create(record.token, {}, settings, endpoints or {GATEWAY: {}})
+
+    async def _provide_gateway(self, endpoints: local_networks.Endpoints) -> None:
+        if endpoints and GATEWAY not in endpoints:
+            return
+        async with self._creating:
+            if not await local_networks.find_network(self._client, GATEWAY):
+                body: dict[str, Any] = {"Name": GATEWAY, "Driver": "bridge", "CheckDuplicate": True}
+                if not self._client.is_podman:  # containers meet only on their own networks
+                    body["Options"] = {"com.docker.network.bridge.enable_icc": "false"}
+                await self._client.ask("POST", "/networks/create", None, body)
+
+    # -- down
+
+    async def down(self, record: Record, *, is_removed: bool) -> None:
+        """Release the ports and addresses of a container that does not run."""
+        if (node := self._node()) is not None:
+            await node.attachments.disconnect(record.id)
+        if record.holder and self._client.is_podman and not is_removed:
+            with suppress(EngineRefusal):  # Podman keeps a container that another one depends on
+                await self._client.ask("POST", f"/containers/{record.holder}/stop", {"t": 0})
+        elif record.holder:
+            await delete(self._client, record.holder)
+        await self._attach(record.id, {}, ())
+        self._requested.pop(record.id, None)
+
+
+def _is_meant(network: Network, reference: str) -> bool:
+    is_prefix = len(reference) >= ID_PREFIX_MIN and network.id.startswith(reference)
+    return is_prefix or network.spec.name == reference
+
+
+def _attached(
+    node: RunningNode, container_id: str, references: Iterable[str]
+) -> Sequence[Network] | None:
+    """Return the networks that a container is attached to; None unless they are exactly these."""
+    ids = [one.network_id for task in node.attachments.of(container_id) for one in task.networks]
+    networks = [one for one in node.machine.agent.networks if one.id in ids]
+    meant = [
+        next((one.id for one in networks if one.spec.name == reference), None)
+        or next((one.id for one in networks if one.id.startswith(reference)), None)
+        for reference in references
+    ]
+    return networks if set(meant) == set(ids) else None
+
+
+def _config(
+    network: str, settings: Mapping[str, Any], names: Sequence[str]
+) -> NetworkAttachmentConfig:
+    aliases = dict.fromkeys([one for one in (*names, *items(settings.get("Aliases"))) if one])
+    fixed = [fields(settings, "IPAMConfig").get(key) for key in ("IPv4Address", "IPv6Address")]
+    return NetworkAttachmentConfig(network, tuple(aliases), tuple([one for one in fixed if one]))
+
+
+def _with_names(
+    network: str, settings: Mapping[str, Any], found: Mapping[str, Any]
+) -> Mapping[str, Any]:
+    """Return a holder's endpoint on an engine's network, where it has its container's names."""
+    if network == "bridge":
+        return settings  # the default network has no names
+    names = str(found["Name"]).lstrip("/"), str(found["Id"])[:SHORT_ID]
+    return {**settings, "Aliases": [*items(settings.get("Aliases")), *names]}
+
+
+def _refusal(error: SwarmError, overlays: Iterable[str]) -> Refused:
+    status, text = status_and_text(error, relayed=True)
+    if isinstance(error, DeadlineExceeded) or error.details.get("outcome") == "unknown":
+        text += " (a leader that runs an older version of pyswarm does not attach containers)"
+    if names := error.details.get("network") or ", ".join(overlays):
+        return Refused(status, f"Could not attach to network {names}: {text}")
+    return Refused(status, f"Could not detach from the swarm's networks: {text}")
+
+
+def _write_hosts(
+    owner: Mapping[str, Any], config: Mapping[str, Any], addresses: Sequence[str]
+) -> None:
+    """Make the container's host name resolve to its overlay addresses, and not to the gateway's."""
+    if any(one.get("Destination") == "/etc/hosts" for one in items(owner.get("Mounts"))):
+        return  # the file is the user's
+    text = read_network_file(owner, "HostsPath")
+    hidden = fields(owner, "NetworkSettings", "Networks", GATEWAY).get("IPAddress")
+    lines = [
+        line
+        for line in text.splitlines()
+        if not line.endswith(HOSTS_MARK) and line.split()[:1] != [hidden]
+    ]
+    name = config.get("Hostname")
+    lines += [f"{address}\t{name}{HOSTS_MARK}" for address in addresses]
+    if text and (new := "\n".join(lines) + "\n") != text:
+        # The file is written in place, because the container has it mounted.
+        with (
+            suppress(OSError),
+            Path(owner["HostsPath"]).open("r+", errors="surrogateescape") as file,
+        ):
+            file.write(new)
+            file.truncate()

@@ -1,0 +1,47 @@
+"""A container engine's stream of events, which outlasts restarts of the engine."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import AsyncGenerator, Mapping
+from typing import Any
+
+import trio
+
+from pyswarm.docker.client.engine import EngineClient
+from pyswarm.errors import Unavailable
+
+RETRY_S = 0.5
+
+KNOWN_MAX = 1000  # events remembered to skip repeated ones: more than engines send in a second
+
+
+async def engine_events(
+    client: EngineClient, query: Mapping[str, str]
+) -> AsyncGenerator[Mapping[str, Any], None]:
+    """Yield the events for ``query``, which is that of ``GET /events``, until its ``until``.
+
+    The stream outlasts a restart of the engine. After a break it asks for the events since the last
+    one, and skips those that it has already yielded, recognised by their content.
+    """
+    asked, began = dict(query), 0 if "since" in query else time.time_ns()
+    before, last = 0, began
+    known: deque[Mapping[str, Any]] = deque(maxlen=KNOWN_MAX)
+    while True:
+        try:
+            async with client.open("GET", "/events", asked) as reply:
+                async for event in reply.values():
+                    at = int(event.get("timeNano") or 0)
+                    if at <= before and (at < began or event in known):
+                        continue
+                    known.append(event)
+                    last = max(last, at)
+                    yield event
+            if "until" in query:
+                return
+        except Unavailable:
+            pass  # it may come back
+        if last:
+            before, asked["since"] = last, str(last // 1_000_000_000)
+        await trio.sleep(RETRY_S)

@@ -1,0 +1,133 @@
+"""The engine's networks that stand for node-local networks of the swarm, such as bridges.
+
+As in Docker, a node creates such a network when its first container needs it, and removes it after
+the last one. It has the name of the swarm's network, and a label with that network's id.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+from urllib.parse import quote
+
+import trio
+
+from pyswarm.agent import TaskContext
+from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, fields
+from pyswarm.model.objects import PREDEFINED_LABEL, Network
+
+NETWORK_LABEL = "org.pyswarm.network.id"
+
+ENGINES_OWN = frozenset(("bridge", "host", "none", "podman"))
+
+Endpoints = Mapping[str, Mapping[str, Any]]
+"""The ``EndpointSettings`` of a container, by the name of each network."""
+
+
+class LocalNetworks:
+    """The node-local networks of one executor's tasks."""
+
+    def __init__(self, client: EngineClient) -> None:
+        self._client = client
+        self._of_task: dict[str, list[str]] = {}  # the names of each task's networks
+        self._lock = trio.Lock()
+
+    def adopt(self, task_id: str, found: Mapping[str, Any]) -> None:
+        """Note the networks of a container from before a restart of the node."""
+        self._of_task[task_id] = list(fields(found, "NetworkSettings", "Networks"))
+
+    async def provide(self, task: TaskContext) -> Endpoints:
+        """Create the task's node-local networks, and return its container's endpoints there."""
+        self._of_task[task.id] = [one.spec.name for one in task.local_networks]
+        aliases = {one.network_id: list(one.aliases) for one in task.task.networks}
+        for network in task.local_networks:
+            async with self._lock:
+                await provide(self._client, network)
+        return {
+            one.spec.name: {} if _is_predefined(one) else {"Aliases": aliases[one.id]}
+            for one in task.local_networks
+        }
+
+    async def release(self, task_id: str) -> None:
+        """Remove the networks that only this task used."""
+        for name in set(self._of_task.get(task_id, ())) - ENGINES_OWN:
+            async with self._lock:
+                self._of_task[task_id].remove(name)
+                if not any(name in names for names in self._of_task.values()):
+                    await remove(self._client, name)
+        self._of_task.pop(task_id, None)
+
+
+async def find_network(client: EngineClient, name: str) -> Mapping[str, Any]:
+    """Return the engine's network with exactly this name; empty if there is none."""
+    with suppress(NoSuchObject):
+        found = fields(await client.ask("GET", f"/networks/{quote(name, safe='')}"))
+        if found.get("Name") == name:  # the engine also finds networks by a prefix of their id
+            return found
+    return {}
+
+
+async def provide(client: EngineClient, network: Network) -> None:
+    """Create the engine's network for a node-local network of the swarm, unless it exists."""
+    if _is_predefined(network):
+        return
+    found = await find_network(client, network.spec.name)
+    if found and fields(found, "Labels").get(NETWORK_LABEL, network.id) == network.id:
+        return
+    if found:  # it was left by an earlier network of the same name
+        await client.ask("DELETE", f"/networks/{found['Id']}")
+    await client.ask("POST", "/networks/create", None, _creation(network))
+
+
+async def remove(client: EngineClient, name: str) -> None:
+    """Remove the network that :func:`provide` created, unless a container still uses it."""
+    with suppress(EngineRefusal):
+        found = await find_network(client, name)
+        is_labelled = NETWORK_LABEL in fields(found, "Labels")
+        if is_labelled or fields(found, "ConfigFrom").get("Network"):
+            await client.ask("DELETE", f"/networks/{found['Id']}")
+
+
+def on_first_network(body: dict[str, Any], endpoints: Endpoints) -> None:
+    """Put the first endpoint into a new container's body. Older engines accept only one."""
+    for name, settings in list(endpoints.items())[:1]:
+        body["HostConfig"]["NetworkMode"] = name
+        body["NetworkingConfig"] = {"EndpointsConfig": {name: settings}}
+
+
+async def connect(client: EngineClient, container_id: str, endpoints: Endpoints) -> None:
+    """Connect a container to networks of the engine."""
+    for name, settings in endpoints.items():
+        body = {"Container": container_id, "EndpointConfig": settings}
+        await client.ask("POST", f"/networks/{quote(name, safe='')}/connect", None, body)
+
+
+def after_first(endpoints: Endpoints) -> Endpoints:
+    """Return the endpoints that :func:`on_first_network` leaves out."""
+    return dict(list(endpoints.items())[1:])
+
+
+def _is_predefined(network: Network) -> bool:
+    return PREDEFINED_LABEL in network.spec.labels
+
+
+def _creation(network: Network) -> dict[str, Any]:
+    spec = network.spec
+    body = {"Name": spec.name, "Driver": spec.driver, "CheckDuplicate": True}
+    if spec.config_from:  # the engine refuses all other settings, even labels
+        return {**body, "ConfigFrom": {"Network": spec.config_from}}
+    configs = [
+        {"Subnet": one.subnet, "IPRange": one.range, "Gateway": one.gateway}
+        | {"AuxiliaryAddresses": dict(one.reserved)}
+        for one in spec.ipam.configs
+    ]
+    return {
+        **body,
+        "Options": dict(spec.driver_options),
+        "Internal": spec.internal,
+        "Attachable": spec.attachable,
+        "EnableIPv6": spec.ipv6,
+        "IPAM": {"Config": [{k: v for k, v in one.items() if v} for one in configs]},
+        "Labels": {**spec.labels, NETWORK_LABEL: network.id},
+    }
