@@ -15,6 +15,7 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model import ContainerSpec, Mount, MountType, NetworkAttachment, PortConfig, TaskState
 from pyswarm.model.host_ports import published_on_host
 from pyswarm.model.images import ImageReference
+from pyswarm.model.validate import is_ip_address
 
 Names: TypeAlias = Mapping[str, str]  # the names of networks, by id
 Paths: TypeAlias = Mapping[str, str]  # the directories of this node's volumes, by name
@@ -262,7 +263,7 @@ def _host_config(one: Container, spec: ContainerSpec) -> dict[str, Any]:
         "CapAdd": list(spec.capability_add) or None,
         "CapDrop": list(spec.capability_drop) or None,
         "CgroupnsMode": "host",
-        "Dns": list(dns.nameservers) if dns is not None else None,
+        "Dns": list(filter(is_ip_address, dns.nameservers)) if dns is not None else None,
         "DnsOptions": list(dns.options) if dns is not None else None,
         "DnsSearch": list(dns.search) if dns is not None else None,
         "ExtraHosts": _extra_hosts(spec.hosts),

@@ -105,6 +105,7 @@ def test_who_is_on_a_network_is_shown_as_recorded(door: Door) -> None:
     assert shown["Containers"]["c" * 64]["Name"] == task.name
     assert list(shown["Services"]) == ["full3"]
     assert list(shown["Services"]["full3"]) == list(recorded["Services"]["full3"])
+    assert shown["Services"]["full3"]["VIP"] == "", "clients decode it as an address"
     assert "Services" not in door.get("/networks/my-network")
 
 
