@@ -1,10 +1,10 @@
 """The agent's end of its session with the leader.
 
-An agent has a session or looks for one, in *rounds*. In a round it asks each manager it knows once,
-with the id of its last session: first the leader, if it is known, then by a weighted choice. A
-manager that does not answer within its share of the round is skipped, but a late answer still
-counts. After a round without success the agent waits for a random part of a back-off, which grows
-from 100 ms to 8 s and is reset when a session opens.
+An agent either has a session or is searching for one, in *rounds*. In a round it asks each manager
+it knows once, with the id of its last session: first the leader, if it is known, then by a weighted
+choice. A manager that does not answer within its share of the round is skipped, but a late answer
+still counts. After a round without success the agent waits for a random part of a back-off, which
+grows from 100 ms to 8 s and is reset when a session opens.
 
 A new leader waits six periods before it declares a node down and moves its tasks. All times here
 are therefore multiples of the period that a leader last announced. Whatever an agent is doing when

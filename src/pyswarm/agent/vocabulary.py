@@ -222,7 +222,7 @@ class SessionMissing(Effect):
 
     @property
     def hint(self) -> str:
-        """The next step for a person."""
+        """What the operator should do next."""
         if self.untrusted:
             return (
                 "if this host's clock is right: the swarm does not know this node any more, "

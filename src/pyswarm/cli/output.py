@@ -206,13 +206,13 @@ def print_tasks(
     """
     from pyswarm.model.backoff import retry_note
     from pyswarm.orchestrator.diagnosis import failed_before
-    from pyswarm.orchestrator.event_messages import hindrance, label
+    from pyswarm.orchestrator.event_messages import describe_problem, label
 
     def error(task: Task) -> str:
         retry = retry_note(task, now)
         if as_json:
             return task.err or retry
-        own, before = hindrance(task), failed_before(retry, failures.get(task.id, ""))
+        own, before = describe_problem(task), failed_before(retry, failures.get(task.id, ""))
         return own if task.err else "; ".join(filter(None, (own, before)))
 
     now = time.time()

@@ -26,7 +26,12 @@ from pyswarm.model import Replicated, Service, Task, TaskState
 from pyswarm.model.strings import printable
 from pyswarm.node.explain import service_note
 from pyswarm.orchestrator.diagnosis import is_trouble, latest, place_of, specific_reason, summarize
-from pyswarm.orchestrator.event_messages import describe_error, describe_task, hindrance, label
+from pyswarm.orchestrator.event_messages import (
+    describe_error,
+    describe_problem,
+    describe_task,
+    label,
+)
 from pyswarm.orchestrator.task import is_job, is_unplaced
 
 if TYPE_CHECKING:
@@ -79,7 +84,7 @@ def diagnose(
         for one in tasks
         if place_of(one) == place_of(task) and one.desired_state is TaskState.READY
     )
-    text = f"{label(task, nodes)} {describe_task(task, nodes)}: {hindrance(task)}"
+    text = f"{label(task, nodes)} {describe_task(task, nodes)}: {describe_problem(task)}"
     return Trouble(task.id, text, found.last_lines, max(waiting, default=0.0))
 
 
@@ -181,7 +186,7 @@ def _activity(tasks: Sequence[Task], nodes: Mapping[str, str]) -> str:
         is_due = task.desired_state in (TaskState.RUNNING, TaskState.COMPLETE)
         if is_due and task.state < TaskState.RUNNING and not task.err:
             text = f"{label(task, nodes)} {describe_task(task, nodes)}"
-            return ": ".join(filter(None, (text, hindrance(task))))
+            return ": ".join(filter(None, (text, describe_problem(task))))
     return ""
 
 
@@ -339,7 +344,7 @@ def _problem(outcome: Failed | Blocked) -> str:
     reason = describe_error(outcome.reason)
     for task in outcome.tasks[:1]:
         if task.err and task.err in outcome.reason:
-            reason = outcome.reason.replace(task.err, hindrance(task))
+            reason = outcome.reason.replace(task.err, describe_problem(task))
         elif task.err:
-            reason += f": {hindrance(task)}"
+            reason += f": {describe_problem(task)}"
     return f"{name} failed: {reason}"

@@ -4,11 +4,11 @@ The first frame each way is the handshake: ``["pyswarm-control", version, format
 and ``["pyswarm-control", version, about, format]`` from the daemon. The format says which fields
 the sender knows. Then the client makes numbered calls, and the daemon answers them::
 
-    client                                        daemon
-    [CALL, n, target, verb, self, args, kwargs]   [DONE, n, value, self, about] | [FAIL, n, error]
+    client                                          daemon
+    [CALL, n, target, method, self, args, kwargs]   [DONE, n, value, self, about] | [FAIL, n, error]
     [CANCEL, n]
-    [OPEN, n, target, verb, self, args, kwargs]   [DONE, n, …]                  | [FAIL, n, error]
-    [TAKE, n]                                     [DONE, n, items or None]      | [FAIL, n, error]
+    [OPEN, n, target, method, self, args, kwargs]   [DONE, n, …]                  | [FAIL, n, error]
+    [TAKE, n]                                       [DONE, n, items or None]      | [FAIL, n, error]
     [CLOSE, n]
 
 A client that repeats unanswered calls after it has connected again adds its id to its handshake.

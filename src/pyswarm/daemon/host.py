@@ -208,7 +208,7 @@ class Host:
             with trio.CancelScope(shield=True):
                 await idle.aclose()
 
-    # -- verbs
+    # -- methods
 
     async def init(self, wish: InitSwarm) -> str:
         """Create a swarm; return the node's id.

@@ -307,7 +307,7 @@ class Connection:
             question.answered.set()
 
     def close(self) -> None:
-        """End the connection for good."""
+        """End the connection permanently."""
         self._is_closed = True
         self.fail_calls()
 

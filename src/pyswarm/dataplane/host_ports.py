@@ -109,7 +109,7 @@ class HostPorts:
 
 
 def free_port(protocol: str) -> int:
-    """Return a port that nobody on this host has at the moment."""
+    """Return a port that is currently unused on this host."""
     kind = socket.SOCK_DGRAM if protocol == "udp" else socket.SOCK_STREAM
     with socket.socket(socket.AF_INET, kind) as probe:
         probe.bind(("", 0))

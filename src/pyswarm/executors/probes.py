@@ -17,7 +17,7 @@ async def probe(executor: object, task_id: str, check: Healthcheck) -> str:
     """Probe a task once. Return why it failed, or "" if it succeeded."""
     form, port, *path = check.test
     if not isinstance(executor, ReachesTasks):
-        return f"{type(executor).__name__} cannot tell where its tasks listen"
+        return f"{type(executor).__name__} does not report where its tasks listen"
     address = await executor.reach(task_id, int(port), "tcp")
     if address is None:
         return f"nothing listens on port {port}"

@@ -39,10 +39,10 @@ def listener_rules(
     through listeners at loopback addresses.
     """
     wanted = view.subjects() if subjects is None else subjects
-    return {one: _doors(view.networks.get(one[0]), node_id, one, zone) for one in wanted}
+    return {one: _listeners(view.networks.get(one[0]), node_id, one, zone) for one in wanted}
 
 
-def _doors(
+def _listeners(
     view: NetworkView | None, node_id: str, subject: Subject, zone: str
 ) -> dict[LoopbackListener, Forward]:
     _, kind, id = subject

@@ -138,7 +138,7 @@ class Watcher:
 
     @property
     def progress(self) -> Progress:
-        """The progress as of the last look. It is only counted when somebody asks for it."""
+        """The progress as of the last check. It is computed on demand."""
         if self._uncounted is not None:
             self._slots(*self._uncounted)
         return self._progress
@@ -413,7 +413,7 @@ def _ended(tasks: Iterable[Task]) -> str:
         _error(task) or (f"the task is {task.state}" if has_ended(task) else "its node is down")
         for task in tasks
     )
-    return f"{'; '.join(reasons)}; the restart policy starts no other"
+    return f"{'; '.join(reasons)}; the restart policy does not replace it"
 
 
 def _error(task: Task) -> str:

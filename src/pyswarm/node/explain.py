@@ -17,7 +17,7 @@ from pyswarm.model.session import NO_OVERLAY_LABEL
 from pyswarm.orchestrator.allocate import Allocator
 from pyswarm.orchestrator.approval import awaits_approval
 from pyswarm.orchestrator.diagnosis import FAILED, failed_before, last_failures, place_of
-from pyswarm.orchestrator.event_messages import hindrance
+from pyswarm.orchestrator.event_messages import describe_problem
 from pyswarm.orchestrator.place import Placer
 from pyswarm.orchestrator.schedules import next_run
 from pyswarm.orchestrator.task import is_wanted, may_hold_node
@@ -51,7 +51,7 @@ def _noted(
     """Explain a task, and note the results of its health checks and why the tasks before it
     failed."""
     found = explainer.explain(task)
-    own = hindrance(task) if task.state >= TaskState.STARTING else ""
+    own = describe_problem(task) if task.state >= TaskState.STARTING else ""
     why = "" if task.state in FAILED else failures.get(place_of(task), "")
     notes = filter(None, (own, failed_before(retry_note(task, now or None), why)))
     return attrs.evolve(found, note="; ".join(notes), lacks=_lacks(view, task))

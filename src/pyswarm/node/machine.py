@@ -462,7 +462,7 @@ class NodeMachine:
             replica.leader is not None and replica.leader not in replica.configuration
         )
 
-    # -- seat and record --------------------------------------------------------------------
+    # -- membership and record --------------------------------------------------------------
 
     def _join_raft_group(self, log: RecoveredLog) -> None:
         self.manager = Manager(

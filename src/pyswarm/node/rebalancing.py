@@ -1,4 +1,4 @@
-"""Rebalancing: the computation of which tasks should move, on any manager, and the request for it.
+"""Rebalancing: any manager computes which tasks should move, and a request starts the moves.
 
 The request only marks the tasks; ``orchestrator.moves`` moves them. Tasks that have changed since
 the computation are skipped.

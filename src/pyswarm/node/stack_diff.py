@@ -63,7 +63,7 @@ class StackChange(Serializable):
         name = self.name.removeprefix(f"{stack}_")
         title = name if self.kind == "service" else f"{self.kind} {name}"
         if self.action == "create" and self.kind in ("secret", "config") and _is_later(self.name):
-            yield f"{title}: new content, as a version of its own"
+            yield f"{title}: new content, as a new version"
         elif self.action != "update":
             yield f"{title}: {self.action}d"
         for field in self.fields:

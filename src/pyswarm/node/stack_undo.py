@@ -134,7 +134,7 @@ def rollback_of(view: Reader, stack: str, *, is_own: bool = True) -> Together:
         steps = steps_back(view, way)
         request = Together(steps, stack, inverse(view, steps))
     if way is not None and not steps:
-        raise FailedPrecondition(f"stack {stack} is what it was before the last deployment already")
+        raise FailedPrecondition(f"stack {stack} has already been rolled back")
     removed = [one for one in steps if isinstance(one, RemoveService)]
     is_whole = len(removed) == len(services)
     if not steps or (is_whole and not any(isinstance(one, CreateService) for one in steps)):

@@ -1,4 +1,4 @@
-"""Updates that wait for a person.
+"""Updates that wait for manual approval.
 
 With the setting ``pause-after``, an update takes that many slots, watches them for the monitor
 period and pauses. Until somebody resumes it, only these slots run the new spec: any other task that

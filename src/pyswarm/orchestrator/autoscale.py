@@ -32,9 +32,9 @@ class Load:
 
     service: Service
     replicas: int
-    """The number that there should be now."""
+    """The desired number of replicas."""
     running: int
-    """The number that run."""
+    """The number of running tasks."""
     cpu: float | None = None
     """CPUs that a task uses on average; None if that is not known (yet)."""
     cpu_share: float | None = None

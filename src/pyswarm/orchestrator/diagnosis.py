@@ -13,7 +13,7 @@ import attrs
 
 from pyswarm.model import Replicated, ReplicatedJob, Service, Task, TaskState
 from pyswarm.orchestrator.approval import waits_for_person
-from pyswarm.orchestrator.event_messages import describe_error, hindrance
+from pyswarm.orchestrator.event_messages import describe_error, describe_problem
 from pyswarm.orchestrator.schedules import has_never_run
 from pyswarm.orchestrator.task import is_job, is_pinned, is_unplaced
 from pyswarm.scheduler.explain import Explanation, Rejected, together
@@ -173,7 +173,7 @@ def place_of(task: Task) -> tuple[str, int | str]:
 def last_failures(tasks: Iterable[Task]) -> dict[tuple[str, int | str], str]:
     """Return why the latest failed task of each slot or node failed, by :func:`place_of`."""
     failed = sorted((one for one in tasks if one.state in FAILED), key=lambda one: one.status_at)
-    return {place_of(one): hindrance(one) for one in failed}
+    return {place_of(one): describe_problem(one) for one in failed}
 
 
 def failed_before(retry: str, why: str) -> str:
@@ -194,7 +194,7 @@ def trouble_of(tasks: Iterable[Task], spec_version: int) -> Diagnosis | None:
     places = {one.slot or one.node_id for one in failed}
     is_repeated = last in failed and len(failed) > len(places)
     until = max((one.status_at + _quiet_s(one) for one in failed), default=0.0)
-    return Diagnosis(last.err or last.message, is_repeated, until, hindrance(last))
+    return Diagnosis(last.err or last.message, is_repeated, until, describe_problem(last))
 
 
 def _quiet_s(failed: Task) -> float:

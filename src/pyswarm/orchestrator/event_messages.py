@@ -2,7 +2,7 @@
 
 The dashboard, the CLI and the demo take their messages from here. A task's error is stored in
 Docker's wording, which Docker's clients show and users search for. :func:`describe_error`
-translates it to a plain description, and :func:`hindrance` prefers the node's note.
+translates it to a plain description, and :func:`describe_problem` prefers the node's note.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ def describe_error(error: str) -> str:
     return ENDED_EARLY.sub(", since a task failed", error)
 
 
-def hindrance(task: Task) -> str:
+def describe_problem(task: Task) -> str:
     """Describe why a task failed, or what it waits for; "" if it does neither."""
     note = split(task.message)[1]
     if task.state is TaskState.STARTING and not task.err:
@@ -144,7 +144,7 @@ def _of_task(old: Task | None, new: Task, because: Reason, nodes: Mapping[str, s
         return ""
     if old is None and because.code == "restart" and new.node_id:
         return f"{name} will start again on {nodes.get(new.node_id, new.node_id)}"
-    error = f": {hindrance(new)}" if new.err else ""
+    error = f": {describe_problem(new)}" if new.err else ""
     return f"{name} {describe_task(new, nodes)}{error}"
 
 

@@ -90,7 +90,7 @@ class Schedules:
         return found
 
 
-def carried_out_until(service: Service) -> float:
+def handled_until(service: Service) -> float:
     """Return up to when the schedule was carried out. Managers of older versions, which do not know
     the schedule's label, recorded only when the job last ran."""
     status = service.job_status
@@ -99,7 +99,7 @@ def carried_out_until(service: Service) -> float:
 
 def is_from_wrong_clock(service: Service, wall: float) -> bool:
     """Return whether a clock was far ahead when the schedule was last carried out."""
-    return carried_out_until(service) > wall + WRONG_S
+    return handled_until(service) > wall + WRONG_S
 
 
 def next_run(service: Service) -> float | None:
@@ -107,7 +107,7 @@ def next_run(service: Service) -> float | None:
     if SCHEDULE not in service.spec.labels or service.job_status is None:
         return None
     schedule = schedule_of(service.spec)
-    return schedule.after(carried_out_until(service)) if schedule is not None else None
+    return schedule.after(handled_until(service)) if schedule is not None else None
 
 
 def run_due(tx: Transaction, service_id: str, wall: float) -> None:
@@ -122,7 +122,7 @@ def run_due(tx: Transaction, service_id: str, wall: float) -> None:
         status = attrs.evolve(status, scheduled_until=wall)
         tx.update(replace(service, job_status=status), because("schedule-anew"))
         return
-    at, missed = schedule.due(carried_out_until(service), wall)
+    at, missed = schedule.due(handled_until(service), wall)
     if at is None and not missed:
         return
     if at is None or going_on(tx, service) >= AT_ONCE.get(overlap_of(service.spec), inf):

@@ -178,7 +178,7 @@ class _Reading:
             try:
                 tasks = self._which(member.store)
             except NotFound:
-                return  # what was followed is gone: the tasks that are read end too
+                return  # the service or task was removed, so its open streams end too
             for task in tasks:
                 if task.id in self._seen:
                     continue
@@ -206,7 +206,7 @@ class _Reading:
             if not task.keeps_log:
                 raise Unimplemented(NO_READING)
             if node is None or node.state is NodeState.DOWN:
-                raise Unavailable("nobody to ask")
+                raise Unavailable("the task's node is down or was removed")
             await self._member.log_broker.fetch(task.node_id, node.addr, query, put)
         except Unavailable:
             self._missing[f"node {task.node_id} is not available"] = None

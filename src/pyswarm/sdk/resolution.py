@@ -1,6 +1,6 @@
 """``cluster.resolve("db")``: looks up a name for the program, as a node's DNS server would.
 
-A manager looks into the swarm's state, so it knows every network. A worker knows only the networks
+A manager reads the swarm's state, so it knows every network. A worker knows only the networks
 of its own tasks.
 """
 

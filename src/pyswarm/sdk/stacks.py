@@ -215,7 +215,7 @@ class StackHandle(Handle[DeployedStack], target="stack"):
 
 
 class _Watch:
-    """Looks at several services after each commit."""
+    """Checks several services after each commit."""
 
     def __init__(self, services: tuple[Service, ...], member: Member, *, monitored: bool) -> None:
         self._watchers = {

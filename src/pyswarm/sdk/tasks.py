@@ -23,7 +23,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.requests import RemoveTask
 from pyswarm.node.explain import explain_task
-from pyswarm.orchestrator.event_messages import hindrance
+from pyswarm.orchestrator.event_messages import describe_problem
 from pyswarm.scheduler.explain import Explanation
 from pyswarm.sdk.handles import Collection, Handle
 from pyswarm.sdk.last_lines import with_last_lines
@@ -76,7 +76,7 @@ class TaskHandle(Handle[Task], target="task"):
 
     def _cells(self) -> dict[str, object]:
         task = self.value
-        error = hindrance(task)
+        error = describe_problem(task)
         return {"task": task.name, "node": task.node_id, "state": task.state, "error": error}
 
     @property

@@ -1,6 +1,6 @@
 """OpenTelemetry spans that follow a request from the call until its tasks run.
 
-Nothing is configured here. If the program has imported OpenTelemetry and a span of its own records,
+Nothing is configured here. If the program has imported OpenTelemetry and has a recording span,
 each request becomes a child of that span. The turn that decided it and the tasks that it created
 are children of the request; the tasks' spans end later, when they run or have failed.
 """
@@ -26,7 +26,7 @@ TASKS_MAX = 1000  # tasks of one request that get spans
 
 
 def is_traced() -> bool:
-    """Return whether a span of the program records at this moment."""
+    """Return whether the program has a span that is currently recording."""
     trace: Any = sys.modules.get("opentelemetry.trace")
     return trace is not None and trace.get_current_span().is_recording()
 

@@ -22,7 +22,7 @@ from pyswarm.sdk.member import Member
 from pyswarm.store import Reader
 
 VERIFY_EVERY_S = 1.0  # the interval of steps while only time passes
-SLOTS_SHOWN_MAX = 20  # slots that a step names at most
+SLOTS_SHOWN_MAX = 20  # the most slots that one step lists
 
 
 @exported_by("pyswarm")

@@ -24,7 +24,7 @@ from pyswarm.node.certificate_policy import needs_another, objection, own_node, 
 from pyswarm.sim.world import EPOCH_S, SimulatedHost, World
 from pyswarm.store import Store
 
-LOOK_S = 0.2
+POLL_S = 0.2
 """The interval at which a host checks its own certificate, with ticks of the usual length."""
 
 ANSWER_S = 5.0  # how long a host waits for a manager's signature
@@ -182,7 +182,7 @@ class Certificates:
         return EPOCH_S + self._world.now + host.clock_skew_s
 
     def _look(self, host: SimulatedHost) -> None:
-        self._world.at(LOOK_S * self._world.pace, lambda: self._look(host))
+        self._world.at(POLL_S * self._world.pace, lambda: self._look(host))
         machine, holder = host.machine, self._holders[host.name]
         if machine is None:
             return

@@ -114,7 +114,7 @@ CONSTANT: dict[str, tuple[str, str, float]] = {
     "skews": ("", "clock_skew_max_s", 0.0),
     "old-versions": ("", "old", 0.0),
 }
-"""Faults that are no single events: name → (part, field, the value that turns them off)."""
+"""Continuous faults: name → (part, field, the value that turns them off)."""
 
 
 class Decisions:

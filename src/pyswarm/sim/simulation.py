@@ -343,7 +343,7 @@ class Simulation:
 
     # -- convergence ------------------------------------------------------------------------
 
-    _mend_at = 0.0
+    _repair_at = 0.0
     _settled_s = 0.0
 
     def _is_settled(self) -> bool:
@@ -357,8 +357,8 @@ class Simulation:
         if leadership is None or leadership.dispatcher is None:
             return False
         store = leader.machine.store
-        if self._mend_at <= self.world.now and self.workload.mend(leader, store):
-            self._mend_at = self.world.now + REPAIR_EVERY_S * self.world.pace
+        if self._repair_at <= self.world.now and self.workload.mend(leader, store):
+            self._repair_at = self.world.now + REPAIR_EVERY_S * self.world.pace
             return False
         return not (
             unsettled_services(store)

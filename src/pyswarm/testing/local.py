@@ -284,7 +284,7 @@ class LocalSwarm(ApiObject, Closeable):
 
     @local
     async def advance(self, duration: float | str, *, faults: bool | None = None) -> None:
-        """Let ``duration`` pass in virtual time: seconds, or a text such as ``"10m"``.
+        """Let ``duration`` pass in virtual time: seconds, or a string such as ``"10m"``.
 
         With ``faults``, which is the default under the ``swarm_faults`` marker, random crashes,
         partitions, lost messages and full disks happen meanwhile. They are undone at the end, and

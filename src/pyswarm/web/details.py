@@ -10,7 +10,12 @@ from pyswarm.model import Limits, Node, NodeState, Resources, Service, Task, Tas
 from pyswarm.model.specs import MODE_WORDS
 from pyswarm.node.whatif import Drain, Hypothesis, Lose, Scale
 from pyswarm.orchestrator.diagnosis import FAILED, is_trouble, latest, place_of, specific_reason
-from pyswarm.orchestrator.event_messages import describe_change, describe_task, hindrance, label
+from pyswarm.orchestrator.event_messages import (
+    describe_change,
+    describe_problem,
+    describe_task,
+    label,
+)
 from pyswarm.orchestrator.task import is_unplaced
 from pyswarm.scheduler.explain import Candidate, Explanation, together
 from pyswarm.scheduler.filters import show_bytes, show_cpus
@@ -124,7 +129,7 @@ def _error(task: Task | None) -> dict[str, str]:
     """Return a task's error, both as a plain description and in Docker's wording."""
     if task is None:
         return {"error": "", "original": ""}
-    plain = hindrance(task)
+    plain = describe_problem(task)
     return {"error": plain, "original": "" if plain == task.err else task.err}
 
 
@@ -138,7 +143,7 @@ def _now(task: Task, nodes: Mapping[str, str], absent: Container[str]) -> dict[s
     elif task.failed_before and task.desired_state is TaskState.READY:
         state, at = "failed", task.start_after
         text = f"next attempt on {nodes.get(task.node_id, 'another node')}"
-    error = hindrance(task)
+    error = describe_problem(task)
     return {"state": state, "text": text, "last_known": last_known, "at": at, "error": error}
 
 

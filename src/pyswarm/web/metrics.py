@@ -66,7 +66,7 @@ def metrics_of(status: Status) -> Iterator[Metric]:
     yield _gauge("swarm_node_info", "Information about this node of the swarm.", 1, info)
     yield _gauge("swarm_node_manager", "Whether this node is a manager.", is_manager)
     yield _gauge(
-        "pyswarm_node_session", "Whether a manager has given this node a session.",
+        "pyswarm_node_session", "Whether this node has a session with a manager.",
         status.has_session,
     )  # fmt: skip
     yield _gauge(
@@ -106,7 +106,7 @@ _TIMES = (
     (
         "swarm_store_write_tx_latency_seconds",
         "writes",
-        "Time from a request on this manager until it is carried out.",
+        "Time from a request on this manager until it is applied.",
     ),
     (
         "swarm_store_read_tx_latency_seconds",
@@ -121,7 +121,7 @@ _TIMES = (
     (
         "swarm_store_memory_store_lock_duration_seconds",
         "transactions",
-        "Time for which a decision of the leader was under way, so that others waited.",
+        "Time for which a turn of the leader was in progress, so that others waited.",
     ),
 )
 """Docker's name, the key in ``Status.times``, and the help. The leader decides about one batch of

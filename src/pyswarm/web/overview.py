@@ -15,7 +15,7 @@ from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.specs import MODE_WORDS
 from pyswarm.node.explain import service_note
 from pyswarm.orchestrator.diagnosis import ServiceSummary, summarize
-from pyswarm.orchestrator.event_messages import describe_error, hindrance
+from pyswarm.orchestrator.event_messages import describe_error, describe_problem
 from pyswarm.orchestrator.task import is_job, may_hold_node
 
 Row = dict[str, Any]
@@ -225,6 +225,6 @@ def task_row(task: Task) -> Row:
         "wanted": str(task.desired_state),
         "retries": task.failed_before > 0 and task.desired_state is TaskState.READY,
         "spec": task.spec_version,
-        "error": hindrance(task) or ("" if task.node_id else task.message),
+        "error": describe_problem(task) or ("" if task.node_id else task.message),
         "reserves": amounts(task.spec.resources.reservations) if may_hold_node(task) else [],
     }

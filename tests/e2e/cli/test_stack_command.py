@@ -71,7 +71,7 @@ async def test_from_the_first_deployment_to_the_end(tmp_path: Path) -> None:
         (tmp_path / "key.txt").write_text("two")
         changed = await stack("diff", "--env-file", "$DIR/vars", *source)
         assert changed.stdout.splitlines()[:3] == [
-            "secret key_v2: new content, as a version of its own",
+            "secret key_v2: new content, as a new version",
             "web: image sleeper:1 → sleeper:2",
             "web: secrets shop_key as key → shop_key_v2 as key",
         ]

@@ -458,7 +458,7 @@ async def test_an_update_that_was_undone_by_itself_is_not_done_again(tmp_path: P
             if services:
                 await shop.rollback()
             else:
-                with pytest.raises(FailedPrecondition, match="before the last deployment already"):
+                with pytest.raises(FailedPrecondition, match="already been rolled back"):
                     await shop.rollback()
         (web,) = await shop.services()
         assert web.spec.task.container.image == "sleeper:latest"

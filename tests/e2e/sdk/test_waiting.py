@@ -97,7 +97,7 @@ async def test_a_drained_task_that_is_never_restarted_is_a_failure() -> None:
         await web.wait_converged(timeout=WAIT_S)
         await (await cluster.nodes.get(cluster.node_id)).drain()
         outcome = await web.wait_converged(timeout=WAIT_S)
-        assert isinstance(outcome, Failed) and "starts no other" in outcome.reason
+        assert isinstance(outcome, Failed) and "does not replace it" in outcome.reason
 
 
 async def test_a_service_is_blocked_by_the_one_that_it_starts_after(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ from pyswarm.model import Node, NodeState, Replicated, ServiceSpec, TaskSpec, Ta
 from pyswarm.model.objects import NodeDescription, Service, Task
 from pyswarm.model.specs import ContainerSpec, Healthcheck
 from pyswarm.orchestrator.diagnosis import trouble_of
-from pyswarm.orchestrator.event_messages import describe_change, describe_error, hindrance
+from pyswarm.orchestrator.event_messages import describe_change, describe_error, describe_problem
 
 NODES = {"n1": "node-1"}
 SERVICE = Service("s", ServiceSpec("web", TaskSpec(), mode=Replicated(2)), 1)
@@ -78,13 +78,13 @@ UNCHECKED = ContainerSpec("web", healthcheck=Healthcheck(("NONE",)))
 )
 def test_what_is_in_the_way_of_a_task(state: TaskState, message: str, err: str, words: str) -> None:
     task = Task("t", "s", TaskSpec(CHECKED), state=state, message=message, err=err)
-    assert hindrance(task) == words
+    assert describe_problem(task) == words
     if state is TaskState.FAILED:
         assert str(trouble_of([task], 0)) == words
         assert describe_change(None, task, Reason("x"), NODES).endswith(f": {words}")
     elif message == "starting" and not err:
         for container in (UNCHECKED, None):
-            assert hindrance(attrs.evolve(task, spec=TaskSpec(container))) == ""
+            assert describe_problem(attrs.evolve(task, spec=TaskSpec(container))) == ""
 
 
 def _task(**fields) -> Task:

@@ -13,7 +13,7 @@ from pyswarm.dataplane.mesh.relay import Relay
 
 NOTICE_S = 0.3  # how long other nodes may take to learn that a task stops
 QUIET_S = 0.5  # a connection without a byte for this long counts as idle
-LOOK_S = 0.05  # the interval between two checks
+POLL_S = 0.05  # the interval between two checks
 
 
 def drain(
@@ -27,6 +27,6 @@ def drain(
         if loop.now >= deadline or (loop.now >= notice and not is_busy):
             done()
         else:
-            loop.later(LOOK_S, look)
+            loop.later(POLL_S, look)
 
     look()

@@ -138,7 +138,7 @@ ip route delete local {subnet} dev lo table local
 nft 'delete element ip pyswarm same {{ {subnet} . {subnet} }}'
 """
 
-STACK_S, LOOK_S = 5.0, 0.02  # the timeout of a stack's start, and the interval between two checks
+STACK_S, POLL_S = 5.0, 0.02  # the timeout of a stack's start, and the interval between two checks
 
 
 def _env() -> dict[str, str]:
@@ -237,7 +237,7 @@ class UserNamespace:
         self.open()
         [namespace] = self._ask(["new"]) if existing is None else [os.dup(existing)]
         address, gateway = self._reach.allocate(), self._reach.gateway
-        cable, networks = _cable(address), tuple(networks)
+        cable, networks = _veth_name(address), tuple(networks)
         outer = [
             f"link add {cable} mtu {MTU} type veth peer name eth0 mtu {MTU} netns $NAMESPACE",
             f"link set {cable} up",
@@ -271,7 +271,7 @@ class UserNamespace:
         """Remove the veth pair of an ended task; the kernel removes its routes."""
         os.close(namespace)
         with suppress(OSError):
-            self._ask(["run", f"ip link delete {_cable(address)}\n"])
+            self._ask(["run", f"ip link delete {_veth_name(address)}\n"])
         self._reach.release(address)
 
     def forget(self, subnet: str) -> None:
@@ -361,7 +361,7 @@ class UserNamespace:
                 stack.kill()  # the next task starts another
                 stack.wait()
                 raise OSError(f"{name} found no default route on this host")
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
 
     def _leads_out(self) -> bool:
         try:
@@ -385,6 +385,6 @@ class UserNamespace:
         return list(found)
 
 
-def _cable(address: str) -> str:
+def _veth_name(address: str) -> str:
     """Return the name of the router's end of a task's veth pair."""
     return "t" + address.removeprefix("169.254.")

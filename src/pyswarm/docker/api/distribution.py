@@ -31,7 +31,7 @@ def inspect(request: HttpRequest, name: str) -> Conversation:
     except NotFound:
         raise Refused(404, "manifest unknown") from None
     except SwarmError as error:
-        raise Refused(500, error.message) from None  # as recorded, whatever the registry said
+        raise Refused(500, error.message) from None  # as recorded, whatever the registry returned
     platforms = [{"architecture": one.architecture, "os": one.os} for one in found.platforms]
     descriptor = {"mediaType": found.media_type, "digest": found.digest, "size": found.size}
     return answer({"Descriptor": descriptor, "Platforms": platforms})

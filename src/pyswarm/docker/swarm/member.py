@@ -105,7 +105,7 @@ class DockerMember(Member):
         if name.startswith("_"):
             raise AttributeError(name)
         raise Unimplemented(
-            f"a Docker swarm has no {name} that could be used from here",
+            f"{name} is not available on a Docker swarm",
             hint="this needs a pyswarm node: use Cluster.init or Cluster.join",
         )
 
@@ -352,7 +352,7 @@ class DockerMember(Member):
         return said is not None and said.get("Spec") == call.body
 
     async def call(self, body: Any) -> Any:
-        raise Unimplemented(f"a Docker swarm has no {type(body).__name__.lower()} from here")
+        raise Unimplemented(f"{type(body).__name__.lower()} is not supported on a Docker swarm")
 
     async def seal(self, data: bytes) -> Sealed:
         return unsealed(data)
@@ -419,11 +419,11 @@ def checked_state(info: Mapping[str, Any], address: object) -> None:
     if state == "active":
         managers = ", ".join(one.get("Addr", "") for one in info.get("RemoteManagers") or ())
         raise FailedPrecondition(
-            f"the engine at {address} is a worker of its swarm, and only managers can be asked",
+            f"the engine at {address} is a worker of its swarm, and only managers can be queried",
             hint=f"its managers: {managers}" if managers else "connect to a manager",
         )
     reason = f": {info['Error']}" if info.get("Error") else ""
     raise FailedPrecondition(
-        f"the engine at {address} is in no swarm (its state is {state}){reason}",
+        f"the engine at {address} is not in a swarm (its state is {state}){reason}",
         hint="connect to a manager, or create a swarm on this engine first",
     )

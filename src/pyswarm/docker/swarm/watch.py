@@ -20,8 +20,8 @@ from pyswarm.env import Clock, system_entropy
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.ioutil.observe import log_event
 
-LOOK_S = 30.0  # the interval between full reads while nobody watches: an event may be lost
-WATCH_S = 0.5  # the interval between full reads while somebody watches
+POLL_S = 30.0  # the interval between full reads without watchers: an event may be lost
+WATCH_S = 0.5  # the interval between full reads while there are watchers
 WATCH_SHARE = 5  # … or this many times as long as a read takes
 LOST_S = 30.0  # how long the engine may be unreachable before a watching caller gets an error
 AGAIN_S = 1.0  # the pause before a retry
@@ -52,7 +52,7 @@ class ChangeWatcher:
         self._dirty: dict[Look, None] = {}
         self._problem: SwarmError | None = None
         self._heard_at = clock.monotonic()
-        self._full_at = self._heard_at + LOOK_S
+        self._full_at = self._heard_at + POLL_S
 
     @contextmanager
     def listening(self) -> Iterator[trio.Event]:
@@ -86,7 +86,7 @@ class ChangeWatcher:
         """Follow the swarm until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._follow_events)
-            pause = LOOK_S
+            pause = POLL_S
             while True:
                 with trio.move_on_after(pause):
                     await self._poked.wait()
@@ -111,7 +111,7 @@ class ChangeWatcher:
             self._wake()
         took = self._heard_at - began
         if is_full:
-            self._full_at = self._heard_at + max(LOOK_S, took * WATCH_SHARE)
+            self._full_at = self._heard_at + max(POLL_S, took * WATCH_SHARE)
         if self._watching:
             return max(WATCH_S, took * WATCH_SHARE)
         return max(0.0, self._full_at - self._heard_at)

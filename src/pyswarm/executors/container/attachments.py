@@ -18,7 +18,7 @@ from pyswarm.docker.client.engine import EngineClient, fields
 from pyswarm.docker.client.logs import is_running
 from pyswarm.docker.client.output import FrameSplitter
 from pyswarm.errors import SwarmError, Unavailable
-from pyswarm.executors.container.execs import LOOK_FIRST_S, LOOK_MAX_S, ContainerExecution
+from pyswarm.executors.container.execs import POLL_FIRST_S, POLL_MAX_S, ContainerExecution
 from pyswarm.model.engine import Command
 
 SETTLE_S = 2.0
@@ -70,7 +70,7 @@ class ContainerAttachment(ContainerExecution):
     async def _settle(self) -> bool:
         if self._stream is not None:
             await trio.aclose_forcefully(self._stream)
-        pauses, settled_at = backoffs(LOOK_FIRST_S, LOOK_MAX_S), trio.current_time() + SETTLE_S
+        pauses, settled_at = backoffs(POLL_FIRST_S, POLL_MAX_S), trio.current_time() + SETTLE_S
         while not self._is_closed:
             try:
                 if not await is_running(self._client, self._path.rpartition("/")[2]):

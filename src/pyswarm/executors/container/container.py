@@ -36,7 +36,7 @@ from pyswarm.executors.container.states import (
 from pyswarm.executors.container.watch import EngineWatch
 from pyswarm.ioutil.errorgroups import beside
 
-LOOK_S = 1.0  # the delay before retrying an engine that did not answer
+RETRY_DELAY_S = 1.0  # the delay before retrying an engine that did not answer
 
 START_ERRORS = {"a command that was not found": NOT_FOUND, "OCI permission denied": CANNOT_RUN}
 """Podman records no exit code for a program that could not start, but ends its error with this."""
@@ -93,7 +93,7 @@ class Container:
         found = await self.inspect()
         self.started = start_status(found)
         if lost := lost_limits(self.asked, found, self.client.lacks):
-            self.warn(f"the engine sets none of its {', '.join(lost)}")
+            self.warn(f"the engine does not apply its {', '.join(lost)}")
         self._check_health(found)
         self.began.set()
         return found
@@ -179,6 +179,6 @@ class Container:
                     if has_ended(fields(found, "State")) or is_decided(found):
                         return found
                 except Unavailable:
-                    pause = LOOK_S
+                    pause = RETRY_DELAY_S
                 with trio.move_on_after(pause):
                     await notifier.wait_notified()

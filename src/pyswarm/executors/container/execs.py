@@ -25,7 +25,7 @@ from pyswarm.model.engine import Command
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 CANNOT_RUN, NOT_FOUND = 126, 127
-LOOK_FIRST_S, LOOK_MAX_S = 0.05, 1.0  # the interval between two polls of a command without streams
+POLL_FIRST_S, POLL_MAX_S = 0.05, 1.0  # the interval between two polls of a command without streams
 
 
 async def execute(client: EngineClient, container_id: str, command: Command) -> ContainerExecution:
@@ -104,7 +104,7 @@ class ContainerExecution:
 
     async def _look(self) -> None:
         """Poll until the command has ended, or the engine has forgotten it."""
-        pauses = backoffs(LOOK_FIRST_S, LOOK_MAX_S)
+        pauses = backoffs(POLL_FIRST_S, POLL_MAX_S)
         try:
             while not self._ended.is_set():
                 await trio.sleep(next(pauses))

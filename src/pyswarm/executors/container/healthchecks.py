@@ -29,7 +29,7 @@ logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 NANO = 1_000_000_000
 
-LOOK_S = 2.0  # the interval between two polls of a container that starts
+POLL_S = 2.0  # the interval between two polls of a container that starts
 
 
 def is_checked(found: Mapping[str, Any]) -> bool:
@@ -69,7 +69,7 @@ async def report_failures(
     of checks come before their results."""
     reported = ""
     while health_of(found) == "starting":
-        await trio.sleep(LOOK_S)
+        await trio.sleep(POLL_S)
         with suppress(SwarmError):
             found = await client.ask("GET", f"/containers/{found['Id']}/json")
         note = note_of(found)

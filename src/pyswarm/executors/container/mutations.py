@@ -19,17 +19,17 @@ from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObje
 REFUSED_S = 10.0
 RETRY_S = 0.1
 
-INSIST_S = 60.0  # how long the answer to a change is awaited, even after cancellation
+RETRY_FOR_S = 60.0  # how long the answer to a change is awaited, even after cancellation
 
 
 @contextmanager
 def shield_request() -> Iterator[None]:
-    """Run the block to its end despite cancellation, within :data:`INSIST_S`: an engine that still
-    handles a request would otherwise start what has just been stopped."""
-    with trio.move_on_after(INSIST_S, shield=True) as scope:
+    """Run the block to its end despite cancellation, within :data:`RETRY_FOR_S`: an engine that
+    still handles a request would otherwise start what has just been stopped."""
+    with trio.move_on_after(RETRY_FOR_S, shield=True) as scope:
         yield
     if scope.cancelled_caught:
-        raise TemporaryFailure(f"the engine did not answer within {INSIST_S:g} s")
+        raise TemporaryFailure(f"the engine did not answer within {RETRY_FOR_S:g} s")
 
 
 async def find(client: EngineClient, label: str, value: str) -> Mapping[str, Any] | None:

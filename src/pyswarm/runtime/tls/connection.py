@@ -30,7 +30,7 @@ STALL_S = 20.0  # the connection ends if the peer takes longer than this to read
 IDLE_S = 300.0
 """A connection that carried no message for this long is closed; the next message opens another."""
 
-STRANGER_S = 30.0  # the timeout for a peer without a certificate, request and answer included
+ANONYMOUS_S = 30.0  # the timeout for a peer without a certificate, request and answer included
 RETIRE_S = 1.0  # how long a replaced connection still receives
 DRAIN_S = 1.0  # how long a node that stops waits until its last messages are sent
 _URGENT = wire.Lane.LOG
@@ -209,7 +209,7 @@ class Connection:
             now = trio.current_time()
             if now - self.last_heard > SILENT_S or now - self.last_message > IDLE_S:
                 return
-            if self.identity is None and now - self.began > STRANGER_S:
+            if self.identity is None and now - self.began > ANONYMOUS_S:
                 return
             if wall() > self.valid_until:
                 return

@@ -58,7 +58,7 @@ JOIN_REQUEST_S = 7.0
 TOO_MANY = "too many nodes are requesting certificates"
 
 RENEW_ANSWER_S = 5.0
-LOOK_S = 0.2  # the interval between two checks of this node's own role
+POLL_S = 0.2  # the interval between two checks of this node's own role
 
 
 class Registrar:
@@ -259,7 +259,7 @@ class Renewer:
         """Run until cancelled."""
         clock, renewal = self._node.clock, self._renewal
         while True:
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_S)
             if self._node.halted is not None:
                 continue
             forced = False

@@ -56,7 +56,7 @@ FLAPS_S = (0.5, 4.0, 25.0)
 """How long a flapping node is down: unnoticed, for a heartbeat or two, or long enough to lose its
 tasks."""
 
-LOOK_S = 0.25  # the interval at which a leaving host checks whether it has left the Raft group
+POLL_S = 0.25  # the interval at which a leaving host checks whether it has left the Raft group
 ASK_AGAIN_S = 2.0  # the interval between two tries to leave
 FORGED = "forged"  # the config that is requested by nodes without the right to it
 
@@ -209,7 +209,7 @@ class MemberWorkload(Workload):
         if is_done or self._world.now >= until:
             self._go(host)
         else:
-            self._world.at(LOOK_S, lambda: self._wait_for_demotion(host, life, until))
+            self._world.at(POLL_S, lambda: self._wait_for_demotion(host, life, until))
 
     def _flap(self, store: Store) -> Any:
         """Stop a node and start it again, perhaps before its absence was noticed."""
@@ -307,8 +307,8 @@ class MemberWorkload(Workload):
         node = store.node(host.node_id)
         seat = host.machine.manager
         seated = node.manager if node is not None else None
-        has_seat = seat and seated and seat.replica.id == seated.member_id
-        return not has_seat and not any(
+        is_raft_member = seat and seated and seat.replica.id == seated.member_id
+        return not is_raft_member and not any(
             node.manager is not None and node.addr in known and node.id != host.node_id
             for node in store.nodes()
         )

@@ -151,7 +151,7 @@ class PlacementWorkload(Workload):
 
 
 class CommitCheck(ABC):
-    """A rule that looks at each commit once."""
+    """An invariant that is checked once for each commit."""
 
     def __init__(self) -> None:
         self.found: list[Violation] = []

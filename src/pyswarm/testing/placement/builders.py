@@ -104,7 +104,7 @@ def select(among: Collection[Node], where: Where) -> list[Node]:
 
 
 def describe(where: Where) -> str:
-    """Return ``where`` as a text for messages."""
+    """Return ``where`` as a string for messages."""
     if isinstance(where, Mapping):
         return ", ".join(f"{key}={value}" for key, value in where.items())
     return where if isinstance(where, str) else ", ".join(where)

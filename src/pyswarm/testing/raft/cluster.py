@@ -88,7 +88,7 @@ class LocalRaft:
 
     @property
     def leaders(self) -> list[MemberID]:
-        """The members that believe they lead."""
+        """The members that consider themselves the leader."""
         return [id for id in self.up if self[id].role is Role.LEADER]
 
     # -- hosts

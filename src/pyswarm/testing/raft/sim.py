@@ -165,7 +165,7 @@ class Simulation(RaftWorld):
             self.start(host)
 
     def leader_host(self) -> RaftHost | None:
-        """Return a host that believes it leads."""
+        """Return a host that considers itself the leader."""
         for host in self.hosts.values():
             if host.replica is not None and host.replica.role is Role.LEADER:
                 return host

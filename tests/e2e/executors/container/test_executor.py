@@ -200,7 +200,7 @@ async def test_everything_of_the_spec_reaches_the_container(
         await executor.wait(task.id)
         said = "\n".join([line.data.decode() async for line in executor.logs(task.id)])
         assert [text for text in SEEN if text not in said] == [], said
-    assert "sets none of" not in caplog.text
+    assert "does not apply its" not in caplog.text
     lost = "service all: its containers are in the engine's own network: PYSWARM_HOST_NETWORK"
     assert lost in caplog.text, "what is lost is said"
     assert isinstance(found, dict)
@@ -245,7 +245,7 @@ async def test_an_ordinary_user_s_engine_gives_what_it_can_and_the_rest_is_named
             assert await executor.wait(task.id) == Exited(0)
             said = [line.data.decode() async for line in executor.logs(task.id)]
     assert said == ["1000 400", "hunter2"]
-    assert "service web: the engine sets none of its ulimits" in caplog.text
+    assert "service web: the engine does not apply its ulimits" in caplog.text
 
 
 async def test_an_engine_that_hangs_is_named_and_costs_no_task(

@@ -90,7 +90,7 @@ class Watched(Reader):
     def _note(self, look: Look) -> None:
         if look == _ALL_TASKS:
             raise NeedsAll
-        if look.kind in ALL_KINDS:  # an engine has no other
+        if look.kind in ALL_KINDS:  # an engine reports no other kind
             self.looks[look] = None
 
 

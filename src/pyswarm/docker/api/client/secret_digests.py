@@ -6,8 +6,8 @@ is a digest under a key that is known only to those who can read the secret anyw
 join token, with which a node becomes a manager. It covers the name, so equal secrets have different
 marks.
 
-After a rotation of the token, a mark is worthless. Then, and if the docker CLI has rewritten the
-labels, the engine itself compares: it accepts an update of a secret's labels that has the same
+A rotation of the token invalidates every mark. In that case, and if the docker CLI has rewritten
+the labels, the engine itself compares: it accepts an update of a secret's labels that has the same
 payload, and refuses any other.
 """
 

@@ -79,7 +79,7 @@ def time_of(text: str | None) -> float:
 def decode_part(shape: Struct, data: Any) -> GoStruct:
     """Return a part of an answer in the form that converters of requests read.
 
-    Raises ``InvalidArgument`` for what no engine sends.
+    Raises ``InvalidArgument`` if the response is malformed.
     """
     try:
         return GoStruct(shape.take(data or {}, ""))
