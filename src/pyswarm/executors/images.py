@@ -24,6 +24,12 @@ HOST_IMAGES: Mapping[str, Image] = {
     "alpine": Image(command=("/bin/sh",)),
 }
 
+NOT_A_CONTAINER = (
+    "this node runs processes, not containers: use the image host for an installed program, or "
+    "start the daemon with --engine for containers or with --image to define this name"
+)
+"""The advice of a node that runs processes and does not know an image."""
+
 _TAG = re.compile(r":[\w][\w.-]{0,127}$")
 _HUB = ("docker.io/library/", "docker.io/", "library/")
 
@@ -37,12 +43,12 @@ def short_name(image: str) -> str:
     return name
 
 
-def find_image(images: Mapping[str, T], name: str) -> T:
+def find_image(images: Mapping[str, T], name: str, advice: str = "") -> T:
     """Return the image of this full or short name. Raises :class:`TaskRejected`."""
     for key in (name, short_name(name)):
         if key in images:
             return images[key]
-    raise TaskRejected(f"No such image: {name}")
+    raise TaskRejected(f"No such image: {name}" + (f" ({advice})" if advice else ""))
 
 
 def command_line(image: Image, task: TaskContext | ContainerSpec) -> tuple[str, ...]:

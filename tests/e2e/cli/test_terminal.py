@@ -86,6 +86,13 @@ def test_a_swarm_is_asked(folder: Path, socket: str, tmp_path: Path) -> None:
     assert "node.labels.rack==3" in text and "replicas: 2" in text
 
 
+def test_a_node_that_runs_processes_explains_an_unknown_image(folder: Path) -> None:
+    done = run(f"run --on {folder} --image nginx true")
+    assert done.exit_code == 1
+    for words in ("No such image: nginx", "runs processes", "--engine", "--image"):
+        assert words in done.stderr
+
+
 def test_a_failed_health_check_is_quoted_to_people_alone(folder: Path) -> None:
     why = "its health check failed 2 times: exit code 7: no $HOME"
     check = {"test": "echo 'no $HOME'; exit 7", "interval": "20ms", "retries": 2}

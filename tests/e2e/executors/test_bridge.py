@@ -34,6 +34,7 @@ from pyswarm.agent import (
 from pyswarm.env import Rng
 from pyswarm.errors import SwarmError
 from pyswarm.executors import CallableExecutor, open_bridge
+from pyswarm.executors.images import NOT_A_CONTAINER
 from pyswarm.executors.process.executor import ProcessExecutor
 from pyswarm.machine import Effect
 from pyswarm.model.objects import Node, NodeDescription, Sealed, Task
@@ -111,7 +112,7 @@ async def test_lives_of_processes() -> None:
         errors = {id: (status.message, status.err) for id, status in harness.agent.tasks()}
         assert errors["good"] == ("finished", "")
         assert errors["bad"] == ("started", "task: non-zero exit (3)")
-        assert errors["ghost"] == ("preparing", "No such image: ghost")
+        assert errors["ghost"] == ("preparing", f"No such image: ghost ({NOT_A_CONTAINER})")
         assert errors["program"][0] == "starting"
         assert errors["program"][1].endswith('"nope": executable file not found in $PATH')
         harness.assign(make_task("long", container=shell.runs("x"), desired=TaskState.SHUTDOWN))

@@ -48,7 +48,7 @@ from pyswarm.executors.field_support import (
     as_ordinary_user,
     refuse,
 )
-from pyswarm.executors.images import HOST_IMAGES, command_line, find_image
+from pyswarm.executors.images import HOST_IMAGES, NOT_A_CONTAINER, command_line, find_image
 from pyswarm.executors.process.cgroups import Cgroups
 from pyswarm.executors.process.execution import Execution
 from pyswarm.executors.process.import_path import with_import_path
@@ -294,7 +294,7 @@ class ProcessExecutor:
             await self._adopt()
         if task.id not in self._tasks:
             task = on_host(task) if task.attach is None else in_namespace(task)
-            image = find_image(self._images, task.container.image)
+            image = find_image(self._images, task.container.image, NOT_A_CONTAINER)
             argv = command_line(image, task)
             if argv[: len(RUNNER)] == RUNNER:
                 argv = (self._python, *argv[1:])

@@ -19,6 +19,7 @@ from pyswarm.agent import Executor, TaskFailed, TaskFile, TaskRejected
 from pyswarm.executors import Image
 from pyswarm.executors.credentials import User, stop_signal
 from pyswarm.executors.directories import Directories
+from pyswarm.executors.images import NOT_A_CONTAINER
 from pyswarm.executors.process.executor import ProcessExecutor
 from pyswarm.executors.temporary import sweep
 from pyswarm.ioutil.process_table import children_of, is_alive
@@ -254,7 +255,7 @@ async def test_programs_that_cannot_be_started(tmp_path: Path) -> None:
 
 REFUSED = [
     (ContainerSpec(image="host"), "No command specified"),
-    (ContainerSpec(image="ghost:1"), "No such image: ghost:1"),
+    (ContainerSpec(image="ghost:1"), f"No such image: ghost:1 ({NOT_A_CONTAINER})"),
     (host("true", user="nope"), "unable to find user nope: no matching entries in passwd file"),
     (
         host("true", user="root:nope"),
