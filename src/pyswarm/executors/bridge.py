@@ -19,6 +19,7 @@ probes the task's health.
 from __future__ import annotations
 
 import logging
+import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Mapping
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -137,7 +138,7 @@ class ExecutorBridge:
         self._adopted: dict[str, AdoptedTask] = {}  # those that are not restored yet
         self._assigned = trio.Event()
         self._prepared: set[str] = set()  # other tasks are from before a restart of the node
-        self.health: HealthWatch = HealthWatch(executor)
+        self.health: HealthWatch = HealthWatch(executor, self._open_in_router)
         self.lives: TaskTimesTable = TaskTimesTable(SystemClock())
         self.host_ports: HostPorts | None = None
         """Gives tasks ports to listen at; set if the node forwards published ports to them."""
@@ -375,6 +376,10 @@ class ExecutorBridge:
             await self.executor.shutdown(task.id)
         if scope.cancelled_caught:
             await self.executor.terminate(task.id)
+
+    def _open_in_router(self, kind: int) -> socket.socket:
+        assert self.networks is not None  # only it gives tasks addresses in a router namespace
+        return self.networks.open_socket(kind)
 
     def _listens(self, task_id: str, ports: tuple[PortConfig, ...]) -> None:
         self._post(TaskListens(task_id, ports))

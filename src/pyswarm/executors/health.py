@@ -29,7 +29,7 @@ from pyswarm.agent.health import (
     probe_failure,
 )
 from pyswarm.errors import SwarmError
-from pyswarm.executors.probes import probe
+from pyswarm.executors.probes import OpenSocket, probe
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.model.objects import Task
 from pyswarm.model.probes import is_probe
@@ -51,8 +51,9 @@ def ended_for(health: Health) -> Exited:
 class HealthWatch:
     """The health of one executor's tasks."""
 
-    def __init__(self, executor: Executor) -> None:
+    def __init__(self, executor: Executor, open_in_router: OpenSocket | None = None) -> None:
         self._executor = executor
+        self._open_in_router = open_in_router
         self._known: dict[str, Health] = {}
         # A protocol is slow to check, so this is not done for each task.
         self._can_probe = isinstance(executor, Prober)
@@ -183,7 +184,7 @@ class HealthWatch:
     async def _probe_once(self, task_id: str, check: Healthcheck) -> tuple[int, str]:
         executor = self._executor
         if is_probe(check):
-            why = await probe(executor, task_id, check)
+            why = await probe(executor, task_id, check, self._open_in_router)
             return int(bool(why)), why
         assert isinstance(executor, Prober)
         code = await executor.probe(task_id)

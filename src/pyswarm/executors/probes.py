@@ -3,17 +3,26 @@
 from __future__ import annotations
 
 import re
+import socket
+from collections.abc import Callable
 
 import trio
 
 from pyswarm.agent.abilities import ReachesTasks
+from pyswarm.dataplane.rootless.node_networks import ROUTER_ZONE
 from pyswarm.model.specs import Healthcheck
 
 _STATUS = re.compile(rb"HTTP/1\.[01] (\d{3})")
 _STATUS_BYTES = len(b"HTTP/1.1 200")
 
 
-async def probe(executor: object, task_id: str, check: Healthcheck) -> str:
+OpenSocket = Callable[[int], socket.socket]
+"""Opens a socket of the given type in the router namespace of a rootless node. It may block."""
+
+
+async def probe(
+    executor: object, task_id: str, check: Healthcheck, open_in_router: OpenSocket | None = None
+) -> str:
     """Probe a task once. Return why it failed, or "" if it succeeded."""
     form, port, *path = check.test
     if not isinstance(executor, ReachesTasks):
@@ -22,10 +31,23 @@ async def probe(executor: object, task_id: str, check: Healthcheck) -> str:
     if address is None:
         return f"nothing listens on port {port}"
     try:
-        async with await trio.open_tcp_stream(*address) as stream:
+        async with await _connect(*address, open_in_router) as stream:
             return await _get(stream, address[1], *path) if form == "HTTP" else ""
     except (OSError, trio.BrokenResourceError):
         return f"the connection to port {port} failed"
+
+
+async def _connect(host: str, port: int, open_in_router: OpenSocket | None) -> trio.SocketStream:
+    if open_in_router is None or not host.endswith(ROUTER_ZONE):
+        return await trio.open_tcp_stream(host, port)
+    opened = await trio.to_thread.run_sync(open_in_router, socket.SOCK_STREAM)
+    sock = trio.socket.from_stdlib_socket(opened)
+    try:
+        await sock.connect((host.removesuffix(ROUTER_ZONE), port))
+        return trio.SocketStream(sock)
+    except BaseException:
+        sock.close()
+        raise
 
 
 async def _get(stream: trio.SocketStream, port: int, path: str) -> str:
