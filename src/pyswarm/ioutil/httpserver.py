@@ -114,7 +114,7 @@ class RequestHead:
 class TooLarge(Exception):
     """Raised for a body above a limit, with the HTTP status and message for the answer."""
 
-    def __init__(self, status: int, message: str) -> None:
+    def __init__(self, status: int, message: str = "the request body is too large") -> None:
         super().__init__(message)
         self.status = status
 
