@@ -204,11 +204,15 @@ class Member:
         return await self.loop.run(self.node.call, body)
 
     async def seal(self, data: bytes) -> Sealed:
-        """Seal a payload for a request, once the node knows the key. Only for the node's loop."""
+        """Seal a payload before it enters a request. Waits until the node knows the swarm's key."""
         # Sealing keys are never removed, so even a stale store has a valid one.
-        while not (self.node.store.has_swarm or (await self.node.barrier()).has_swarm):
-            await self.node.wait_changed()  # the swarm is still being initialized
+        if not self.node.store.has_swarm:
+            await self.loop.run(self._wait_for_swarm)
         return self.node.seal(data)
+
+    async def _wait_for_swarm(self) -> None:
+        while not (await self.node.barrier()).has_swarm:
+            await self.node.wait_changed()  # the swarm is still being initialized
 
     async def open_sealed(self, sealed: Sealed) -> bytes:
         """Open a sealed payload. Managers only."""
