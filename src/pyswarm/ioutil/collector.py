@@ -28,6 +28,10 @@ THAW_EVERY_S = 3600.0
 """Seconds between two full collections. Each is a pause, so they are rare, and never run on a
 leader."""
 
+THRESHOLDS = (3000, 3, 6)
+"""The temporary objects of a batch of requests fit into the youngest generation, so they are freed
+before any collection visits them. A full collection is about as frequent as with Python's own."""
+
 
 async def keep_frozen(
     leads: Callable[[], bool],
@@ -42,6 +46,10 @@ async def keep_frozen(
         if phase == "stop" and info["generation"] == OLDEST_GENERATION:
             gc.freeze()
 
+    thresholds = gc.get_threshold()
+    is_raised = 0 < thresholds[0] < THRESHOLDS[0]  # 0 means that the program turned collections off
+    if is_raised:
+        gc.set_threshold(*THRESHOLDS)
     gc.callbacks.append(freeze)
     try:
         thawed = trio.current_time()
@@ -52,6 +60,8 @@ async def keep_frozen(
                 thawed = trio.current_time()
                 gc.unfreeze()
     finally:
+        if is_raised:
+            gc.set_threshold(*thresholds)
         gc.callbacks.remove(freeze)
         gc.unfreeze()
 

@@ -220,7 +220,7 @@ class Manager:
         if leadership is not None:
             if (due := leadership.wake_at()) is not None and due < at:
                 at = due
-            if self.replica.has_news and self.notices.due_at < at:
+            if self.notices.due_at < at and self.replica.has_news:
                 at = self.notices.due_at
         return at
 

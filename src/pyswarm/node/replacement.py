@@ -80,7 +80,7 @@ def demote(tx: Transaction, node_id: str) -> None:
 def _newcomer(view: Reader, request: Request) -> Node | None:
     """Return the node that ``request`` would make a manager, or None."""
     body = request.body
-    if not isinstance(body, JoinNode | UpdateNode) or view.get("request", request.id) is not None:
+    if not isinstance(body, (JoinNode, UpdateNode)) or view.get("request", request.id) is not None:
         return None  # a repeated request gets its recorded answer
     if isinstance(body, JoinNode):
         is_manager = view.has_swarm and role_of(view, body.token) is Role.MANAGER

@@ -6,7 +6,7 @@ import gc
 
 import pytest
 import trio
-from trio.testing import MockClock
+from trio.testing import MockClock, wait_all_tasks_blocked
 
 from pyswarm import CallableExecutor, Cluster
 from pyswarm.ioutil.collector import THAW_EVERY_S, keep_frozen
@@ -66,3 +66,20 @@ async def test_the_survivors_of_any_full_collection_are_frozen() -> None:
         gc.collect()
         assert not any(one is survivor for one in gc.get_objects())
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(("own", "tuned"), [(700, 3000), (0, 0), (50_000, 50_000)])
+async def test_it_raises_a_low_threshold_while_it_runs(
+    calls: list[str], own: int, tuned: int
+) -> None:
+    before = gc.get_threshold()
+    gc.set_threshold(own)
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(keep_frozen, lambda: False)
+            await wait_all_tasks_blocked()
+            assert gc.get_threshold()[0] == tuned
+            nursery.cancel_scope.cancel()
+        assert gc.get_threshold() == (own, *before[1:])
+    finally:
+        gc.set_threshold(*before)

@@ -511,7 +511,7 @@ class TlsEndpoint:
         if isinstance(message, RootRequest):
             at = time.time() if message.with_time else 0.0
             connection.put(RootResponse(self.present_root(), at))
-        elif not isinstance(message, FormOpen | FormQuestion):
+        elif not isinstance(message, (FormOpen, FormQuestion)):
             self._receive(peer, connection.addr, message)
         elif self.on_formation is None or self._nursery is None or not connection.own_chain:
             connection.put(FormChallenge(is_member=True))
