@@ -54,6 +54,7 @@ def test_the_log_is_cut_only_when_the_snapshot_is_saved() -> None:
     bench.pump()
     raft = m1.node.manager.replica.status()
     assert raft.snapshot_index >= index and raft.first_index > index
+    bench.tick()  # the followers learn of the last commit
     bench.check()
 
 
