@@ -168,7 +168,7 @@ def label(
 @CONTROL
 @JSON
 def promote(names: tuple[str, ...], control: str, as_json: bool) -> None:
-    """Make workers managers."""
+    """Promote workers to managers."""
     _change(control, names, "promoted", lambda one: one.promote())
 
 
@@ -177,7 +177,7 @@ def promote(names: tuple[str, ...], control: str, as_json: bool) -> None:
 @CONTROL
 @JSON
 def demote(names: tuple[str, ...], control: str, as_json: bool) -> None:
-    """Make managers workers."""
+    """Demote managers to workers."""
     _change(control, names, "demoted", lambda one: one.demote())
 
 

@@ -233,7 +233,7 @@ def _states(outcome: StackOutcome | None) -> Mapping[str, str]:
 )
 @CONTROL
 def export(name: str, everything: bool, output: Path | None, control: str) -> None:
-    """Print the compose file of the stack NAME, also of one that the docker CLI deployed.
+    """Print the compose file of the stack NAME, even if the docker CLI deployed it.
 
     Anything that must be added by hand, such as the contents of secrets, is reported on stderr.
     """
@@ -254,7 +254,7 @@ def export(name: str, everything: bool, output: Path | None, control: str) -> No
 @CONTROL
 @JSON
 def ls(control: str, as_json: bool) -> None:
-    """List the stacks, also those of the docker CLI."""
+    """List the stacks, including those that the docker CLI deployed."""
     with connected(control) as cluster:
         found = {one.name: len(one.value.services) for one in cluster.stacks.list()}
     if as_json:

@@ -71,7 +71,7 @@ def _closed(port: PortConfig) -> str:
         except PermissionError:
             why = f"only root may listen on port {port.target_port} of its host"
         except OSError:
-            why = f"port {port.target_port} of its host is taken"
+            why = f"port {port.target_port} is in use on its host"
         else:
             return ""
     return f"{why}, {port_name(port)} has a free one"

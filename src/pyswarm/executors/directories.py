@@ -190,7 +190,7 @@ class Directories:
                 info = path.lstat()
                 if stat.S_ISDIR(info.st_mode) and os.geteuid() in (0, info.st_uid):
                     found.append(path)
-        if self._live_restore:  # a supervisor tells its task's environment to whoever connects
+        if self._live_restore:  # a supervisor reveals its task's environment to any client
             self.data_roots()  # Landlock can only allow what exists beside a hidden directory
             make_directory(self.root / LIVE, 0o700)
             found.append(self.root / LIVE)

@@ -197,7 +197,7 @@ class RunningNode:
         if self.halted is not None:
             raise Unavailable("this node has stopped")
         if self.driver.waiting >= INBOX_MAX:
-            raise Unavailable(f"{INBOX_MAX} inputs wait for this node", hint="retry later")
+            raise Unavailable(f"{INBOX_MAX} inputs are queued for this node", hint="retry later")
         now = self.clock.monotonic()
         token = self._next_token = self._next_token + 1
         waiter = self._waiters[token] = Waiter(deadline=now + timeout_s)
@@ -238,7 +238,7 @@ class RunningNode:
             request_id = f"{self._request_ids}.{self._next_request}"
         began = self.clock.monotonic()
         request = Request(request_id, body, scope=scope, caller=current_caller(self.machine))
-        answer = await self._insist(request, timeout_s)
+        answer = await self._call_with_retries(request, timeout_s)
         if (manager := self.machine.manager) is not None:
             manager.times.writes.add(self.clock.monotonic() - began)
         return answer
@@ -249,12 +249,12 @@ class RunningNode:
         if manager is not None and manager.knows_all and self.halted is None:
             return manager.store
         began = self.clock.monotonic()
-        await self._insist(Barrier(), timeout_s)
+        await self._call_with_retries(Barrier(), timeout_s)
         if manager is not None:
             manager.times.reads.add(self.clock.monotonic() - began)
         return self.machine.store
 
-    async def _insist(self, body: Any, timeout_s: float) -> Any:
+    async def _call_with_retries(self, body: Any, timeout_s: float) -> Any:
         deadline = self.clock.monotonic() + timeout_s
         left, retries = timeout_s, 0
         while True:
@@ -263,7 +263,7 @@ class RunningNode:
             except Unavailable as error:
                 pause = backoff(RETRY_FIRST_S, RETRY_MAX_S, retries)
                 retries += 1
-                if self.halted is not None or _is_hopeless(error) or left <= pause:
+                if self.halted is not None or _lacks_quorum(error) or left <= pause:
                     raise
             await trio.sleep(pause * (0.5 + self._rng.random()))
             left = max(deadline - self.clock.monotonic(), 0.001)
@@ -550,7 +550,7 @@ class RunningNode:
         return (longest if math.isfinite(longest) else 60.0) + STOP_SLACK_S
 
 
-def _is_hopeless(error: Unavailable) -> bool:
+def _lacks_quorum(error: Unavailable) -> bool:
     """Return whether too few managers answer to elect a leader, so that retries are useless."""
     managers = error.details.get(MANAGERS)
     reachable = error.details.get("reachable")

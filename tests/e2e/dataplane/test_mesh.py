@@ -99,7 +99,7 @@ async def test_a_program_whose_port_is_taken_is_told_of_a_free_one() -> None:
         service = await cluster.services.create(
             "web", image="web", replicas=2, ports=[f"{port}:{target}"]
         )
-        said = f"port {target} of its host is taken, PYSWARM_PORT_{target}_TCP has a free one"
+        said = f"port {target} is in use on its host, PYSWARM_PORT_{target}_TCP has a free one"
         await until(lambda: explained(service, said))
 
 

@@ -337,7 +337,7 @@ async def test_a_node_that_is_far_behind_takes_no_more(monkeypatch: pytest.Monke
         node = swarm["node-1"]._member.node
         with monkeypatch.context() as patch:
             patch.setattr("pyswarm.runtime.node.INBOX_MAX", 0)
-            with pytest.raises(Unavailable, match="0 inputs wait for this node") as caught:
+            with pytest.raises(Unavailable, match="0 inputs are queued for this node") as caught:
                 await node.call(Barrier())
             assert caught.value.outcome == "not_applied"
             node._receive(None, "nowhere:1", "a message")

@@ -300,7 +300,7 @@ class TaskNetworks:
                 self._touch(self._view.lose(reach.lost))
 
     async def _opened(self) -> Kernel:
-        """Return the kernel's side, which the first network or task creates."""
+        """Return the :class:`Kernel`, which the first network or task creates."""
         if self._kernel is None:
             try:
                 node_id, peers = self._agent.node_id, self._peers()

@@ -209,7 +209,7 @@ class EngineClient:
             if reply.status != 101:
                 await _check(reply)
                 # An engine may ignore the upgrade and answer as usual.
-                raise Unavailable(f"the engine does not hand over the connection: {reply.status}")
+                raise Unavailable(f"the engine did not upgrade the connection: {reply.status}")
             return stream, reply.ahead
         except BaseException:
             await trio.aclose_forcefully(stream)

@@ -305,7 +305,7 @@ class ProcessExecutor:
                 self._tasks[task.id] = await self._files.run(self._preparer.make, task, image, argv)
             except OSError as error:  # for example a full disk; another node may have space
                 reason = error.strerror or str(error)
-                raise TaskRejected(f"cannot make the task's files: {reason}") from error
+                raise TaskRejected(f"cannot create the task's files: {reason}") from error
         else:
             await trio.lowlevel.checkpoint()
 
@@ -431,7 +431,7 @@ class ProcessExecutor:
         made = VolumeOptions(labels=labels, driver_options=options or {})
         is_mounted = needs_mount(made.driver_options) and not problem_of(made.driver_options)
         if is_mounted and not self._confined:
-            raise TaskRejected(f"create {name}: its driver is to mount something: {NEEDS_ROOT}")
+            raise TaskRejected(f"create {name}: its driver options require a mount: {NEEDS_ROOT}")
         await self._files.run(self._directories.volumes.ensure, name, made)
 
     @property

@@ -113,7 +113,7 @@ class _Tree:
         """Put a directory in memory over one of the host's, with the same entries."""
         entries = os.listdir(directory)
         if len(entries) > ENTRIES_MAX:
-            raise Problem(f"{directory} has too many entries to make a place for a mount in it")
+            raise Problem(f"{directory} has too many entries to create a mount point in it")
         info = os.stat(directory)
         mode = stat.S_IMODE(info.st_mode)
         new = self.stage(f"mode={mode:o},uid={info.st_uid},gid={info.st_gid},size=64m")

@@ -291,7 +291,7 @@ async def test_a_task_that_has_no_room_is_refused(tmp_path: Path) -> None:
     async with open_bench(state_dir=tmp_path) as bench:
         (tmp_path / "tasks").rmdir()
         (tmp_path / "tasks").write_bytes(b"")
-        with pytest.raises(TaskRejected, match="cannot make the task's files: File exists"):
+        with pytest.raises(TaskRejected, match="cannot create the task's files: File exists"):
             await bench.start(SHELL.runs("x"))
         (tmp_path / "tasks").unlink()
         await bench.start(SHELL.runs("x"))
