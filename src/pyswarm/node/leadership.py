@@ -450,7 +450,7 @@ class Leadership:
         found = self._store.get(kind_of(value), value.id)
         return found if found is not None and found.version == value.version else value
 
-    # -- seats ------------------------------------------------------------------------------
+    # -- membership -------------------------------------------------------------------------
 
     def _propose_membership(self) -> bool:
         configuration = self._replica.configuration

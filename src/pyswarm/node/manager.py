@@ -99,8 +99,8 @@ class Manager:
         self._new_read: _Read | None = None
         self._next_read = 0
         self._peers: dict[int, ManagerAddress] = {}
-        self._seated: Configuration | None = None
-        self._holders: dict[int, ManagerAddress] = {}  # of that configuration's seats
+        self._indexed_configuration: Configuration | None = None
+        self._holders: dict[int, ManagerAddress] = {}  # the members of that configuration
         self._standing: tuple[object, ...] = ()
         self.has_changed: bool = True
         """Set when the replica's ``standing`` or the leadership changes; the node resets it."""
@@ -209,7 +209,7 @@ class Manager:
             return self._now
         tick_s, nap, leadership = self.config.tick_s, self.replica.quiet_ticks(), self.leadership
         if nap and leadership is None and self.replica.role is not LEADER:
-            nap -= 1  # `catch_up` says why
+            nap -= 1  # see ``catch_up``
         at = self._next_tick + nap * tick_s
         if at > (latest := self._woken_at + NAP_TICKS_MAX * tick_s):
             at = latest
@@ -303,8 +303,8 @@ class Manager:
     def _member_nodes(self) -> dict[int, ManagerAddress]:
         """Return the nodes by Raft member id, as the log records them. Other members are reached at
         the address from which their last message came."""
-        if (configuration := self.replica.configuration) is not self._seated:
-            self._seated = configuration
+        if (configuration := self.replica.configuration) is not self._indexed_configuration:
+            self._indexed_configuration = configuration
             self._holders = {member.id: holder(member) for member in configuration.members}
         return self._holders
 
@@ -391,7 +391,7 @@ class Manager:
 
     def _follow_role(self) -> None:
         if self.leadership is None:
-            if self.replica.role is not LEADER:  # as most members, at most times
+            if self.replica.role is not LEADER:  # the usual case
                 return
         elif self._still_leads():
             return

@@ -42,7 +42,7 @@ from pyswarm.store import Store
 
 T = TypeVar("T")
 
-READ_ONLY = "this connection only reads the swarm"
+READ_ONLY = "this connection is read-only"
 MAY_WRITE = "connect with Cluster.connect(…, write=True) to allow changes"
 
 READ_TIMEOUT_S = REQUEST_TIMEOUT_S  # how long a read waits for a leader that confirms it

@@ -170,7 +170,7 @@ async def test_why_a_task_is_not_running(dockerd: EngineProcess, name: str) -> N
 
 async def test_reading_never_writes(dockerd: EngineProcess, name: str) -> None:
     async with Cluster.connect(dockerd.address) as swarm:
-        with pytest.raises(PermissionDenied, match="only reads") as caught:
+        with pytest.raises(PermissionDenied, match="read-only") as caught:
             await swarm.services.create(name, image=IMAGE)
         assert "write=True" in caught.value.hint
         [node] = await swarm.nodes.list()

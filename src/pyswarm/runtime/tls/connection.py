@@ -66,7 +66,7 @@ class Connection:
         self._has_work = trio.Event()
         self._is_writing = False
         self._is_idle = False  # the writer sleeps, and everything before has been sent
-        self._reader = FrameReader(wire.STRANGER_BYTES_MAX)
+        self._reader = FrameReader(wire.ANONYMOUS_BYTES_MAX)
         self._scope = trio.CancelScope()
         self._early: list[bytes] = []
 
@@ -98,7 +98,7 @@ class Connection:
     async def _first_message(self) -> Hello:
         while not self._early:
             self._early += self._reader.feed(await self._receive())
-        _, found = wire.decode(self._early.pop(0), wire.STRANGER_BYTES_MAX)
+        _, found = wire.decode(self._early.pop(0), wire.ANONYMOUS_BYTES_MAX)
         if not isinstance(found, Hello):
             raise Refused("the first message is not a hello")
         return found

@@ -64,7 +64,7 @@ MEMBERS_MAX = 4096
 """The most connections with members: twice what a thousand agents and all their managers need."""
 
 LINKS_MAX = 4096  # links to peers; beyond that, idle ones are dropped
-STRANGER = "stranger:"
+ANONYMOUS = "stranger:"
 
 UNREACHED = (*Broken, Refused, InvalidArgument, ValueError)
 """The errors of a failed connection attempt. ``ValueError`` is among them because a peer may claim
@@ -128,7 +128,7 @@ class TlsEndpoint:
         self._strangers: dict[str, Connection] = {}
         self._handshakes: dict[Connection, trio.CancelScope] = {}
         self._members: dict[Connection, None] = {}
-        self._next_stranger = 0
+        self._next_anonymous = 0
         self._rng = Rng(int.from_bytes(system_entropy(16), "big"))
         self._nursery: trio.Nursery | None = None
         self.use(credentials)
@@ -196,7 +196,7 @@ class TlsEndpoint:
         if len(data) > wire.MESSAGE_BYTES_MAX:
             self._refuse("oversized", addr=addr, kind=kind.cls.__name__, bytes=len(data))
             return False
-        if addr.startswith(STRANGER):
+        if addr.startswith(ANONYMOUS):
             connection = self._strangers.get(addr)
             return connection is not None and connection.put_bytes(lane, data)
         link = self._link(node_id, addr)
@@ -336,7 +336,7 @@ class TlsEndpoint:
                 connection.close()
                 raise
             return connection
-        raise trio.BrokenResourceError("nobody answers in time")
+        raise trio.BrokenResourceError("the connection timed out")
 
     def _check_peer(self, connection: Connection) -> None:
         peer = connection.identity
@@ -442,7 +442,7 @@ class TlsEndpoint:
 
     async def _welcome(self, connection: Connection) -> None:
         if connection.identity is None:
-            await self._serve_stranger(connection)
+            await self._serve_anonymous(connection)
             return
         try:
             self._check_peer(connection)
@@ -478,12 +478,12 @@ class TlsEndpoint:
             elif other.identity.is_manager and not peer.is_manager:
                 raise Refused("it claims a manager's address")
 
-    async def _serve_stranger(self, connection: Connection) -> None:
+    async def _serve_anonymous(self, connection: Connection) -> None:
         if len(self._strangers) >= STRANGERS_MAX:
             self._refuse("crowd")
             self._strangers.pop(next(iter(self._strangers))).cancel()
-        self._next_stranger += 1
-        connection.addr = f"{STRANGER}{self._next_stranger}"
+        self._next_anonymous += 1
+        connection.addr = f"{ANONYMOUS}{self._next_anonymous}"
         self._strangers[connection.addr] = connection
         try:
             await connection.run(self._take, time.time)

@@ -70,7 +70,7 @@ async def contact(remote: str, context: ssl.SSLContext) -> AsyncIterator[Contact
     send, receive = trio.open_memory_channel[Any](8)
 
     def take(_: Connection, data: bytes) -> None:
-        message = wire.decode(data, wire.STRANGER_BYTES_MAX)[1]
+        message = wire.decode(data, wire.ANONYMOUS_BYTES_MAX)[1]
         try:
             send.send_nowait(message)
         except trio.WouldBlock:

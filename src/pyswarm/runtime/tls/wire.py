@@ -41,7 +41,7 @@ assert MESSAGE_BYTES_MAX > raft_wire.MESSAGE_BYTES_MAX
 
 NEWER = "the sender may run a newer version of pyswarm"
 
-STRANGER_BYTES_MAX = 64 * 1024
+ANONYMOUS_BYTES_MAX = 64 * 1024
 """The largest message of a peer without a certificate: it has a token, a request and a description
 of the node."""
 
