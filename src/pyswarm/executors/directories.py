@@ -86,6 +86,8 @@ class Directories:
             return  # another node's tasks are here, so nothing is removed
         self._is_locked = True
         sweep(root)
+        if self._live_restore:  # the last node may have died since this executor was created
+            sweep_host()
         started = {name for name, path in self.all_live().items() if (path / SOCKET).exists()}
         Volumes(root / "volumes").remove_all_anonymous(started)
         for task in (root / "tasks").glob("*"):
