@@ -53,9 +53,12 @@ class Caller:
     ``"engine-api"``; ``"swarm"`` for an automatic rollback, which has no other fields. A forwarded
     request has none while some managers run an older version."""
     user: str = ""
-    """The name of the user who connected to the Unix socket, if the system reports it."""
+    """The common name in the client's verified certificate, or the name of the user who connected
+    to the Unix socket, if the system reports it."""
     uid: int | None = None
-    """That user's numeric id."""
+    """The numeric id of a Unix socket's user. It is None for a client with a certificate."""
+    organizations: tuple[str, ...] = ()
+    """The organizations (``O``) in the client's verified certificate."""
 
     def __str__(self) -> str:
         who = f"{self.user} through " if self.user else ""

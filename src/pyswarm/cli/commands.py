@@ -119,6 +119,25 @@ def demo() -> None:
     help="Serve only the API's lists, inspection and events at this address (repeatable).",
 )
 @click.option(
+    "--tlsverify",
+    is_flag=True,
+    help="Serve the API's tcp:// addresses over TLS and require a client certificate. They need "
+    "not be loopback addresses then.",
+)
+@click.option(
+    "--tlscacert",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="Trust only client certificates that this CA signed (a PEM file).",
+)
+@click.option(
+    "--tlscert",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="The API's TLS certificate, a PEM file.",
+)
+@click.option(
+    "--tlskey", type=click.Path(dir_okay=False, path_type=Path), help="The key of --tlscert."
+)
+@click.option(
     "--state-dir",
     type=click.Path(file_okay=False, path_type=Path),
     help="The directory for the node's persistent state (default: $XDG_STATE_HOME/pyswarm, or "

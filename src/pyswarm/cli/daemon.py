@@ -18,6 +18,7 @@ from pyswarm.cli.options import pairs as pairs
 from pyswarm.cluster import Cluster
 from pyswarm.daemon import HostConfig
 from pyswarm.daemon.process import CONTROL, DaemonConfig, run_daemon
+from pyswarm.daemon.tls import TlsFiles
 from pyswarm.executors import Image
 from pyswarm.ioutil.observe import JsonFormatter
 from pyswarm.ioutil.paths import absolute_socket_path, checked_path
@@ -27,6 +28,7 @@ from pyswarm.runtime.custom_parts import with_checked_plugins
 
 LOG_FORMAT = "%(asctime)s %(levelname)s %(message)s"
 PLUGIN_OPTIONS = ("admission", "filters", "strategy", "ipam")
+TLS_OPTIONS = ("tlsverify", "tlscacert", "tlscert", "tlskey")
 
 
 def resources(given: tuple[str, ...]) -> tuple[GenericResource, ...]:
@@ -92,6 +94,19 @@ def load_plugins(name: str) -> dict[str, object]:
     return found
 
 
+def tls_files(options: Mapping[str, Any]) -> TlsFiles | None:
+    """Return the files that the TLS options name, if any. Raises ``click.UsageError``."""
+    missing = [f"--{name}" for name in TLS_OPTIONS if not options[name]]
+    if len(missing) == len(TLS_OPTIONS):
+        return None
+    if missing:
+        raise click.UsageError(
+            "the Engine API uses TLS only with verified client certificates, which needs "
+            f"--tlsverify, --tlscacert, --tlscert and --tlskey; add {', '.join(missing)}"
+        )
+    return TlsFiles(ca=options["tlscacert"], certificate=options["tlscert"], key=options["tlskey"])
+
+
 def executor_maker(
     kind: str,
     state_dir: Path,
@@ -155,6 +170,7 @@ def run(options: dict[str, Any]) -> None:
         host=host,
         addresses=options["host"],
         read_only_addresses=options["read_only_host"],
+        tls=tls_files(options),
         insecure_registries=registries(options["insecure_registry"]),
         control=Path(absolute_socket_path(control, "--control")),
         beside=engine,

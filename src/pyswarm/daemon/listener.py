@@ -1,7 +1,7 @@
-"""The daemon's listening sockets: unix sockets, and TCP on loopback addresses.
+"""The daemon's listening sockets: unix sockets and TCP ports.
 
 A client that can reach the API controls the swarm. So a unix socket is restricted to its owner and
-group, and TCP to this host.
+group, and TCP to this host, unless clients must present a certificate (:mod:`pyswarm.daemon.tls`).
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import os
 import pwd
 import select
 import socket
+import ssl
 import stat
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -25,12 +26,14 @@ import trio
 
 from pyswarm.errors import AlreadyExists, InvalidArgument, Unavailable
 from pyswarm.ioutil import fork
+from pyswarm.ioutil.channel import Channel
 from pyswarm.ioutil.private_paths import private
 from pyswarm.machine import Caller
 from pyswarm.model.strings import printable, trimmed
 
 SOCKET_MODE = 0o660
 TCP_PORT = 2375
+TLS_PORT = 2376
 BACKLOG = 128
 CHUNK_BYTES = 64 * 1024
 FULL_PAUSE_S = 0.1  # the pause before the next accept, when file descriptors or memory run out
@@ -51,10 +54,11 @@ class Address:
         return f"tcp://{host}:{self.port}"
 
 
-def parse_address(text: str) -> Address:
+def parse_address(text: str, *, tls: bool = False) -> Address:
     """Parse ``unix:///path.sock`` or ``tcp://127.0.0.1:2375``.
 
-    Raises ``InvalidArgument``, also for TCP addresses that other hosts can reach.
+    Raises ``InvalidArgument``, also for TCP addresses that other hosts can reach, unless ``tls``
+    says that clients are verified by their certificates.
     """
     scheme, _, rest = trimmed(text).partition("://")
     if scheme == "unix" and rest.startswith("/"):
@@ -65,16 +69,26 @@ def parse_address(text: str) -> Address:
         )
     try:
         parts = urlsplit(f"//{rest}")
-        host, port = parts.hostname or "", TCP_PORT if parts.port is None else parts.port
+        host, port = parts.hostname or "", parts.port
     except ValueError as problem:
         raise InvalidArgument(f"cannot listen at {text!r}: {problem}") from None
-    if not _is_loopback(host):
+    if not tls and not _is_loopback(host):
         raise InvalidArgument(
             f"cannot listen at {text!r}: anyone who reaches this API controls the swarm, so "
-            "TCP is for loopback addresses only",
-            hint="use a unix socket, or a tunnel (ssh -L) to a loopback address",
+            "TCP is for loopback addresses only, unless clients must present a certificate",
+            hint="use a unix socket or a tunnel (ssh -L), or start the daemon with --tlsverify",
         )
-    return Address(host="127.0.0.1" if host == "localhost" else host, port=port)
+    host = "127.0.0.1" if host == "localhost" else host
+    try:
+        ip_address(host)
+    except ValueError:
+        raise InvalidArgument(
+            f"cannot listen at {text!r}: expected an IP address",
+            hint=f"tcp://0.0.0.0:{TLS_PORT} listens at all IPv4 addresses",
+        ) from None
+    if port is None:
+        port = TLS_PORT if tls else TCP_PORT
+    return Address(host=host, port=port)
 
 
 def _is_loopback(host: str) -> bool:
@@ -122,6 +136,11 @@ class SocketStream:
         with suppress(KeyError):
             name = printable(pwd.getpwuid(uid).pw_name)
         return Caller(via=via, user=name, uid=uid)
+
+    def into_tls(self, context: ssl.SSLContext) -> Channel:
+        """Hand the socket over to the server side of a TLS channel. Raises ``OSError``."""
+        with trio.socket.from_stdlib_socket(self._socket) as sock:
+            return Channel(trio.SocketStream(sock), context, server=True)
 
     def has_gone(self) -> bool:
         """Whether the peer has closed both directions, not only its sending one.

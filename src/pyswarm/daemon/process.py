@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import signal
 import socket
+import ssl
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -20,6 +21,8 @@ import trio
 from pyswarm.daemon.control import MakeCluster, serving
 from pyswarm.daemon.host import Host, HostConfig, open_host
 from pyswarm.daemon.listener import parse_address
+from pyswarm.daemon.tls import TlsFiles, verifying_context
+from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil import private_paths
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.observe import log_event
@@ -53,6 +56,8 @@ class DaemonConfig:
     """Where the Engine API is served: ``unix:///path.sock``, ``tcp://127.0.0.1:2375``."""
     read_only_addresses: Sequence[str] = ()
     """Where only the API's lists, inspection and events are served."""
+    tls: TlsFiles | None = None
+    """If given, the API's TCP addresses use TLS and require a client certificate."""
     insecure_registries: Sequence[str] = ()
     """The hosts and networks, besides loopback, whose registries need no verified TLS."""
     control: Path | None = None
@@ -89,12 +94,9 @@ async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
     Raises ``DirectoryInUse`` (another daemon), ``InvalidArgument``, ``AlreadyExists`` and
     ``Unavailable`` (an address), before anything runs.
     """
-    for address in (*config.addresses, *config.read_only_addresses):
-        parse_address(address)
+    tls = None if config.tls is None else verifying_context(config.tls)
     control = config.control or config.host.state_dir / CONTROL
-    if config.beside and not any(parse_address(one).path for one in config.addresses):
-        for_tasks = f"unix://{control.with_suffix(TASKS_SOCKET_SUFFIX)}"
-        config = attrs.evolve(config, addresses=(*config.addresses, for_tasks))
+    config = attrs.evolve(config, addresses=_checked_addresses(config, control))
     name = config.host.name or socket.gethostname()
     with (
         trio.open_signal_receiver(*SIGNALS, *IGNORED_SIGNALS) as signals,
@@ -109,7 +111,7 @@ async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
             trio.open_nursery() as nursery,
         ):
             if config.addresses or config.read_only_addresses:
-                await nursery.start(_serve_engine, host, config)
+                await nursery.start(_serve_engine, host, config, tls)
             startup.close()
             _record_control_socket(control, config.host.state_dir)
             page = await nursery.start(_serve_dashboard, host, config, make_cluster)
@@ -136,8 +138,28 @@ async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
     log_event(name, "daemon.stopped", "info", {})
 
 
+def _checked_addresses(config: DaemonConfig, control: Path) -> Sequence[str]:
+    """Check all addresses of the Engine API, and return those that are not read-only, with a socket
+    for tasks if one is needed. Raises ``InvalidArgument``."""
+    tls = config.tls is not None
+    places = [parse_address(one, tls=tls) for one in config.addresses]
+    read_only_places = [parse_address(one, tls=tls) for one in config.read_only_addresses]
+    if tls and all(place.path for place in (*places, *read_only_places)):
+        raise InvalidArgument(
+            "TLS applies only to tcp:// addresses of the Engine API, but none was given",
+            hint="add an address such as tcp://0.0.0.0:2376, or remove the TLS options",
+        )
+    if config.beside and not any(place.path for place in places):
+        return (*config.addresses, f"unix://{control.with_suffix(TASKS_SOCKET_SUFFIX)}")
+    return config.addresses
+
+
 async def _serve_engine(
-    host: Host, config: DaemonConfig, *, task_status: trio.TaskStatus[None]
+    host: Host,
+    config: DaemonConfig,
+    tls: ssl.SSLContext | None,
+    *,
+    task_status: trio.TaskStatus[None],
 ) -> None:
     from pyswarm.docker.registry.client import LOOPBACK, RegistryClient
     from pyswarm.docker.server.server import serve
@@ -148,6 +170,7 @@ async def _serve_engine(
         images=RegistryClient(insecure=(*LOOPBACK, *config.insecure_registries)),
         beside=config.beside,
         read_only_addresses=config.read_only_addresses,
+        tls=tls,
         task_status=task_status,
     )
 

@@ -92,7 +92,7 @@ class _Reasons:
             return self._last_number
         code: object = because.code
         if (by := because.caller) is not None:
-            code = (code, by.node_id, by.node_name, by.via, by.user, by.uid)
+            code = (code, by.node_id, by.node_name, by.via, by.user, by.uid, *by.organizations)
         number = self._numbers.setdefault((code, because.args), len(self.listed))
         if number == len(self.listed):
             self.listed.append([code, *because.args])
@@ -157,7 +157,11 @@ def check_header(data: bytes, magic: bytes, newest: int, what: str) -> None:
         )
 
 
-_caller = lru_cache(maxsize=256, typed=True)(Caller)  # the history keeps one for each change
+@lru_cache(maxsize=256, typed=True)  # the history keeps one for each change
+def _caller(
+    node_id: str, node_name: str, via: str, user: str, uid: int | None, *organizations: str
+) -> Caller:
+    return Caller(node_id, node_name, via, user, uid, organizations)
 
 
 def _reason(code: Any, args: tuple[Any, ...]) -> Reason:

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from pyswarm.errors import InvalidArgument
+from pyswarm.daemon.tls import certificate_context
 
 LIFETIME = timedelta(days=90)
 """The lifetime of a self-signed certificate. A restart makes a new one."""
@@ -26,24 +26,13 @@ def server_context(files: tuple[str, str] | None, host: str) -> ssl.SSLContext:
     Without ``files`` the certificate is self-signed: browsers warn of it, and scrapes need
     ``insecure_skip_verify``.
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
     if files is not None:
-        try:
-            context.load_cert_chain(*files)
-        except (OSError, ssl.SSLError) as problem:
-            why = getattr(problem, "reason", None) or problem.strerror or problem
-            raise InvalidArgument(
-                f"cannot use the certificate {files[0]} with the key {files[1]}: {why}",
-                hint="both are PEM files, and the key is not encrypted",
-            ) from None
-        return context
+        return certificate_context(*files)
     with TemporaryDirectory(prefix="pyswarm-") as folder:  # `ssl` reads keys from files only
         path = Path(folder) / "page.pem"
         path.touch(mode=0o600)
         path.write_bytes(self_signed(host, datetime.now(UTC)))
-        context.load_cert_chain(path)
-    return context
+        return certificate_context(path, path)
 
 
 def self_signed(host: str, now: datetime) -> bytes:

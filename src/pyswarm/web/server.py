@@ -13,7 +13,7 @@ import ssl
 from base64 import urlsafe_b64encode
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from functools import cache
+from functools import cache, partial
 from hmac import compare_digest
 from importlib.resources import files
 from ipaddress import ip_address
@@ -25,6 +25,7 @@ import attrs
 import trio
 
 from pyswarm.daemon.listener import Address, SocketStream, accept_all, listening
+from pyswarm.daemon.tls import TlsAcceptor
 from pyswarm.docker.api.errors import answer_to, failure
 from pyswarm.docker.api.messages import Response, Streamed
 from pyswarm.docker.api.rendering import document
@@ -275,35 +276,4 @@ def _over(server: HttpServer, context: ssl.SSLContext | None) -> Callable[[Socke
     """Return the function that serves a connection, over TLS if there is a ``context``."""
     if context is None:
         return server.serve
-
-    async def serve(stream: SocketStream) -> None:
-        tunnel = TlsStream(
-            trio.SSLStream(stream, context, server_side=True, https_compatible=True), stream
-        )
-        await server.serve(tunnel)
-
-    return serve
-
-
-class TlsStream:
-    """TLS over a connection, for :class:`HttpServer`."""
-
-    def __init__(self, tls: trio.SSLStream[Any], below: SocketStream) -> None:
-        self._tls = tls
-        self._below = below
-
-    def has_gone(self) -> bool:
-        """Whether the peer has closed the connection."""
-        return self._below.has_gone()
-
-    async def receive_some(self, max_bytes: int) -> bytes:
-        """Return the available data; b"" at the end."""
-        return bytes(await self._tls.receive_some(max_bytes))
-
-    async def send_all(self, data: bytes) -> None:
-        """Send all data."""
-        await self._tls.send_all(data)
-
-    async def aclose(self) -> None:
-        """Close the connection."""
-        await self._tls.aclose()
+    return partial(TlsAcceptor(context, CONNECTIONS_MAX).serve, server.serve)

@@ -9,6 +9,8 @@ about the API. The host's node runs in the same loop.
 from __future__ import annotations
 
 import logging
+import socket
+import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -26,6 +28,7 @@ from pyswarm.daemon.listener import (
     names_loopback,
     parse_address,
 )
+from pyswarm.daemon.tls import TlsAcceptor, TlsStream
 from pyswarm.docker.api import operations
 from pyswarm.docker.api.errors import answer_to, failure
 from pyswarm.docker.api.host_info import Described
@@ -351,12 +354,13 @@ def standing_headers() -> Headers:
 NO_BROWSERS = "requests that a web page may have made are not answered over TCP"
 
 
-def may_be_from_browser(headers: Mapping[str, str]) -> bool:
-    """Return whether a web page may have sent this request."""
-    return "origin" in headers or not names_loopback(headers.get("host", ""))
+def may_be_from_browser(headers: Mapping[str, str], *, tls: bool = False) -> bool:
+    """Return whether a web page may have sent this request. Over TLS any ``Host`` is allowed,
+    because a browser checks the name against the server's certificate."""
+    return "origin" in headers or not (tls or names_loopback(headers.get("host", "")))
 
 
-def without_browsers(respond: Respond) -> Respond:
+def without_browsers(respond: Respond, *, tls: bool = False) -> Respond:
     """Refuse requests of web pages.
 
     A page in a browser on this host can reach a loopback address, under a name of its own (the
@@ -366,7 +370,7 @@ def without_browsers(respond: Respond) -> Respond:
     async def guarded(
         method: str, target: str, headers: Mapping[str, str], body: bytes
     ) -> Response | Streaming:
-        if may_be_from_browser(headers):
+        if may_be_from_browser(headers, tls=tls):
             return failure(403, NO_BROWSERS)
         return await respond(method, target, headers, body)
 
@@ -380,17 +384,20 @@ async def serve(
     images: ImageResolver | None = None,
     beside: str = "",
     read_only_addresses: Sequence[str] = (),
+    tls: ssl.SSLContext | None = None,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve the Engine API at ``addresses`` (``unix:///path.sock``, ``tcp://127.0.0.1:2375``) until
     cancelled; started once it listens everywhere. ``images`` resolves images' tags. The engine at
     the address ``beside`` answers requests that are not about swarm mode.
-    ``read_only_addresses`` serve only lists, inspection and events.
+    ``read_only_addresses`` serve only lists, inspection and events. With ``tls``, which must
+    require client certificates, TCP addresses use TLS and need not be loopback addresses.
 
     Raises ``InvalidArgument``, ``AlreadyExists`` and ``Unavailable`` for bad addresses.
     """
-    places = [parse_address(one) for one in addresses]
-    read_only_places = [parse_address(one) for one in read_only_addresses]
+    has_tls = tls is not None
+    places = [parse_address(one, tls=has_tls) for one in addresses]
+    read_only_places = [parse_address(one, tls=has_tls) for one in read_only_addresses]
     engine = Engine(host, images=images)
     standing, clock = standing_headers(), engine.clock.realtime
     respond: Respond = engine.respond
@@ -404,28 +411,27 @@ async def serve(
         client = EngineClient(find_engine(beside))
         combined = CombinedRoutes(client, partial(_running_node, host), host.config.state_dir)
         relay = EngineRelay(client, respond, combined)
-        remote_relay = EngineRelay(client, respond, combined, refuses=may_be_from_browser)
+        remote_relay = EngineRelay(
+            client, respond, combined, refuses=partial(may_be_from_browser, tls=has_tls)
+        )
         respond = relay.respond
         is_local_engine = bool(client.address.socket)
         await relay.translator.refresh()
         await remote_relay.translator.refresh()
     new_server = partial(HttpServer, headers=standing, clock=clock)
-    local = new_server(respond, relay=relay)
-    remote = new_server(without_browsers(respond), relay=remote_relay)
+    guard, reads = partial(without_browsers, tls=has_tls), read_only(respond)
+    local, remote = new_server(respond, relay=relay), new_server(guard(respond), relay=remote_relay)
     # Each kind has its own limit, so that read-only clients cannot lock operators out.
-    limit, read_only_limit = (trio.CapacityLimiter(CONNECTIONS_MAX) for _ in range(2))
-    servers = [(local if place.path else remote, limit) for place in places]
-    for place in read_only_places:
-        guarded = read_only(respond if place.path else without_browsers(respond))
-        servers.append((new_server(guarded), read_only_limit))
+    accept = _acceptors(places, local, remote, tls)
+    accept += _acceptors(read_only_places, new_server(reads), new_server(guard(reads)), tls)
     for_tasks = ApiSockets(_first_path(places), _first_path(read_only_places), is_local_engine)
     if beside and not is_local_engine:
         for_tasks = ApiSockets()  # containers on another host cannot mount this host's sockets
     async with listening([*places, *read_only_places]) as sockets:
         with offering(for_tasks):
             async with trio.open_nursery() as nursery:
-                for sock, (server, capacity) in zip(sockets, servers, strict=True):
-                    nursery.start_soon(accept_all, sock, partial(_serve_client, server), capacity)
+                for sock, accept_clients in zip(sockets, accept, strict=True):
+                    nursery.start_soon(accept_clients, sock)
                 if combined is not None:
                     nursery.start_soon(combined.standalone.run)
                 task_status.started()
@@ -440,6 +446,18 @@ def _first_path(places: Sequence[Address]) -> str:
     return next((place.path for place in places if place.path), "")
 
 
-async def _serve_client(server: HttpServer, stream: SocketStream) -> None:
+def _acceptors(
+    places: Sequence[Address], unix: HttpServer, tcp: HttpServer, tls: ssl.SSLContext | None
+) -> list[Callable[[socket.socket], Awaitable[None]]]:
+    """Return for each place the function that serves its socket. They share a connection limit."""
+    over_unix, over_tcp = partial(_serve_client, unix), partial(_serve_client, tcp)
+    if tls is not None:
+        assert tls.verify_mode is ssl.CERT_REQUIRED
+        over_tcp = partial(TlsAcceptor(tls, CONNECTIONS_MAX).serve, over_tcp)
+    accept = partial(accept_all, limit=trio.CapacityLimiter(CONNECTIONS_MAX))
+    return [partial(accept, serve=over_unix if place.path else over_tcp) for place in places]
+
+
+async def _serve_client(server: HttpServer, stream: SocketStream | TlsStream) -> None:
     callers.client.set(stream.caller("engine-api"))
     await server.serve(stream)
