@@ -33,6 +33,7 @@ import trio
 
 if TYPE_CHECKING:
     from pyswarm.dataplane.dns import Forwarder, NameServer
+    from pyswarm.dataplane.dns.forwarder import OpenSocket
 
 from pyswarm.agent import TaskContext, parse_environment
 from pyswarm.dataplane.host_ports import ADDRESS, DNS, HAS_LOOPBACK_NETWORK
@@ -201,7 +202,6 @@ class _Given:
 
     task: TaskContext
     asker: Asker
-    forwarder: Forwarder | None
     env: dict[str, str] = attrs.field(factory=dict)
     reports_ports: bool = False
     serving: trio.CancelScope = attrs.field(factory=trio.CancelScope)
@@ -289,16 +289,22 @@ class TaskNames:
         return self._variables(task)
 
     def serve(
-        self, task_id: str, sockets: Sequence[socket.socket], forwarder: Forwarder | None = None
+        self,
+        task_id: str,
+        sockets: Sequence[socket.socket],
+        forwarder: Forwarder | None = None,
+        *,
+        open_inside: OpenSocket | None = None,
     ) -> None:
         """Answer the task at these sockets, bound for UDP or listening for TCP, until it is
-        removed. The server closes them. ``forwarder`` replaces the task's own."""
+        removed. The server closes them. ``forwarder`` replaces the task's own, which reaches
+        DNS servers on the task's networks by ``open_inside``."""
         given = self._given.get(task_id)
         if given is None or self._nursery is None:
             for sock in sockets:
                 sock.close()
             return
-        forwarder = forwarder or given.forwarder
+        forwarder = forwarder or _forwarder(given.task, open_inside)
         self._nursery.start_soon(self._serve, given.serving, given.asker, sockets, forwarder)
 
     def serve_asker(
@@ -354,7 +360,7 @@ class TaskNames:
     def _make(self, task: TaskContext, asker: Asker) -> _Given:
         is_set = HOSTS in parse_environment(task.container.env)  # then it is the user's file
         former = "" if is_set else self._former.get(task.id, {}).get(HOSTS, "")
-        given = _Given(task, asker, _forwarder(task), self._hosts.add(task, asker, former))
+        given = _Given(task, asker, self._hosts.add(task, asker, former))
         self._given[task.id] = given
         return given
 
@@ -401,7 +407,7 @@ def open_dns_sockets(
     return []
 
 
-def _forwarder(task: TaskContext) -> Forwarder | None:
+def _forwarder(task: TaskContext, open_inside: OpenSocket | None) -> Forwarder | None:
     """Return a forwarder for a service that sets its own DNS servers; ``None`` for any other."""
     from pyswarm.dataplane.dns import Forwarder, ResolvConf
 
@@ -410,4 +416,4 @@ def _forwarder(task: TaskContext) -> Forwarder | None:
         return None
     text = "\n".join([f"nameserver {one}" for one in dns.nameservers])
     conf = ResolvConf.parse(f"{text}\noptions {' '.join(dns.options)}")
-    return Forwarder(lambda: conf)
+    return Forwarder(lambda: conf, open_inside=open_inside)

@@ -447,7 +447,9 @@ class ExecutorBridge:
                 run = partial(networks.run_within, context.id)
                 names.serve(context.id, *await redirect(resolv_conf, run))
             else:
-                names.serve(context.id, await networks.open_resolver(context.task))
+                sockets = await networks.open_resolver(context.task)
+                open_inside = partial(networks.open_inside, context.task)
+                names.serve(context.id, sockets, open_inside=open_inside)
             return attachment
 
         told = partial(names.in_namespace, context, reports_ports=networks.space is not None)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import secrets
 import socket
 from collections.abc import Awaitable, Callable
-from itertools import count
+from itertools import count, product
 
 import trio
 
@@ -20,22 +20,45 @@ from pyswarm.dataplane.dns.resolvconf import ResolvConf, Server
 NEXT_S = 1.0  # the wait for an answer before the next server, or the same one again, is asked
 GOOD = (0, 3)  # NOERROR and NXDOMAIN; any other code means that the server does not know
 
-OpenSocket = Callable[[int, int], Awaitable[socket.socket]]  # by address family and type
+OpenSocket = Callable[[str, int], Awaitable[socket.socket]]
+"""Opens a socket of a given type, with which to reach an address. Raises ``OSError``."""
+
+
+def family_of(address: str) -> int:
+    """Return the socket family for an IP address."""
+    return socket.AF_INET6 if ":" in address else socket.AF_INET
+
+
+async def _open_on_host(address: str, kind: int) -> socket.socket:
+    return socket.socket(family_of(address), kind)
 
 
 class Forwarder:
     """Forwards each question to the servers that ``conf()`` names at that time. With
-    ``open_socket``, it can ask servers in another network namespace."""
+    ``open_socket``, it can ask servers in another network namespace.
+
+    ``open_inside`` reaches only servers on a task's own networks. Such a server is asked there
+    first, and then by ``open_socket``, because the host's network may use the same addresses.
+    """
 
     def __init__(
-        self, conf: Callable[[], ResolvConf], open_socket: OpenSocket | None = None
+        self,
+        conf: Callable[[], ResolvConf],
+        open_socket: OpenSocket = _open_on_host,
+        *,
+        open_inside: OpenSocket | None = None,
     ) -> None:
+        self._inside = () if open_inside is None else (open_inside,)
         self._open_socket = open_socket
         self._conf = conf
         self._turn = count()
 
-    async def ask(self, question: bytes, *, by_tcp: bool = False) -> bytes:
-        """Return the answer, or SERVFAIL if none arrives in time."""
+    async def ask(
+        self, question: bytes, *, by_tcp: bool = False, is_internal: bool = False
+    ) -> bytes:
+        """Return the answer, or SERVFAIL if none arrives in time. With ``is_internal``, only
+        servers on the task's own networks are asked."""
+        openers = self._inside if is_internal else (*self._inside, self._open_socket)
         conf = self._conf()
         first = next(self._turn) % len(conf.servers) if conf.rotate else 0
         servers = (*conf.servers[first:], *conf.servers[:first])
@@ -45,28 +68,26 @@ class Forwarder:
         with trio.move_on_after(conf.timeout * conf.attempts):
             async with trio.open_nursery() as nursery:
 
-                async def ask(server: Server) -> None:
+                async def ask(server: Server, open_socket: OpenSocket) -> None:
                     nonlocal found
                     answer = b""
                     with trio.move_on_after(conf.timeout):
-                        answer = await _ask(server, question, self._open_socket, by_tcp=by_tcp)
+                        answer = await _ask(server, question, open_socket, by_tcp=by_tcp)
                     if answer:
                         found = answer
                     if answer and answer[3] & 15 in GOOD:
                         nursery.cancel_scope.cancel()
                     failed.set()
 
-                for server in servers * conf.attempts:
+                for server, open_socket in product(servers * conf.attempts, openers):
                     failed = trio.Event()
-                    nursery.start_soon(ask, server)
+                    nursery.start_soon(ask, server, open_socket)
                     with trio.move_on_after(NEXT_S):
                         await failed.wait()
         return found
 
 
-async def _ask(
-    server: Server, question: bytes, open_socket: OpenSocket | None, *, by_tcp: bool
-) -> bytes:
+async def _ask(server: Server, question: bytes, open_socket: OpenSocket, *, by_tcp: bool) -> bytes:
     """Return one server's answer, or b"" if it cannot be reached."""
     number = secrets.token_bytes(2)
     sent = number + question[2:]
@@ -74,8 +95,7 @@ async def _ask(
     try:
         [found, *_] = await trio.socket.getaddrinfo(*server, type=kind, flags=socket.AI_NUMERICHOST)
         # A socket for each question has a random port, which makes answers hard to spoof.
-        own = await open_socket(found[0], kind) if open_socket else socket.socket(found[0], kind)
-        with trio.socket.from_stdlib_socket(own) as sock:
+        with trio.socket.from_stdlib_socket(await open_socket(server[0], kind)) as sock:
             await sock.connect(found[4])
             if by_tcp:
                 return question[:2] + (await _exchange(trio.SocketStream(sock), sent))[2:]

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any
 
-from pyswarm.dataplane.dns.forwarder import Forwarder
+from pyswarm.dataplane.dns.forwarder import Forwarder, family_of
 from pyswarm.dataplane.dns.resolvconf import PORT, ResolvConf
 from pyswarm.dataplane.hosts_files import INSIDE, open_dns_sockets
 from pyswarm.dataplane.overlay import filters
@@ -30,8 +30,8 @@ async def redirect(resolv_conf: str, run: RunInside) -> tuple[Sequence[socket.so
     Return the sockets at which they arrive, and the forwarder to those servers."""
     conf = ResolvConf.parse(resolv_conf)
 
-    async def open_socket(family: int, kind: int) -> socket.socket:
-        opened: Sequence[socket.socket] = await run(partial(_marked_socket, family, kind))
+    async def open_socket(address: str, kind: int) -> socket.socket:
+        opened: Sequence[socket.socket] = await run(partial(_marked_socket, address, kind))
         if not opened:
             raise OSError("the network namespace is gone")
         return opened[0]
@@ -70,7 +70,7 @@ table ip pyswarm_dns {{
     return sockets
 
 
-def _marked_socket(family: int, kind: int) -> Sequence[socket.socket]:
-    sock = socket.socket(family, kind)
+def _marked_socket(address: str, kind: int) -> Sequence[socket.socket]:
+    sock = socket.socket(family_of(address), kind)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, MARK)
     return [sock]

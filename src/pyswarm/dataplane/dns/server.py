@@ -135,12 +135,11 @@ class NameServer:
 
     async def _ask_others(self, desk: _ClientState, data: bytes, *, by_tcp: bool) -> bytes:
         desk.is_internal = desk.is_internal or self._is_internal(desk.asker)
-        if desk.is_internal:  # a forwarded question would carry data out of the network
-            return messages.refusal(data, "SERVFAIL")
         if desk.forwarded.statistics().tasks_waiting >= WAITING_MAX:
             return messages.refusal(data, "REFUSED")
         async with desk.forwarded:
-            return await desk.forwarder.ask(data, by_tcp=by_tcp)
+            # A question from the host would carry data out of an internal network.
+            return await desk.forwarder.ask(data, by_tcp=by_tcp, is_internal=desk.is_internal)
 
     # -- TCP
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from functools import partial
 from ipaddress import ip_address, ip_network
 from typing import TYPE_CHECKING
@@ -17,10 +17,10 @@ from pyswarm.agent import Agent, NetworksChanged
 from pyswarm.agent.abilities import EntersUserNamespaces
 from pyswarm.agent.executor import Attachment, TaskFailed, TemporaryFailure
 from pyswarm.dataplane import overlay
-from pyswarm.dataplane.hosts_files import DNS_PORT, INSIDE, open_dns_sockets
+from pyswarm.dataplane.hosts_files import INSIDE, open_dns_sockets
 from pyswarm.dataplane.overlay import filters
 from pyswarm.dataplane.overlay.task_networks import HOST_NETWORK, KNOWN_WITHIN_S, Observe, _Attached
-from pyswarm.dataplane.rootless.userns import HIDDEN_PORT, HIDE, UserNamespace, missing
+from pyswarm.dataplane.rootless.userns import HIDDEN_PORT, UserNamespace, hiding_script, missing
 from pyswarm.ioutil.capabilities import can_make_namespaces
 from pyswarm.model import PublishMode, Task
 from pyswarm.model.objects import NetworkAttachment
@@ -41,10 +41,16 @@ def obstacle(executor: object) -> str:
     return missing() if can_enter else reason
 
 
-def _hide() -> Sequence[None]:
-    """Redirect DNS questions to the hidden port. Runs in a task's namespace."""
-    filters.apply(HIDE)
-    return ()
+def _open_hidden_resolver() -> Sequence[socket.socket]:
+    """Open DNS sockets at a free port, and redirect port 53 to it. Runs in a task's namespace."""
+    sockets = open_dns_sockets(INSIDE, 0)
+    with ExitStack() as on_failure:
+        for sock in sockets:
+            on_failure.enter_context(sock)
+        if sockets:
+            filters.apply(hiding_script(sockets[0].getsockname()[1]))
+        on_failure.pop_all()
+    return sockets
 
 
 class NodeNetworks(overlay.TaskNetworks):
@@ -127,16 +133,25 @@ class NodeNetworks(overlay.TaskNetworks):
         return Attachment(found, address + ROUTER_ZONE, space.owner)
 
     async def open_resolver(self, task: Task) -> Sequence[socket.socket]:
-        """Open the sockets of an attached task's DNS server. The task sends questions to port 53;
-        if it may need that port itself, the server listens at another one."""
+        """Open the sockets of an attached task's DNS server. The task sends questions to port 53,
+        but may be a DNS server itself, so they are redirected to another port."""
         if task.id in self._plugged and self.space is not None:
             make = partial(self.space.open_socket, namespace=self._plugged[task.id][0])
             return await self._thread.run(open_dns_sockets, INSIDE, HIDDEN_PORT, make)
-        ports = task.endpoint.ports if task.endpoint is not None else ()
-        if all(one.target_port != DNS_PORT for one in ports):
-            return await self.run_within(task.id, open_dns_sockets, INSIDE)
-        await self.run_within(task.id, _hide)
-        return await self.run_within(task.id, open_dns_sockets, INSIDE, HIDDEN_PORT)
+        return await self.run_within(task.id, _open_hidden_resolver)
+
+    async def open_inside(self, task: Task, address: str, kind: int) -> socket.socket:
+        """Open a socket in a task's namespace, to reach an address on one of its networks. Raises
+        ``OSError`` for any other address, and if the task has ended."""
+        known = [self._view.networks.get(one.network_id) for one in task.networks]
+        subnets = [ip_network(ipam.subnet) for one in known if one for ipam in one.network.ipam]
+        if ":" in address or not any(ip_address(address) in subnet for subnet in subnets):
+            raise OSError(f"{address} is on none of the task's networks")
+        if task.id in self._plugged and self.space is not None:
+            return await self._thread.run(self.space.open_socket, kind, self._plugged[task.id][0])
+        for sock in await self.run_within(task.id, lambda: [socket.socket(socket.AF_INET, kind)]):
+            return sock
+        raise OSError("the task has ended")
 
     async def detach(self, task_id: str) -> None:
         if self.space is None:

@@ -61,13 +61,13 @@ REACH = "169.254.0.0/16"
 """Link-local addresses, at which the router and its tasks reach each other."""
 
 HIDDEN_PORT = 50_053
-HIDE = f"""
+_HIDE = """
 add table ip pyswarm
 flush table ip pyswarm
 table ip pyswarm {{
   chain asking {{
     type nat hook output priority -100;
-    ip daddr 127.0.0.11 meta l4proto {{ tcp, udp }} th dport 53 dnat to 127.0.0.11:{HIDDEN_PORT}
+    ip daddr 127.0.0.11 meta l4proto {{ tcp, udp }} th dport 53 dnat to 127.0.0.11:{port}
   }}
 }}
 """
@@ -139,6 +139,11 @@ nft 'delete element ip pyswarm same {{ {subnet} . {subnet} }}'
 """
 
 STACK_S, POLL_S = 5.0, 0.02  # the timeout of a stack's start, and the interval between two checks
+
+
+def hiding_script(port: int) -> str:
+    """Return the nftables script that redirects a task's DNS questions to ``port``."""
+    return _HIDE.format(port=port)
 
 
 def _env() -> dict[str, str]:
@@ -255,7 +260,9 @@ class UserNamespace:
             *([f"route add default via {gateway}"] if leads_out else []),
         ]
         same = ", ".join(f"{subnet} . {subnet}" for _, subnet in networks)
-        script = TASK.format(outer="\n".join(outer), inner="\n".join(inner), hide=HIDE)
+        script = TASK.format(
+            outer="\n".join(outer), inner="\n".join(inner), hide=hiding_script(HIDDEN_PORT)
+        )
         if existing is not None:
             script = CLEAR + script
         if same:
