@@ -178,9 +178,10 @@ def reached_at(
     told = int(named) if named.isdecimal() else number
     if sys.platform == "linux" and not os.path.isdir("/proc/self/net"):
         return "127.0.0.1", told
-    found = listening(pids, protocol)
+    candidates = dict.fromkeys(filter(None, (told, number, *(one.published_port for one in own))))
+    found = listening(pids, protocol, candidates)
     address = env.get(ADDRESS, "")
-    for port in (told, number, *(one.published_port for one in own)):
+    for port in candidates:
         hosts = [host for host, at in found if at == port]
         if address in hosts:
             return address, port

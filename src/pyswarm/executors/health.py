@@ -29,7 +29,7 @@ from pyswarm.agent.health import (
     probe_failure,
 )
 from pyswarm.errors import SwarmError
-from pyswarm.executors.probes import OpenSocket, probe
+from pyswarm.executors.probes import NetworkProbes, OpenSocket
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.model.objects import Task
 from pyswarm.model.probes import is_probe
@@ -53,7 +53,7 @@ class HealthWatch:
 
     def __init__(self, executor: Executor, open_in_router: OpenSocket | None = None) -> None:
         self._executor = executor
-        self._open_in_router = open_in_router
+        self._network_probes = NetworkProbes(executor, open_in_router)
         self._known: dict[str, Health] = {}
         # A protocol is slow to check, so this is not done for each task.
         self._can_probe = isinstance(executor, Prober)
@@ -66,6 +66,7 @@ class HealthWatch:
     def forget(self, task_id: str) -> None:
         """Forget a removed task."""
         self._known.pop(task_id, None)
+        self._network_probes.forget(task_id)
 
     async def start(
         self,
@@ -184,7 +185,7 @@ class HealthWatch:
     async def _probe_once(self, task_id: str, check: Healthcheck) -> tuple[int, str]:
         executor = self._executor
         if is_probe(check):
-            why = await probe(executor, task_id, check, self._open_in_router)
+            why = await self._network_probes.probe(task_id, check)
             return int(bool(why)), why
         assert isinstance(executor, Prober)
         code = await executor.probe(task_id)

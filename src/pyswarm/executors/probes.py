@@ -20,21 +20,40 @@ OpenSocket = Callable[[int], socket.socket]
 """Opens a socket of the given type in the router namespace of a rootless node. It may block."""
 
 
-async def probe(
-    executor: object, task_id: str, check: Healthcheck, open_in_router: OpenSocket | None = None
-) -> str:
-    """Probe a task once. Return why it failed, or "" if it succeeded."""
-    form, port, *path = check.test
-    if not isinstance(executor, ReachesTasks):
-        return f"{type(executor).__name__} does not report where its tasks listen"
-    address = await executor.reach(task_id, int(port), "tcp")
-    if address is None:
-        return f"nothing listens on port {port}"
-    try:
-        async with await _connect(*address, open_in_router) as stream:
-            return await _get(stream, address[1], *path) if form == "HTTP" else ""
-    except (OSError, trio.BrokenResourceError):
-        return f"the connection to port {port} failed"
+class NetworkProbes:
+    """Probes the tasks of one executor.
+
+    Finding where a task listens costs much more than a probe, so an address is reused until a
+    probe of it fails.
+    """
+
+    def __init__(self, executor: object, open_in_router: OpenSocket | None = None) -> None:
+        self._executor = executor
+        self._open_in_router = open_in_router
+        self._addresses: dict[str, tuple[str, int]] = {}
+
+    def forget(self, task_id: str) -> None:
+        """Forget a task that has ended."""
+        self._addresses.pop(task_id, None)
+
+    async def probe(self, task_id: str, check: Healthcheck) -> str:
+        """Probe a task once. Return why it failed, or "" if it succeeded."""
+        form, port, *path = check.test
+        address = self._addresses.pop(task_id, None)
+        if address is None:
+            if not isinstance(self._executor, ReachesTasks):
+                return f"{type(self._executor).__name__} does not report where its tasks listen"
+            address = await self._executor.reach(task_id, int(port), "tcp")
+        if address is None:
+            return f"nothing listens on port {port}"
+        try:
+            async with await _connect(*address, self._open_in_router) as stream:
+                why = await _get(stream, address[1], *path) if form == "HTTP" else ""
+        except (OSError, trio.BrokenResourceError):
+            return f"the connection to port {port} failed"
+        if not why:
+            self._addresses[task_id] = address
+        return why
 
 
 async def _connect(host: str, port: int, open_in_router: OpenSocket | None) -> trio.SocketStream:

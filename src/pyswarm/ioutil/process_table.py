@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import signal
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 
 from pyswarm.agent.executor import Usage
@@ -23,7 +23,7 @@ else:
 children_of: Callable[[int], list[int]] = _table.children_of
 below: Callable[[int], list[int]] = _table.below
 is_alive: Callable[[int], bool] = _table.is_alive
-listening: Callable[[Iterable[int], str], list[tuple[str, int]]] = _table.listening
+listening: Callable[..., list[tuple[str, int]]] = _table.listening
 usage_below: Callable[[int], Usage] = _table.usage_below
 host_cpu_seconds: Callable[[], float] = _table.host_cpu_seconds
 

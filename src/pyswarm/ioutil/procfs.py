@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address
 
 from pyswarm.agent.executor import Usage
+from pyswarm.ioutil.socket_table import listeners_at
 
 _TICKS = os.sysconf("SC_CLK_TCK")
 _PAGE = os.sysconf("SC_PAGE_SIZE")
@@ -89,13 +90,21 @@ def usage_below(pid: int) -> Usage:
     return Usage(ticks / _TICKS, pages * _PAGE, count)
 
 
-def listening(pids: Iterable[int], protocol: str) -> list[tuple[str, int]]:
-    """Return the addresses and ports at which these processes listen, by ``tcp`` or ``udp``."""
+def listening(
+    pids: Iterable[int], protocol: str, ports: Collection[int] = ()
+) -> list[tuple[str, int]]:
+    """Return the addresses and ports at which these processes listen, by ``tcp`` or ``udp``. With
+    ``ports``, the result may be limited to those, which is faster."""
     found: dict[tuple[str, int], None] = {}
     for pid in pids:
         inodes = _sockets_of(pid)
         if not inodes:
             continue
+        with suppress(OSError):  # the kernel answers only for the caller's network namespace
+            if ports and os.path.samefile(f"/proc/{pid}/ns/net", "/proc/thread-self/ns/net"):
+                known = [one for port in ports for one in listeners_at(protocol, port)]
+                found |= {(host, port): None for host, port, id in known if str(id) in inodes}
+                continue
         for table in (protocol, f"{protocol}6"):
             found.update(dict.fromkeys(_entries(f"/proc/{pid}/net/{table}", protocol, inodes)))
     return list(found)

@@ -7,7 +7,7 @@ that ends meanwhile, or that is another user's, is left out.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 
 import psutil
@@ -72,8 +72,11 @@ def usage_below(pid: int) -> Usage:
     return Usage(seconds, size, count)
 
 
-def listening(pids: Iterable[int], protocol: str) -> list[tuple[str, int]]:
-    """Return the addresses and ports at which these processes listen, by ``tcp`` or ``udp``."""
+def listening(
+    pids: Iterable[int], protocol: str, ports: Collection[int] = ()
+) -> list[tuple[str, int]]:
+    """Return the addresses and ports at which these processes listen, by ``tcp`` or ``udp``. With
+    ``ports``, the result may be limited to those, which is faster."""
     found: dict[tuple[str, int], None] = {}
     for pid in pids:
         with suppress(psutil.Error):  # the list of all sockets of the host would need root

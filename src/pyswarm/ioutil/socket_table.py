@@ -1,7 +1,7 @@
-"""The IPv4 sockets that listen in this network namespace, from sock_diag(7) on Linux.
+"""The sockets that listen in this network namespace, from sock_diag(7) on Linux.
 
-The kernel filters by state and address. Reading ``/proc/net/tcp`` takes about forty times as long,
-because it walks the table of all connections and formats every socket.
+The kernel filters by state, and by address or port. Reading ``/proc/net/tcp`` takes about forty
+times as long, because it walks the table of all connections and formats every socket.
 """
 
 from __future__ import annotations
@@ -16,21 +16,38 @@ REQUEST_DUMP = 0x301  # NLM_F_REQUEST | NLM_F_DUMP
 NLMSG_ERROR, NLMSG_DONE = 2, 3
 INET_DIAG_REQ_BYTECODE, INET_DIAG_BC_S_COND = 1, 7
 HEADER = struct.Struct("IHHII")
-LOCAL_END = struct.Struct("!4xH2x4s")  # the port and the address in ``struct inet_diag_msg``
+LOCAL_END = struct.Struct("!B3xH2x16s")  # the family, port and address in ``struct inet_diag_msg``
+INODE = struct.Struct("68xI")  # in the same structure
 
 # The protocol's number, and the state of its listening sockets (TCP_LISTEN, TCP_CLOSE).
 PROTOCOLS = {"tcp": (socket.IPPROTO_TCP, 10), "udp": (socket.IPPROTO_UDP, 7)}
 
 
 def listeners(protocol: str, address: str = "") -> list[tuple[str, int]]:
-    """Return the addresses and ports that listen for ``tcp`` or ``udp``, or only those at
+    """Return the IPv4 addresses and ports that listen for ``tcp`` or ``udp``, or only those at
     ``address``. Raises ``OSError`` if the kernel does not support the query."""
-    number, state = PROTOCOLS[protocol]
-    body = struct.pack("BBxxI48x", socket.AF_INET, number, 1 << state)
+    body = _request(socket.AF_INET, protocol, 0)
     if address:
         # A match jumps to the end of the program, and a mismatch beyond it. -1 is any port.
         program = struct.pack("BBHBBxxi", INET_DIAG_BC_S_COND, 16, 20, socket.AF_INET, 32, -1)
         body += struct.pack("HH", 20, INET_DIAG_REQ_BYTECODE) + program + socket.inet_aton(address)
+    return [(host, port) for host, port, _ in _ask(body)]
+
+
+def listeners_at(protocol: str, port: int) -> list[tuple[str, int, int]]:
+    """Return the address, port and inode of each IPv4 or IPv6 socket that listens at ``port``.
+    Raises ``OSError`` if the kernel does not support the query."""
+    families = (socket.AF_INET, socket.AF_INET6)
+    return [one for family in families for one in _ask(_request(family, protocol, port))]
+
+
+def _request(family: int, protocol: str, port: int) -> bytes:
+    """Return a ``struct inet_diag_req_v2``. Port 0 is any port."""
+    number, state = PROTOCOLS[protocol]
+    return struct.pack("BBxxIH46x", family, number, 1 << state, socket.htons(port))
+
+
+def _ask(body: bytes) -> list[tuple[str, int, int]]:
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_SOCK_DIAG) as kernel:
         kernel.setblocking(True)
         header = HEADER.pack(HEADER.size + len(body), SOCK_DIAG_BY_FAMILY, REQUEST_DUMP, 0, 0)
@@ -38,7 +55,7 @@ def listeners(protocol: str, address: str = "") -> list[tuple[str, int]]:
         return list(_replies(kernel))
 
 
-def _replies(kernel: socket.socket) -> Iterator[tuple[str, int]]:
+def _replies(kernel: socket.socket) -> Iterator[tuple[str, int, int]]:
     while data := kernel.recv(65536):
         offset = 0
         while offset < len(data):
@@ -47,6 +64,8 @@ def _replies(kernel: socket.socket) -> Iterator[tuple[str, int]]:
                 if error := -struct.unpack_from("i", data, offset + HEADER.size)[0]:
                     raise OSError(error, os.strerror(error))
                 return
-            port, packed = LOCAL_END.unpack_from(data, offset + HEADER.size)
-            yield socket.inet_ntoa(packed), port
+            family, port, packed = LOCAL_END.unpack_from(data, offset + HEADER.size)
+            (inode,) = INODE.unpack_from(data, offset + HEADER.size)
+            packed = packed[:4] if family == socket.AF_INET else packed
+            yield socket.inet_ntop(family, packed), port, inode
             offset += size

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import sys
 from functools import partial
@@ -10,7 +11,8 @@ import pytest
 import trio
 
 from pyswarm import Converged, Failed, InvalidArgument, Unavailable, blocking, service_spec
-from pyswarm.executors.probes import probe
+from pyswarm.executors.probes import NetworkProbes
+from pyswarm.ioutil.process_table import listening
 from pyswarm.model import Healthcheck
 from swarms import WAIT_S
 
@@ -74,11 +76,41 @@ def test_an_http_error_is_not_ready() -> None:
 
         async with trio.open_nursery() as nursery:
             (listener,) = await nursery.start(partial(trio.serve_tcp, serve, 0, host="127.0.0.1"))
-            why = await probe(Executor(), "task", Healthcheck(("HTTP", "80", "/")))
+            why = await NetworkProbes(Executor()).probe("task", Healthcheck(("HTTP", "80", "/")))
             nursery.cancel_scope.cancel()
         return why
 
     assert trio.run(main) == "GET / returned 503"
+
+
+async def test_a_task_is_located_again_only_after_a_failed_probe() -> None:
+    servers = [socket.create_server(("127.0.0.1", 0)) for _ in range(2)]
+    addresses = [server.getsockname() for server in servers]
+
+    class Executor:
+        async def reach(self, task_id, port, protocol):
+            return addresses.pop(0)
+
+    probe = partial(NetworkProbes(Executor()).probe, "task", Healthcheck(("TCP", "80")))
+    with servers[0]:
+        assert (await probe(), await probe(), len(addresses)) == ("", "", 1)
+    with servers[1]:
+        assert (await probe(), await probe()) == ("the connection to port 80 failed", "")
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "::"])
+@pytest.mark.parametrize("protocol", ["tcp", "udp"])
+def test_a_search_for_one_port_finds_only_the_sockets_of_the_process(host, protocol) -> None:
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    if family == socket.AF_INET6 and not os.path.exists("/proc/net/if_inet6"):
+        pytest.skip("this host has no IPv6")
+    with socket.socket(family, socket.SOCK_STREAM if protocol == "tcp" else socket.SOCK_DGRAM) as s:
+        s.bind((host, 0))
+        if protocol == "tcp":
+            s.listen()
+        port = s.getsockname()[1]
+        assert (host, port) in listening([os.getpid()], protocol, [port])
+        assert (host, port) not in listening([os.getppid()], protocol, [port])
 
 
 @pytest.mark.parametrize("ready", ["80", "tcp:0", "tcp:70000", "tcp:80/x", "http:80/a b", 80])
