@@ -17,6 +17,7 @@ from pyswarm.model.strings import printable_lines
 from pyswarm.orchestrator.task import tasks_of_slot
 from pyswarm.runtime.log_broker import Lines, LogQuery
 from pyswarm.scheduler.explain import Explanation
+from pyswarm.sdk.convergence import Failed, Outcomes
 from pyswarm.sdk.member import Member
 
 LINES = 10
@@ -53,6 +54,17 @@ async def with_last_lines(member: Member, explanation: Explanation) -> Explanati
         task = max(ended, key=lambda one: one.created_at, default=None)
     lines = await last_lines(member, task)
     return attrs.evolve(explanation, last_lines=lines) if lines else explanation
+
+
+async def outcomes_with_last_lines(member: Member, outcomes: Outcomes) -> Outcomes:
+    """Add the output of a failed task to as many ``Failed`` outcomes as time allows."""
+    found = list(outcomes)
+    with trio.move_on_after(TIMEOUT_S):
+        for position, one in enumerate(outcomes):
+            if isinstance(one, Failed) and one.tasks:
+                lines = await last_lines(member, one.tasks[0])
+                found[position] = attrs.evolve(one, last_lines=lines)
+    return tuple(found)
 
 
 async def late_with_last_lines(

@@ -45,7 +45,7 @@ from pyswarm.model.references import (
 )
 from pyswarm.model.requests import CreateService, RemoveService, UpdateService
 from pyswarm.model.strings import trimmed
-from pyswarm.node.convergence import Failed, Outcome, Progress, Watcher, monitor_left
+from pyswarm.node.convergence import Outcome, Progress, Watcher, monitor_left
 from pyswarm.node.explain import explain_service
 from pyswarm.node.lookup import find
 from pyswarm.node.stacks import keeping_force_count
@@ -53,7 +53,11 @@ from pyswarm.runtime.usage import TaskUsage
 from pyswarm.scheduler.explain import Explanation
 from pyswarm.sdk.convergence import chained, wait_stable
 from pyswarm.sdk.handles import Collection, Handle, retry_on_conflict
-from pyswarm.sdk.last_lines import all_with_last_lines, last_lines, late_with_last_lines
+from pyswarm.sdk.last_lines import (
+    all_with_last_lines,
+    late_with_last_lines,
+    outcomes_with_last_lines,
+)
 from pyswarm.sdk.logs import LogOptions, TaskLine, read_logs
 from pyswarm.sdk.member import Member
 from pyswarm.sdk.options import ServiceFilters, TaskFilters
@@ -243,9 +247,7 @@ class ServiceHandle(Handle[Service], target="service"):
         except DeadlineExceeded as late:
             raise await late_with_last_lines(member, self.id, late) from None
         self.value = outcome.service
-        if isinstance(outcome, Failed) and outcome.tasks:
-            return attrs.evolve(outcome, last_lines=await last_lines(member, outcome.tasks[0]))
-        return outcome
+        return (await outcomes_with_last_lines(member, (outcome,)))[0]
 
     @reads
     async def progress(self) -> Progress:

@@ -67,6 +67,7 @@ from pyswarm.sdk.deployment import (
     with_credentials,
 )
 from pyswarm.sdk.handles import CHANGE_TRIES, Collection, Handle, retry_on_conflict
+from pyswarm.sdk.last_lines import outcomes_with_last_lines
 from pyswarm.sdk.member import Member
 from pyswarm.sdk.options import ListFilters
 from pyswarm.sdk.services import ServiceHandle
@@ -181,7 +182,7 @@ class StackHandle(Handle[DeployedStack], target="stack"):
             timeout=timeout,
             late=lambda: watch.late(self.name, timeout or 0.0),
         )
-        return StackOutcome(self.name, outcomes)
+        return StackOutcome(self.name, await outcomes_with_last_lines(self._member, outcomes))
 
     @writes
     async def rollback(self) -> None:

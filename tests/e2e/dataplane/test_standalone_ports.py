@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import sys
 from contextlib import suppress
+from functools import partial
 
 import pytest
 import trio
@@ -111,9 +112,13 @@ async def greet(task: TaskContext) -> None:
 @pytest.mark.long
 async def test_a_thousand_services_have_a_port_each() -> None:
     async with Cluster.init(executor=CallableExecutor({"greet": greet})) as cluster:
-        services = [
-            await cluster.services.create(f"s{n}", image="greet", ports=[80]) for n in range(1000)
-        ]
+        async with trio.open_nursery() as nursery:
+            for n in range(1000):
+                nursery.start_soon(
+                    partial(cluster.services.create, image="greet", ports=[80]), f"s{n}"
+                )
+        services = await cluster.services.list()
+        assert len(services) == 1000
         outcomes = [await service.wait_converged(timeout=WAIT_S) for service in services]
         assert all(isinstance(outcome, Converged) for outcome in outcomes)
         for outcome in outcomes[::111]:

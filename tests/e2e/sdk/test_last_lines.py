@@ -62,3 +62,12 @@ async def test_the_explanation_of_a_running_task_that_replaced_a_failed_one() ->
         await until(runs_again)
         (explanation,) = await service.explain()
         assert explanation.last_lines[-1] == "RuntimeError: no database"
+
+
+async def test_the_outcome_of_a_stack(tmp_path) -> None:
+    file = tmp_path / "stack.yml"
+    file.write_text("services: {web: {image: failer, deploy: {restart_policy: {condition: none}}}}")
+    async with one_node() as cluster:
+        stack = await cluster.stacks.deploy("shop", file)
+        (outcome,) = (await stack.wait_converged(timeout=WAIT_S)).outcomes
+        assert isinstance(outcome, Failed) and outcome.last_lines[-1] == LAST
