@@ -28,7 +28,7 @@ def nothing() -> None:
 class Call:
     """One call of a coroutine function in another loop."""
 
-    __slots__ = ("abort", "args", "context", "error", "function", "notify", "value")
+    __slots__ = ("abort", "args", "context", "error", "flush", "function", "notify", "value")
 
     def __init__(self, function: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> None:
         self.function = function
@@ -36,7 +36,8 @@ class Call:
         self.context = contextvars.copy_context()
         self.value: Any = None
         self.error: BaseException | None = None
-        self.notify: Callable[[], object] = nothing  # wakes the caller, from any thread
+        self.notify: Callable[[], object] = nothing  # tells the caller, from any thread
+        self.flush: Callable[[], object] = nothing  # then wakes the caller's loop, if it has one
         self.abort: Callable[[], object] = nothing  # cancels the coroutine, in its own loop
 
     def cancel(self) -> None:
@@ -46,7 +47,12 @@ class Call:
     def refuse(self) -> None:
         """End the call because its loop has stopped."""
         self.error = Cancelled(STOPPED)
+        self.finish()
+
+    def finish(self) -> None:
+        """Wake the caller, from any thread."""
         self.notify()
+        self.flush()
 
     def result(self) -> Any:
         """Return the value or raise the error, without leaving a reference cycle behind."""
@@ -136,6 +142,8 @@ class Workers:
         finished, self._finished = self._finished, []
         for call in finished:
             call.notify()
+        for call in finished:
+            call.flush()
 
     def _dismiss_later(self) -> bool:
         """Make sure that idle tasks end soon; return False if the loop is ending."""

@@ -106,6 +106,10 @@ class Loop(ABC):
     def _enqueue(self, call: Call) -> None:
         self._queue.append((partial(self._start, call), call.refuse))
 
+    def _expect(self, call: Call, on_done: Callable[[], object]) -> None:
+        """Have this loop call ``on_done`` when another one has finished ``call``."""
+        call.notify, call.flush = partial(self._queue.append, (on_done, nothing)), self._flush
+
     def spawn(
         self, function: Callable[..., Awaitable[object]], *args: Any, on_done: Callable[[], object]
     ) -> Callable[[], None]:
@@ -258,7 +262,7 @@ class TrioLoop(Loop):
 
     async def _wait(self, call: Call, target: Loop, send: Callable[[], object]) -> None:
         done = trio.Event()
-        call.notify = partial(self.soon, done.set)
+        self._expect(call, done.set)
         send()
         target._flush()
         try:
@@ -332,7 +336,7 @@ class LoopThread(TrioLoop):
             self._has_ended = True
             self._started.set()
             for closer in self._closers:
-                closer.notify()
+                closer.finish()
 
     async def _serve_until_stopped(self) -> None:
         self._attach()
@@ -355,7 +359,7 @@ class LoopThread(TrioLoop):
             self._closers.append(closer)
             self.stop(wait=False)
             if self._has_ended:
-                closer.notify()
+                closer.finish()
 
         try:
             await current_loop()._wait(closer, self, send)
@@ -389,7 +393,7 @@ class AsyncioLoop(Loop):
             self._tasks.discard(task)
             if task.cancelled():
                 call.error = Cancelled("the application's event loop cancelled the call")
-            call.notify()
+            call.finish()
 
         task = self._loop.create_task(self._serve(call), context=call.context)
         self._tasks.add(task)
@@ -411,7 +415,7 @@ class AsyncioLoop(Loop):
             if not future.done():
                 future.set_result(None)
 
-        call.notify = partial(self.soon, wake)
+        self._expect(call, wake)
         send()
         if not self._waiting:
             target._flush()
