@@ -438,7 +438,7 @@ async def test_a_network_that_exists_stays_as_it_is_with_a_warning(tmp_path: Pat
         changes = await cluster.stacks.diff("shop", file)
         assert not changes
         (warning,) = changes.warnings
-        assert "stack.yml:3: networks.default: network shop_default is there" in warning
+        assert "stack.yml:3: networks.default: network shop_default already exists" in warning
         assert "without attachable False → True" in warning
 
 
