@@ -4,8 +4,8 @@ A frozen class forbids assignment, so a changed copy usually runs the whole cons
 for a task). Here the copy is built on the class's mutable twin (see :mod:`pyswarm.model.fastcopy`),
 in half a microsecond.
 
-For the hot classes (tasks, nodes, services) nothing is validated or converted: the caller must pass
-values of the right type.
+For the hot classes (tasks, nodes, services, locks) nothing is validated or converted: the caller
+must pass values of the right type.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from typing import Any, TypeVar, cast
 import attrs
 
 from pyswarm.model.fastcopy import copier_of
-from pyswarm.model.objects import Node, Service, Task, TaskStatus
+from pyswarm.model.objects import Lock, Node, Service, Task, TaskStatus
 
 T = TypeVar("T")
 
-HOT_CLASSES: tuple[type, ...] = (Task, Node, Service, TaskStatus)
+HOT_CLASSES: tuple[type, ...] = (Task, Node, Service, TaskStatus, Lock)
 """Classes for which :func:`replace` skips the constructor, since they change by thousands."""
 
 

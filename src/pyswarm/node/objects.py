@@ -101,8 +101,8 @@ def update_object(tx: Transaction, request: UpdateObject, context: Context) -> R
     spec = _checked(replace(current.spec, payload=request.payload, labels=request.labels))
     if spec == current.spec:
         return current
-    changed = replace(current, spec=spec, generation=current.generation + 1)
-    return tx.update(changed, Reason("update-object", (spec.name,)))
+    because = Reason("update-object", (spec.name,))
+    return tx.change(current, because, spec=spec, generation=current.generation + 1)
 
 
 def remove_object(tx: Transaction, request: RemoveObject, context: Context) -> None:
