@@ -50,9 +50,7 @@ def _checked(view: Reader, config: NetworkAttachmentConfig) -> NetworkAttachment
     """Return ``config`` with the id of its network. Raises the error of a rule that it breaks."""
     network: Network = find(view, "network", config.target)
     if not network.spec.attachable:
-        raise PermissionDenied(
-            f"network {config.target} not manually attachable", details={"network": config.target}
-        )
+        raise PermissionDenied(f"network {config.target} not manually attachable")
     if network.is_node_local:
         raise InvalidArgument(f"network {config.target} is local to each node, not an overlay")
     for alias in config.aliases:

@@ -62,6 +62,8 @@ class AttachedNetworks:
 
     node: Node | None = None
     networks: tuple[Network, ...] = ()
+    attachments: tuple[Task, ...] = ()
+    """The tasks that attach stand-alone containers to these networks."""
 
 
 @attrs.frozen(kw_only=True)

@@ -112,7 +112,7 @@ def inspect(request: HttpRequest, reference: str) -> Conversation:
 def _inspected_by_worker(network_id: str, version: ApiVersion) -> Generator[Any, Any, bytes]:
     here: AttachedNetworks = yield Local("networks")
     containers: Containers = yield Local("containers")
-    tasks = [one.task for one in containers.all]
+    tasks = [*(one.task for one in containers.all), *here.attachments]
     for network in here.networks:
         if network.id == network_id and here.node is not None:
             return fragment(show_to_worker(network, here.node, tasks, version))

@@ -101,7 +101,12 @@ class LocalNode:
             return local.AttachedNetworks()
         agent = member.node.machine.agent
         attached = [one for one in agent.networks if not one.is_node_local]
-        return local.AttachedNetworks(agent.node, tuple(attached))
+        tasks = [
+            replace(task, state=TaskState.RUNNING, container_id=container_id)
+            for container_id in member.node.attachments.containers()
+            for task in member.node.attachments.of(container_id)
+        ]
+        return local.AttachedNetworks(agent.node, tuple(attached), tuple(tasks))
 
     # -- containers
 

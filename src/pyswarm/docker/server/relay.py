@@ -85,10 +85,8 @@ class EngineRelay:
         async with AsyncExitStack() as starting:
             try:
                 target = await self.translator.target(request.target.decode())
-                match request.method, *subject(target):
-                    case b"POST", "containers", name, "start" | "restart":
-                        networks = self._combined.standalone.starting(unquote(name))
-                        await starting.enter_async_context(networks)
+                if name := self._started_container(request.method, target):
+                    await starting.enter_async_context(self._combined.standalone.starting(name))
                 engine = await self._client.address.dial()
             except SwarmError as error:
                 self.translator.forget()
@@ -108,6 +106,15 @@ class EngineRelay:
                 except (trio.BrokenResourceError, trio.ClosedResourceError):
                     pass  # the client or the engine has gone
                 nursery.cancel_scope.cancel()
+
+    def _started_container(self, method: bytes, target: str) -> str:
+        """Return the container whose networks a request needs; "" if there is none. Podman sets a
+        container up as soon as a client attaches to it."""
+        actions = ("start", "restart", "attach") if self._client.is_podman else ("start", "restart")
+        match method, *subject(target):
+            case b"POST", "containers", name, action if action in actions:
+                return unquote(name)
+        return ""
 
     async def _first(self, engine: trio.abc.ReceiveStream) -> bytes:
         """Return the engine's first bytes, however long they take, as long as it answers other

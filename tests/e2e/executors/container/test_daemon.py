@@ -27,13 +27,18 @@ class Daemon:
     """``pyswarm daemon --engine`` in front of an engine."""
 
     def __init__(
-        self, one: EngineProcess, *, carries_networks: bool = True, options: tuple[str, ...] = ()
+        self,
+        one: EngineProcess,
+        *,
+        carries_networks: bool = True,
+        options: tuple[str, ...] = (),
+        name: str = "swarm",
     ) -> None:
         self.options = options
         self.engine = one
         self.env = {**os.environ, "PYSWARM_HOST_NETWORK": "" if carries_networks else "1"}
-        self.folder = one.directory / "swarm"
-        self.address = f"unix://{one.directory}/both.sock"
+        self.folder = one.directory / name
+        self.address = f"unix://{one.directory}/{name}.sock"
         self.folder.mkdir(exist_ok=True)
         self.start()
 

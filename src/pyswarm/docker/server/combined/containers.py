@@ -32,7 +32,7 @@ Json = dict[str, Any]
 OWN_FILTERS = ("network", "publish", "expose", "is-task")
 """The filters that the engine cannot apply, because it lacks the data."""
 
-FROM_SPEC = ("PortBindings", "Dns", "DnsOptions", "DnsSearch", "ExtraHosts")
+FROM_SPEC = ("PortBindings", "Dns", "DnsOptions", "DnsSearch", "ExtraHosts", "Isolation")
 CACHED_MAX = 4096  # images whose ports, and holders whose owners, are remembered
 
 _PORTS = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?(?:/(tcp|udp|sctp))?")
@@ -90,8 +90,8 @@ class ContainerViews:
 
     async def _task_row(self, row: Json, task_id: str) -> None:
         row["Mounts"] = _without_own_files(row.get("Mounts"), task_id)
-        if _is_held(row):
-            row["HostConfig"] = {**row["HostConfig"], "NetworkMode": "default"}
+        if self._is_held(row):
+            row["HostConfig"] = {**fields(row, "HostConfig"), "NetworkMode": "default"}
             if row["State"] in RUNNING:
                 exposed = await self._exposed(str(row.get("ImageID")))
                 row["Ports"] = _port_rows(_ports(self._details(task_id, row["Id"]), exposed))
@@ -135,15 +135,26 @@ class ContainerViews:
         if mounts := _without_own_files(host.pop("Mounts", None), task_id):
             host["Mounts"] = mounts
         host["Binds"] = _without_own_files(host.get("Binds"), task_id) or None
-        if not _is_held(found):
+        if not self._is_held(found):
             return
         details = self._details(task_id, found["Id"])
         host |= {name: fields(details, "HostConfig").get(name) for name in FROM_SPEC}
         host["NetworkMode"] = "default"
+        for bindings in fields(host, "PortBindings").values():
+            bindings[:] = [{**one, "HostIp": ""} for one in bindings]
         ports = _ports(details, list(fields(config, "ExposedPorts")))
         if ports:
             config["ExposedPorts"] = {name: {} for name in ports}
         found["NetworkSettings"]["Ports"] = ports if is_running else {}
+
+    def _is_held(self, found: Json) -> bool:
+        """Return whether a task or a container with a record is in a namespace that the node made.
+        Podman's lists lack the network mode."""
+        if (record := self._standalone.records.all.get(found["Id"])) is not None:
+            return bool(record.holder)
+        node, task_id = self._node(), fields(found, "Labels").get(TASK_LABEL, "")
+        is_attached = node is not None and node.overlay.has(task_id)
+        return is_attached or ":" in str(fields(found, "HostConfig").get("NetworkMode"))
 
     def _details(self, task_id: str, container_id: str) -> Json:
         """Describe a task of this node as a container; empty if the node does not have it."""
@@ -162,7 +173,7 @@ class ContainerViews:
         """Return the container's endpoints on the engine's networks and on the swarm's."""
         id, node, lookup = found["Id"], self._node(), self._standalone.wiring.swarm_network
         record = self._standalone.records.all.get(id)
-        hidden = ("none", GATEWAY) if _is_held(found) else ()
+        hidden = ("none", GATEWAY) if self._is_held(found) else ()
         networks = {
             name: dict(one)
             for name, one in fields(holder or found, "NetworkSettings", "Networks").items()
@@ -178,18 +189,19 @@ class ContainerViews:
             if (network := lookup(name)) is not None and network.is_node_local:
                 endpoint["NetworkID"] = network.id
         tasks = list(node.attachments.of(id)) if node is not None and is_running else []
-        if node is not None and _is_held(found) and (task := node.machine.agent.task(task_id)):
+        if node is not None and self._is_held(found) and (task := node.machine.agent.task(task_id)):
             tasks.append(task)
         for task in tasks:
             for one in task.networks:
                 if one.addresses and (network := lookup(one.network_id)) is not None:
                     shown = replace(one, aliases=(), addresses=one.addresses if is_running else ())
                     networks[network.spec.name] = show_endpoint(shown, task.id, id)
+        ids = record.network_ids if record is not None else {}
         for reference, settings in record.endpoints.items() if record is not None else ():
             network = lookup(reference)
             name = network.spec.name if network is not None else reference
-            unused = NetworkAttachment(network.id if network is not None else "")
-            endpoint = networks.setdefault(name, show_endpoint(unused, "", id))
+            unused = NetworkAttachment(network.id if network else ids.get(name, ""))
+            endpoint = networks.setdefault(name, show_endpoint(unused, "", id) | {"EndpointID": ""})
             endpoint["Aliases"] = [*items(settings.get("Aliases")), id[:12]]
             endpoint["IPAMConfig"] = settings.get("IPAMConfig") or endpoint.get("IPAMConfig")
         return dict(sorted(networks.items()))
@@ -280,11 +292,6 @@ def _port_range(name: str, text: str) -> tuple[range, str]:
     if found is None:
         raise Refused(400, f"invalid filter '{name}={text}': expected PORT[-PORT][/PROTOCOL]")
     return range(int(found[1]), int(found[2] or found[1]) + 1), found[3] or "tcp"
-
-
-def _is_held(found: Json) -> bool:
-    """Return whether a task or a container with a record is in a namespace that the node made."""
-    return ":" in str(fields(found, "HostConfig").get("NetworkMode"))
 
 
 def _restore_settings(found: Json, record: Record) -> None:

@@ -35,6 +35,8 @@ class Record:
     config: dict[str, Any] = attrs.Factory(dict)
     host_config: dict[str, Any] = attrs.Factory(dict)
     """These two have the settings that were moved from the container to its holder."""
+    network_ids: dict[str, str] = attrs.Factory(dict)
+    """The networks of its last run, by name. Compose compares their ids with the current ones."""
 
     @property
     def holder(self) -> str:

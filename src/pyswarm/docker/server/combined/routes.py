@@ -205,6 +205,7 @@ class CombinedRoutes:
         return {} if is_theirs else found
 
     async def _inspect_network(self, call: Exchange, reference: str) -> Response:
+        await self.standalone.release_ended()  # Compose removes only a network that looks unused
         scope = call.query.get("scope", [""])[0]
         if scope == "swarm":
             return await call.to_swarm()

@@ -39,7 +39,10 @@ MOVED_HOST_CONFIG = (
 """The settings that belong to a network namespace, and so to the holder."""
 
 ENGINE_MODES = ("", "default", "bridge", "host", "none")
-EVENTS = {"type": ["container"], "event": ["start", "die", "died", "destroy", "remove", "rename"]}
+EVENTS = {
+    "type": ["container", "network"],
+    "event": ["start", "die", "died", "destroy", "remove", "rename", "connect", "disconnect"],
+}
 
 CHECK_S = 3.0  # the interval between comparisons without an event, which also retry failures
 RELEASE_S = 10.0  # how long a request waits for ended containers to release their networks
@@ -121,7 +124,7 @@ class StandaloneContainers:
             return
         async with self._changing(record.id):
             try:
-                await self.wiring.up(record, found)
+                await self._up(record, found)
             except SwarmError:
                 is_new = fields(found, "State").get("Status") not in RUNNING
                 if is_new and fields(found, "HostConfig").get("AutoRemove"):
@@ -226,7 +229,9 @@ class StandaloneContainers:
                 events = engine_events(self._client, {"filters": json.dumps(EVENTS)})
                 async with aclosing(events):
                     async for event in events:
-                        self._notice(str(fields(event, "Actor").get("ID")))
+                        actor = fields(event, "Actor")
+                        self._notice(str(actor.get("ID")))
+                        self._notice(str(fields(actor, "Attributes").get("container")))
             await trio.sleep(CHECK_S)
 
     def _notice(self, container_id: str) -> None:
@@ -286,14 +291,23 @@ class StandaloneContainers:
         self._errors.pop(container_id, None)
         return True
 
+    async def _up(self, record: Record, found: Mapping[str, Any]) -> None:
+        before = record.network_ids
+        await self.wiring.up(record, found)
+        if record.network_ids != before:
+            await self.records.save()
+
     async def _reconcile(self, container_id: str) -> None:
         record = self.records.all.get(container_id) or Record(container_id)
         found = await self._inspect(container_id)
-        if found is not None and fields(found, "State").get("Status") in RUNNING:
+        status = fields(found, "State").get("Status")
+        if self._client.is_podman and status in ("created", "initialized"):
+            return  # a client may have attached to it, and be about to start it
+        if found is not None and status in RUNNING:
             if self._node() is not None:
-                await self.wiring.up(record, found)
+                await self._up(record, found)
         elif found is not None and _missed_its_holder(record, found):
-            await self.wiring.up(record, found)
+            await self._up(record, found)
             await self._client.ask("POST", f"/containers/{container_id}/start")
         else:
             await self.wiring.down(record, is_removed=found is None)

@@ -104,6 +104,8 @@ class Wiring:
             owner = await self._hold(record, found, endpoints)
         if (node := self._node()) is None or not fields(owner, "State").get("Pid"):
             return
+        ids = {name: one["NetworkID"] for name, one in _endpoints(owner).items() if name in others}
+        record.network_ids = ids | {one.spec.name: one.id for one in networks}
         is_internal = bool(record.holder) and not others
         with network_namespace(owner) as namespace:
             resolv_conf = read_network_file(owner, "ResolvConfPath")
@@ -154,12 +156,12 @@ class Wiring:
         if not fields(holder, "State").get("Running"):
             if fields(found, "State").get("Pid"):
                 return {}  # a new holder would have another namespace than the container
-            if holder is None or GATEWAY in fields(holder, "NetworkSettings", "Networks"):
-                await self._provide_gateway(endpoints if holder is None else {})
             if holder is None:
                 await self.create_holder(record, fields(found, "Config"), endpoints)
+            else:
+                await self._provide_gateway(_endpoints(holder))
             holder = await self._holders.start(record.holder)
-        has = fields(holder, "NetworkSettings", "Networks")
+        has = _endpoints(holder)
         if has.keys() == endpoints.keys():
             return fields(holder)
         await self._provide_gateway(endpoints)
@@ -211,6 +213,10 @@ class Wiring:
         self._requested.pop(record.id, None)
 
 
+def _endpoints(found: Mapping[str, Any] | None) -> Mapping[str, Any]:
+    return fields(found, "NetworkSettings", "Networks")
+
+
 def _is_meant(network: Network, reference: str) -> bool:
     is_prefix = len(reference) >= ID_PREFIX_MIN and network.id.startswith(reference)
     return is_prefix or network.spec.name == reference
@@ -249,12 +255,13 @@ def _with_names(
 
 
 def _refusal(error: SwarmError, overlays: Iterable[str]) -> Refused:
-    status, text = status_and_text(error, relayed=True)
+    _, text = status_and_text(error, relayed=True)
     if isinstance(error, DeadlineExceeded) or error.details.get("outcome") == "unknown":
         text += " (a leader that runs an older version of pyswarm does not attach containers)"
-    if names := error.details.get("network") or ", ".join(overlays):
-        return Refused(status, f"Could not attach to network {names}: {text}")
-    return Refused(status, f"Could not detach from the swarm's networks: {text}")
+    named = [name for name in overlays if f"network {name} " in f"{text} "]
+    if names := ", ".join(named or overlays):
+        return Refused(500, f"Could not attach to network {names}: {text}")
+    return Refused(500, f"Could not detach from the swarm's networks: {text}")
 
 
 def _write_hosts(
