@@ -555,7 +555,8 @@ class RaftNode(Generic[R_co]):
         for entry in entries:
             index, term, kind, data = entry
             size += len(data)
-            value = error = None
+            value: object = None
+            error = None
             if kind is NORMAL:
                 try:
                     value = apply(data)

@@ -164,7 +164,7 @@ class Event(Serializable):
         del data["because"]
         return data | {
             "reason": self.reason,
-            "caller": None if self.caller is None else attrs.asdict(self.caller),
+            "caller": to_json(self.caller),
             "position": str(self.position),
             "is_last": self.is_last,
             "old": to_json(self.old),

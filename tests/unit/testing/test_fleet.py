@@ -67,7 +67,8 @@ def test_priorities_and_addresses_count():
     assert fleet.capacity("urgent") == 0
     after = fleet.scale("urgent", 2)
     assert after.missing == {"web": 2} and len(after.plan.evicted) == 2
-    p.assert_pending(zones(p.service("web", replicas=260, ports=[80])), "web", because="address")
+    crowded = zones(p.service("web", replicas=4100, ports=[80]))  # ingress is a /20
+    p.assert_pending(crowded, "web", because="address")
 
 
 def test_admission_functions_change_and_refuse_specs():

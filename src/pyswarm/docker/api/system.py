@@ -200,7 +200,7 @@ _REGISTRIES = {
 }
 
 _COMMIT = {"ID": "", "Expected": ""}
-_AFTER_SWARM = {
+_AFTER_SWARM: dict[str, object] = {
     "Isolation": "",
     "InitBinary": "",
     "ContainerdCommit": _COMMIT,

@@ -111,8 +111,8 @@ class EngineRelay:
         """Return the container whose networks a request needs; "" if there is none. Podman sets a
         container up as soon as a client attaches to it."""
         actions = ("start", "restart", "attach") if self._client.is_podman else ("start", "restart")
-        match method, *subject(target):
-            case b"POST", "containers", name, action if action in actions:
+        match subject(target):
+            case "containers", name, action if method == b"POST" and action in actions:
                 return unquote(name)
         return ""
 

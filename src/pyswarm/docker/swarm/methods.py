@@ -136,6 +136,7 @@ class DockerMethods:
         """Raise ``Unimplemented``: the Engine API has no routes for custom objects."""
         _refuse("objects()", "custom objects and controllers need a pyswarm node or daemon")
 
+    @reads
     async def object_kinds(self) -> Any:
         """Raise ``Unimplemented``, as :meth:`objects` does."""
         _refuse("object_kinds()", "custom objects need a pyswarm node or daemon")
