@@ -57,8 +57,25 @@ def decode_trusted(cls: type[T], data: Any) -> T:
 
 def packed(value: Any) -> bytes:
     """Encode a value as bytes, for a field that cannot hold values."""
-    data: bytes = msgpack.packb(encoder_of(value.__class__)(value))
-    return data
+    return pack(encoder_of(value.__class__)(value))
+
+
+PACKER_BYTES_MAX = 256 * 1024
+"""A packer that produced more is not used again, because it would keep its enlarged buffer."""
+
+_idle_packers: list[Any] = []  # a thread takes one out while it uses it
+
+
+def pack(data: object) -> bytes:
+    """Return ``msgpack.packb(data)``. For small data, reusing a packer is four times as fast."""
+    try:
+        packer = _idle_packers.pop()
+    except IndexError:
+        packer = msgpack.Packer()
+    result: bytes = packer.pack(data)
+    if len(result) <= PACKER_BYTES_MAX:
+        _idle_packers.append(packer)
+    return result
 
 
 def unpacked(cls: type[T], data: bytes) -> T:

@@ -37,11 +37,13 @@ from pyswarm.model import (
 from pyswarm.model.defaults import heartbeat_period
 from pyswarm.model.formats import check_within
 from pyswarm.model.requests import (
+    JoinNode,
     RecordStatuses,
     RegisterNode,
     RequestScope,
     SetNodeStates,
     Together,
+    UpdateNode,
 )
 from pyswarm.node import control, replacement
 from pyswarm.node.admission import Admission
@@ -193,12 +195,16 @@ class Leadership:
         if len(self._queue) >= QUEUE_MAX:
             done(None, Unavailable(f"{QUEUE_MAX} requests are waiting", hint="retry later"))
             return
-        body = request.body
+        body, replaced = request.body, []
+        may_change_managers = isinstance(body, (JoinNode, UpdateNode))
         try:
-            check_demotion(self._store, body, self._replica)
             if self._succession.missing:
                 self._succession.check(body)
-            replaced = replacement.predecessors(self._store, request, self._replica, self._config)
+            if may_change_managers:
+                check_demotion(self._store, body, self._replica)
+                replaced = replacement.predecessors(
+                    self._store, request, self._replica, self._config
+                )
             if self._store.has_swarm:  # a manager of an older version forwards what it cannot check
                 check_within(body, self._store.swarm.format)
         except SwarmError as error:
@@ -207,7 +213,9 @@ class Leadership:
         run: Any = control.in_slices if isinstance(body, Together) else control.run
         if replaced:
             run = partial(self._run_replacing, replaced)
-        elif lost := replacement.unreachable_managers(self._store, request, self._replica):
+        elif may_change_managers and (
+            lost := replacement.unreachable_managers(self._store, request, self._replica)
+        ):
             self._out.observe("manager.extra-voter", "warning", unreachable=",".join(lost))
         if request.scope is not None:
             run = partial(_run_in_scope, run, request.scope)

@@ -25,7 +25,7 @@ from pyswarm.errors import Internal, InvalidArgument, SwarmError
 from pyswarm.machine import Caller, Reason
 from pyswarm.model.objects import KINDS
 from pyswarm.model.replace import stamped
-from pyswarm.model.wire import decoder_of, patch
+from pyswarm.model.wire import decoder_of, pack, patch
 from pyswarm.store.change import Change
 from pyswarm.store.sizes import Fields, written_fields
 from pyswarm.store.snapshot import MALFORMED_CHUNK
@@ -74,8 +74,7 @@ def encode_entry(
         if items:
             groups.append([kind, items])
     body = [stamp, reasons.listed, specs, groups]
-    packed: bytes = msgpack.packb(body)
-    return _HEADER + packed
+    return _HEADER + pack(body)
 
 
 class _Reasons:

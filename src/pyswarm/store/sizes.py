@@ -12,7 +12,7 @@ from typing import Any
 import msgpack
 
 from pyswarm.model.objects import Service, Task
-from pyswarm.model.wire import differ_of, encode, encoder_of
+from pyswarm.model.wire import differ_of, encode, encoder_of, pack
 from pyswarm.store.change import Change
 from pyswarm.store.reader import Reader
 from pyswarm.store.taskform import STAMPS, TaskWriter
@@ -42,13 +42,13 @@ class EntrySize:
             return CHANGE_BYTES
         if kind != "task":
             fields = self.encoded[id(change)] = written_fields(old, new)
-            return CHANGE_BYTES + len(msgpack.packb(fields))
+            return CHANGE_BYTES + len(pack(fields))
         if _is_ordinary(old, new, view):
             return CHANGE_BYTES + len(new.err) + len(new.message)
         self._services[new.service_id] = view.service(new.service_id)
         writer = self._writer = self._writer or TaskWriter(self._services.get)
         data = writer.new(new) if old is None else writer.changed(old, new)
-        return CHANGE_BYTES + len(msgpack.packb([data, writer.take_specs()]))
+        return CHANGE_BYTES + len(pack([data, writer.take_specs()]))
 
 
 def written_fields(old: Any, new: Any) -> Fields:

@@ -129,8 +129,7 @@ def kinds() -> tuple[Kind, ...]:
 def encode(said: Any) -> bytes:
     """Return the bytes of a message."""
     kind = kind_of(type(said))
-    packed: bytes = msgpack.packb((WIRE_VERSION, kind.number, kind.encode(said)))
-    return packed
+    return wire.pack((WIRE_VERSION, kind.number, kind.encode(said)))
 
 
 def decode(data: bytes, limit: int = MESSAGE_BYTES_MAX) -> tuple[Kind, Any]:
