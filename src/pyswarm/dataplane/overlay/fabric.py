@@ -303,6 +303,9 @@ def _tunnel(segment: Segment) -> str:
 def _configure(links: IPRoute, plug: TaskInterface) -> None:
     """Configure the task's end of an interface, from within its namespace."""
     index = links.link_lookup(ifname=plug.name)[0]
+    if any(":" in one for one in plug.addresses):  # Docker disables IPv6 in its namespaces
+        own = f"ipv6/conf/{plug.name}"
+        namespaces.set_sysctls({f"{own}/accept_dad": "0", f"{own}/disable_ipv6": "0"})
     for address in plug.addresses:
         plain, _, prefix = address.partition("/")
         links.addr("add", index=index, address=plain, prefixlen=int(prefix))

@@ -116,10 +116,10 @@ def test_a_running_container_is_connected_renamed_and_disconnected(nodes):
     worker("rm -f renamed")
 
 
-def test_a_network_is_free_as_soon_as_its_container_has_ended(nodes):
-    nodes.manager("network create -d overlay --attachable --internal closed")
-    routes = nodes.manager(f"run --rm --network closed {IMAGE} ip route")
-    assert routes and "default" not in routes
+def test_an_internal_ipv6_network_is_free_as_soon_as_its_container_has_ended(nodes):
+    nodes.manager("network create -d overlay --attachable --internal --ipv6 --subnet fd07::/64 closed")
+    routes = nodes.manager(f"run --rm --network closed {IMAGE} sh -c 'ip route; ip -6 route'")
+    assert "fd07::/64" in routes and "default" not in routes
     nodes.manager("network rm closed")
 
 
