@@ -21,6 +21,7 @@ import struct
 import tarfile
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from platform import machine
 from typing import Any
@@ -186,13 +187,13 @@ class TaskNamespaces:
         """Complete the namespace of the running container ``found``; return the task's address for
         this host."""
         assert task.attach is not None
-        resolv_conf = ""
+        attach = task.attach
         if task.local_networks and task.id in self._holders:  # the engine's DNS server knows these
             path = f"/containers/{self._holders[task.id]}/json"
             holder = holder or fields(await self._client.ask("GET", path))
-            resolv_conf = read_network_file(holder, "ResolvConfPath")
+            attach = partial(attach, resolv_conf=read_network_file(holder, "ResolvConfPath"))
         with network_namespace(found) as namespace:
-            attachment: Attachment = await task.attach(namespace, resolv_conf)
+            attachment: Attachment = await attach(namespace)
         return attachment.address
 
     def adopt(self, task_id: str, found: Mapping[str, Any]) -> bool:

@@ -13,11 +13,14 @@ import subprocess
 from contextlib import contextmanager
 
 import pytest
+import trio
 
 from e2e.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S
 from e2e.executors.container.test_daemon import Daemon
 from engines import IMAGE, engine
 from pyswarm.dataplane.overlay import missing
+from pyswarm.docker.client import EngineAddress, EngineClient
+from pyswarm.docker.client.engine import EngineRefusal
 from swarms import free_ports
 
 pytestmark = [
@@ -117,10 +120,20 @@ def test_a_running_container_is_connected_renamed_and_disconnected(nodes):
 
 
 def test_an_internal_ipv6_network_is_free_as_soon_as_its_container_has_ended(nodes):
-    nodes.manager("network create -d overlay --attachable --internal --ipv6 --subnet fd07::/64 closed")
+    nodes.manager(
+        "network create -d overlay --attachable --internal --ipv6 --subnet fd07::/64 closed"
+    )
     routes = nodes.manager(f"run --rm --network closed {IMAGE} sh -c 'ip route; ip -6 route'")
     assert "fd07::/64" in routes and "default" not in routes
     nodes.manager("network rm closed")
+
+
+@pytest.mark.parametrize("settings", [{"Aliases": [1]}, {"Aliases": "db"}, {"IPAMConfig": 5}])
+def test_malformed_endpoint_settings_are_refused(nodes, settings):
+    body = {"Image": IMAGE, "NetworkingConfig": {"EndpointsConfig": {"front": settings}}}
+    client = EngineClient(EngineAddress(nodes.worker.address))
+    with pytest.raises(EngineRefusal, match="invalid endpoint settings"):
+        trio.run(client.ask, "POST", "/containers/create", None, body)
 
 
 @pytest.mark.skipif(shutil.which("docker-compose") is None, reason="there is no docker-compose")

@@ -82,7 +82,7 @@ class StandaloneContainers:
         for reference, settings in given.items():
             is_default = reference == "default"
             name, is_overlay = await self.wiring.resolve("bridge" if is_default else reference)
-            record.endpoints[name] = dict(fields(settings)) or record.endpoints.get(name, {})
+            record.endpoints[name] = _checked(settings) or record.endpoints.get(name, {})
             if is_overlay:
                 has_overlay = True
                 warnings += _ignored(name, fields(settings))
@@ -152,7 +152,7 @@ class StandaloneContainers:
             if name in record.endpoints and fields(found, "State").get("Running"):
                 own = str(found["Name"]).lstrip("/")
                 raise Refused(409, f"{own} is already attached to network {name}")
-            settings = dict(fields(request, "EndpointConfig"))
+            settings = _checked(request.get("EndpointConfig"))
             for warning in _ignored(name, settings) if is_overlay else ():
                 logger.warning("container %s: %s", found["Name"], warning)
             await self._change(record, {**record.endpoints, name: settings})
@@ -323,6 +323,18 @@ def _missed_its_holder(record: Record, found: Mapping[str, Any]) -> bool:
     policy = fields(found, "HostConfig", "RestartPolicy").get("Name")
     is_about_holder = record.holder in error or "non running container" in error
     return bool(record.holder) and is_about_holder and policy not in (None, "", "no")
+
+
+def _checked(settings: Any) -> dict[str, Any]:
+    """Return a client's ``EndpointSettings``, which the engine may never see and check."""
+    found = dict(fields(settings))
+    aliases, ipam = found.get("Aliases") or [], found.get("IPAMConfig") or {}
+    if not isinstance(aliases, list) or not all(isinstance(one, str) for one in aliases):
+        raise Refused(400, "invalid endpoint settings: Aliases must be a list of strings")
+    keys = ("IPv4Address", "IPv6Address")
+    if not isinstance(ipam, dict) or not all(isinstance(ipam.get(k) or "", str) for k in keys):
+        raise Refused(400, "invalid endpoint settings: IPAMConfig must have addresses as strings")
+    return found
 
 
 def _ignored(network: str, settings: Mapping[str, Any]) -> list[str]:
