@@ -168,6 +168,19 @@ def _mount(mount: Mount) -> dict[str, Any]:
     return show_mount(mount)
 
 
+def _is_no_copy(mount: Mount) -> bool:
+    return mount.volume is not None and mount.volume.no_copy
+
+
+def _fits_binds(mount: Mount) -> bool:
+    return bool(mount.source) and ":" not in mount.target
+
+
+def podman_loses_no_copy(mounts: Sequence[Mount]) -> bool:
+    """Return whether one of the mounts has a ``no_copy`` that cannot be passed to Podman."""
+    return any(_is_no_copy(mount) and not _fits_binds(mount) for mount in mounts)
+
+
 def _storage(
     mounts: Sequence[Mount], files: Mapping[str, str], is_podman: bool, has_selinux: bool
 ) -> dict[str, list[Any]]:
@@ -175,15 +188,11 @@ def _storage(
     Podman reads a volume's ``nocopy`` only there. Their syntax allows no colon in a path."""
     found: dict[str, list[Any]] = {"Mounts": [], "Binds": []}
     for mount in mounts:
-        if not (is_podman and mount.volume is not None and mount.volume.no_copy):
-            found["Mounts"].append(_mount(mount))
-        elif mount.source and ":" not in mount.target:
+        if is_podman and _is_no_copy(mount) and _fits_binds(mount):
             mode = "ro" if mount.read_only else "rw"
             found["Binds"].append(f"{mount.source}:{mount.target}:{mode},nocopy")
         else:
-            raise TaskRejected(
-                "on Podman, mounts.volume.no_copy needs a named volume and a target without a colon"
-            )
+            found["Mounts"].append(_mount(mount))
     for target, source in files.items():
         is_fixed = target not in ("/etc/hosts", "/etc/resolv.conf")  # which are the container's own
         if has_selinux and ":" not in source + target:

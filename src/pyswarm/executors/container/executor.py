@@ -38,7 +38,7 @@ from pyswarm.errors import SwarmError
 from pyswarm.executors.container.attachments import ContainerAttachment, attach
 from pyswarm.executors.container.container import Container
 from pyswarm.executors.container.copies import copy_in, copy_out
-from pyswarm.executors.container.creation import creation
+from pyswarm.executors.container.creation import creation, podman_loses_no_copy
 from pyswarm.executors.container.description import Overrides, describe_engine
 from pyswarm.executors.container.execs import ContainerExecution, execute
 from pyswarm.executors.container.field_support import check, honours
@@ -203,6 +203,8 @@ class ContainerExecutor:
         endpoints: Endpoints,
     ) -> Container:
         await make_ready(self.client, task.container.mounts)
+        if self.client.is_podman and podman_loses_no_copy(task.container.mounts):
+            self._warn(task, "Podman applies no_copy only to a named volume at a path without ':'")
         files = self._files.write(task.id, task.files.values())
         is_podman = self.client.is_podman
         body = creation(

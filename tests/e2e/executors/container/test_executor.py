@@ -200,6 +200,7 @@ async def test_everything_of_the_spec_reaches_the_container(
         await executor.wait(task.id)
         said = "\n".join([line.data.decode() async for line in executor.logs(task.id)])
         assert [text for text in SEEN if text not in said] == [], said
+        assert ("applies no_copy only" in caplog.text) == executor.client.is_podman
     assert "does not apply its" not in caplog.text
     lost = "service all: its containers are in the engine's own network: PYSWARM_HOST_NETWORK"
     assert lost in caplog.text, "what is lost is said"
