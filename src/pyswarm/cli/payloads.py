@@ -79,5 +79,5 @@ def created(row: dict[str, Any]) -> str:
     return format_time(row["created_at"])
 
 
-secret = _group("secret", "Create, list and remove secrets.")
-config = _group("config", "Create, list and remove configs.")
+secret: click.Group = _group("secret", "Create, list and remove secrets.")
+config: click.Group = _group("config", "Create, list and remove configs.")

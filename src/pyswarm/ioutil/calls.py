@@ -31,9 +31,9 @@ class Call:
     __slots__ = ("abort", "args", "context", "error", "flush", "function", "notify", "value")
 
     def __init__(self, function: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> None:
-        self.function = function
-        self.args = args
-        self.context = contextvars.copy_context()
+        self.function: Callable[..., Awaitable[Any]] = function
+        self.args: tuple[Any, ...] = args
+        self.context: contextvars.Context = contextvars.copy_context()
         self.value: Any = None
         self.error: BaseException | None = None
         self.notify: Callable[[], object] = nothing  # tells the caller, from any thread

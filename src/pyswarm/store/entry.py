@@ -38,7 +38,7 @@ _HEADER = MAGIC + bytes([FORMAT])
 Overlays = Mapping[str, Mapping[str, Change]]
 Get = Callable[[str, str], Any]
 
-has_changes = itemgetter(1)
+has_changes: Callable[[tuple[Any, Any]], Any] = itemgetter(1)
 """Selects the items of :data:`Overlays` that are not empty; most turns write few kinds."""
 
 

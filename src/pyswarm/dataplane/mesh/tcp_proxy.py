@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 import socket
 from collections.abc import Sequence
+from typing import ClassVar
 
 from pyswarm.dataplane.mesh.loop import IN, PollLoop
 from pyswarm.dataplane.mesh.proxy import REFUSED_S, RETRY_S, UNREACHED_S, Proxy, ProxyCallbacks
@@ -37,7 +38,7 @@ _NO_ROOM = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 class TcpProxy(Proxy):
     """One published port. Closing it lets joined connections continue until they end."""
 
-    KIND = socket.SOCK_STREAM
+    KIND: ClassVar[int] = socket.SOCK_STREAM
 
     def __init__(
         self,

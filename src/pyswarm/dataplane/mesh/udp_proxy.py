@@ -11,6 +11,7 @@ import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from typing import ClassVar
 
 from pyswarm.dataplane.mesh.loop import IN, PollLoop
 from pyswarm.dataplane.mesh.proxy import UNREACHED_S, Proxy, ProxyCallbacks
@@ -63,7 +64,7 @@ class Flow:
 class UdpProxy(Proxy):
     """Forwards the datagrams of one port."""
 
-    KIND = socket.SOCK_DGRAM
+    KIND: ClassVar[int] = socket.SOCK_DGRAM
 
     def __init__(
         self,
