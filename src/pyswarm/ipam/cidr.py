@@ -7,6 +7,7 @@ prefix, a netmask, a zone) are refused.
 
 from __future__ import annotations
 
+import re
 from functools import lru_cache
 from ipaddress import AddressValueError, IPv4Address, IPv6Address
 
@@ -15,10 +16,15 @@ from pyswarm.errors import InvalidArgument
 IPV4_BITS = 32
 IPV6_BITS = 128
 
+_IPV4 = re.compile(r"\.".join([r"(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"] * 4))
+
 
 @lru_cache(maxsize=4096)  # an address is parsed when it is leased, checked and released
 def parse_address(text: str) -> tuple[int, int]:
     """Parse an address to (bits of its family, number). Raises ValueError."""
+    if found := _IPV4.fullmatch(text):  # several times as fast as ``IPv4Address``
+        a, b, c, d = found.groups()
+        return IPV4_BITS, int(a) << 24 | int(b) << 16 | int(c) << 8 | int(d)
     if ":" not in text:
         return IPV4_BITS, int(IPv4Address(text))
     if "%" in text:

@@ -72,8 +72,8 @@ from pyswarm.store import TURN_CHANGES_MAX, Change, Commit, Store, Transaction
 QUEUE_MAX = 10_000
 """Requests that may wait for a turn; more are refused (``Unavailable``), to bound memory."""
 
-OBJECTS_PER_STEP = 10_000
-"""Objects read in one step of rebuilding. At 1 to 3 µs each, this does not stall the loop."""
+OBJECTS_PER_STEP = 2_000
+"""Objects read in one step of rebuilding. Most take 1 to 3 µs, and one with leases takes 30."""
 
 UNSETTLED_PER_TURN = TURN_CHANGES_MAX // 2
 """Nodes that a new leader sets to *unknown* in one turn."""
@@ -139,6 +139,7 @@ class Leadership:
         self._lock_timers.align(store, now)
         self.dispatcher: Dispatcher | None = None
         self.members: RaftMembership | None = None
+        self._has_just_begun = False
         if store.has_swarm:
             self._furnish(now)
         else:
@@ -157,6 +158,7 @@ class Leadership:
         """Start rebuilding the reconcilers from the committed store; sessions may open at once."""
         self._supervisor.start(self.clock.at(now))
         self._build(now)
+        self._has_just_begun = bool(self._supervisor.unbuilt)
         period = heartbeat_period(self._store.swarm.spec.heartbeat_period)
         self.dispatcher = Dispatcher(self._store, now, self._rng.child("dispatch"), period=period)
         self.members = RaftMembership(self._store)
@@ -284,7 +286,9 @@ class Leadership:
         for id, renewals in self._lock_timers.take_expired(now):
             self._queue.append(Work(partial(expire_lock, id=id, renewals=renewals), _nobody))
         if self._supervisor.unbuilt:
-            self._build(now)
+            if not self._has_just_begun:  # that step has also read the store for the dispatcher
+                self._build(now)
+            self._has_just_begun = False
             return
         if self._schedules.are_used:
             self._run_schedules(now)

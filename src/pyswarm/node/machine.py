@@ -172,6 +172,8 @@ class NodeMachine:
 
     def wake_at(self) -> float | None:
         """Return the monotonic time of the next deadline, or None."""
+        if self._out.to_self:
+            return self._now
         first = self._agent_at
         if self.manager is not None:
             at = self.manager.wake_at()
@@ -205,7 +207,7 @@ class NodeMachine:
                 self._stop(keep_tasks=keep_tasks)
 
     def _run(self) -> None:
-        """Run all parts until none has work left."""
+        """Run all parts until none has work left, or a large batch of tasks calls for a pause."""
         now, out, manager = self._now, self._out, self.manager
         if manager is not None:
             manager.advance_time(now)
@@ -226,6 +228,8 @@ class NodeMachine:
                 manager.leadership.post()
             if manager.has_changed:
                 self._follow_leader(manager)
+            if out.to_self and out.has_many_own_tasks():
+                break  # deciding it took long, so the agent gets it in the next step
         if manager is not None and not manager.store.has_swarm:
             self._check_founded(manager)
         if self._has_heard:

@@ -6,7 +6,11 @@ from typing import Any
 
 from pyswarm.errors import SwarmError
 from pyswarm.machine import Effect
+from pyswarm.model.session import Assignments
 from pyswarm.node.effects import Observed, Reply, SendTo
+
+TASKS_PER_STEP = 256
+"""The leader assigns more tasks than this to its own node in a separate step."""
 
 
 class Outbox:
@@ -35,6 +39,12 @@ class Outbox:
     def observe(self, event: str, level: str = "info", **fields: Any) -> None:
         """Report an event for logs and metrics."""
         self.effects.append(Observed(event, fields, level))
+
+    def has_many_own_tasks(self) -> bool:
+        """Return whether a message to this node assigns it too many tasks for the current step."""
+        return any(
+            isinstance(one, Assignments) and len(one.tasks) > TASKS_PER_STEP for one in self.to_self
+        )
 
     def take(self) -> list[Effect]:
         """Return all effects so far, and empty the outbox."""

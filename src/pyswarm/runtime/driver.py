@@ -30,6 +30,9 @@ BREATH_S = 0.01
 """The time after which the driver yields to other tasks, even within a batch of inputs. While the
 machine works in slices, as on a snapshot, every input costs a slice."""
 
+EFFECTS_AT_ONCE = 32
+"""A quick step with at most this many effects performs them without looking at the clock."""
+
 STEP_S = 1e-4
 """With a simulated clock, the least time until a machine is woken again. Real steps take time.
 Without this, a deadline that stays due after a step would stop the clock for ever."""
@@ -63,6 +66,8 @@ class Driver:
         self._on_lag = on_lag
         self._gather = gather
         self._inbox: deque[Any] = deque()
+        self._effects: deque[Effect] = deque()
+        """What a long step has left to perform. The machine is not stepped until it is empty."""
         self._wakeup = Wakeup()
         self._at: float | None = None
         """The machine's next deadline, as of the last step; None if there is none."""
@@ -113,7 +118,7 @@ class Driver:
             self._problem = problem
         finally:
             self._is_acting = False
-        if self._inbox or self._problem is not None:
+        if self._inbox or self._effects or self._problem is not None:
             self._wakeup.notify()
         elif self._at is not None and self._at != self._timer_at:
             self._move_timer(self._at)
@@ -138,7 +143,7 @@ class Driver:
         self._thread = threading.get_ident()
         self._token = trio.lowlevel.current_trio_token()
         self._wakeup.is_pending = True
-        self._step(self._wake())  # the first step: a machine may begin with effects
+        self._step(self._wake(), inf)  # the first step: a machine may begin with effects
         while not self._stopped:
             # One scope for many sleeps: to enter and leave one costs as much as a short step.
             with trio.CancelScope() as self._timer:
@@ -148,28 +153,42 @@ class Driver:
                     if self._problem is not None:
                         raise self._problem
                     self._breathe()
+        self._perform_until(inf)
 
     def _breathe(self) -> None:
         """Handle a batch of inputs, then a deadline that is due. After a long batch, the deadline
         waits for the next call, but never twice in a row."""
         until = self._clock.monotonic() + BREATH_S
+        if self._effects:
+            self._perform_until(until)
         for _ in range(INPUTS_PER_BREATH):
             if not self._inbox or self._stopped or self._clock.monotonic() > until:
                 break
-            self._step(self._gather(self._inbox))
+            self._step(self._gather(self._inbox), until)
         self._at = self._machine.wake_at()
-        if self._at is not None and self._at <= self._clock.monotonic() and not self._stopped:
+        is_free = not self._stopped and not self._effects
+        if is_free and self._at is not None and self._at <= self._clock.monotonic():
             self._is_postponed = not self._is_postponed and self._clock.monotonic() > until
             if not self._is_postponed:
-                self._step(self._wake())
+                self._step(self._wake(), until)
                 self._at = self._machine.wake_at()
                 if self._is_simulated and self._at is not None:
                     self._at = max(self._at, self._clock.monotonic() + STEP_S)
-        self._wakeup.is_pending = bool(self._inbox)
+        self._wakeup.is_pending = bool(self._inbox or self._effects)
 
-    def _step(self, input: Any) -> None:
-        for effect in self._machine.step(self._clock.monotonic(), input):
-            self._perform(effect)
+    def _step(self, input: Any, until: float) -> None:
+        """Step the machine, and perform as many of its effects as there is time for."""
+        effects = self._machine.step(self._clock.monotonic(), input)
+        if len(effects) <= EFFECTS_AT_ONCE and self._clock.monotonic() <= until:
+            for effect in effects:
+                self._perform(effect)
+        else:
+            self._effects.extend(effects)
+            self._perform_until(until)
+
+    def _perform_until(self, until: float) -> None:
+        while self._effects and self._clock.monotonic() <= until:
+            self._perform(self._effects.popleft())
 
     async def _rest(self) -> None:
         """Sleep until the next input or deadline."""
@@ -224,10 +243,10 @@ class VirtualDriver(Driver):
         self._is_acting = True
         try:
             while inbox and not self._stopped:
-                self._step(self._gather(inbox))
+                self._step_in_virtual_time(self._gather(inbox))
             at = self._machine.wake_at()
             if at is not None and at <= clock.now and not self._stopped:
-                self._step(self._wake())
+                self._step_in_virtual_time(self._wake())
                 at = self._machine.wake_at()
         except Exception as error:
             self.stop()
@@ -250,7 +269,7 @@ class VirtualDriver(Driver):
             self._timer_at = at
             self._virtual.call_at(at, ring)
 
-    def _step(self, input: Any) -> None:
+    def _step_in_virtual_time(self, input: Any) -> None:
         machine, clock = self._machine, self._virtual
         for effect in machine.step(clock.now, input):
             clock.watch(machine, effect)

@@ -130,6 +130,10 @@ class Station:
     def is_deciding(self) -> bool:
         return self.machine is not None and self.leads and self.leadership.is_deciding
 
+    @property
+    def has_messages_to_itself(self) -> bool:
+        return self.machine is not None and bool(self.machine._out.to_self)
+
 
 Answer = tuple[Any, SwarmError | None]
 
@@ -334,7 +338,7 @@ class Bench:
             moved = True
             self._deliver(letter)
         for station in list(self.stations.values()):
-            while station.is_deciding:
+            while station.is_deciding or station.has_messages_to_itself:
                 moved = True
                 self.step(station.name, Wake(self.wall(station)))
             while station.from_executor:

@@ -220,3 +220,39 @@ def test_slow_steps_let_other_tasks_run_between_them() -> None:
 
     trio.run(main, clock=clock)
     assert len(seen) >= 5
+
+
+async def test_the_effects_of_a_long_step_are_performed_in_slices_and_in_order() -> None:
+    class Slow(Recorder):
+        now = 0.0
+
+        def step(self, now: float, input: Any) -> list[Any]:
+            log.append(input)
+            return [] if input == WAKE else [(input, number) for number in range(50)]
+
+        def monotonic(self) -> float:
+            return self.now
+
+    def perform(effect: Any) -> None:
+        log.append(effect)
+        machine.now += BREATH_S / 10
+        if effect == ("second", 0):
+            driver.stop()
+
+    async def other_task() -> None:
+        while True:
+            log.append("other")
+            await trio.lowlevel.checkpoint()
+
+    log, machine = [], Slow()
+    driver = Driver(machine, machine, wake=lambda: WAKE, perform=perform)
+    driver.post("first")
+    driver.post("second")
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(other_task)
+        await driver.run()
+        nursery.cancel_scope.cancel()
+    effects = {name: [(name, number) for number in range(50)] for name in ("first", "second")}
+    expected = [WAKE, "first", *effects["first"], "second", *effects["second"]]
+    assert [one for one in log if one != "other"] == expected, "stopping loses no effect"
+    assert "other" in log[log.index(("first", 0)) : log.index(("first", 49))]
