@@ -183,6 +183,9 @@ class Watcher:
 
     def _slots(self, view: Reader, service: Service) -> Outcome | None:
         self._uncounted = None
+        if running := _all_running(view, service):
+            self._progress = Progress(len(running), len(running))
+            return Converged(service, running)
         slots = _by_slot(view.tasks_of_service(service.id))
         if isinstance(service.spec.mode, Replicated):
             keys = [key for key, tasks in slots.items() if updatable(tasks, service)]
@@ -351,6 +354,27 @@ def _by_slot(tasks: Iterable[Task]) -> dict[Key, list[Task]]:
     for task in tasks:
         slots.setdefault(slot_key(task), []).append(task)
     return slots
+
+
+def _all_running(view: Reader, service: Service) -> tuple[Task, ...]:
+    """Return the tasks of a replicated service if each slot has one current, running task, and
+    otherwise none. Every wait ends in this case, so it is decided without examining each slot."""
+    if not isinstance(service.spec.mode, Replicated):
+        return ()
+    tasks, running = view.tasks_of_service(service.id), TaskState.RUNNING
+    live = [task for task in tasks if task.desired_state <= running]
+    slots = dict.fromkeys([task.slot for task in tasks])
+    by_slot = {task.slot: task for task in live if task.state is running}
+    if not len(live) == len(by_slot) == len(slots) == service.spec.mode.replicas:
+        return ()
+    samples = {  # tasks that agree in these get the same verdict
+        (one.node_id, id(one.spec), id(one.endpoint), one.spec_version == service.spec_version): one
+        for one in live
+    }
+    outdated = Outdated(service)
+    if all(_is_seen_running(view, task) and not outdated(task, view) for task in samples.values()):
+        return tuple([by_slot[slot] for slot in slots])
+    return ()
 
 
 def _is_starting_a_task(view: Reader, service: Service) -> bool:

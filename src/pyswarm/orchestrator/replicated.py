@@ -101,12 +101,15 @@ def _reconcile(tx: Transaction, service: Service, rng: Rng) -> bool:
         slots.setdefault(task.slot, []).append(task)
     alive: dict[int, list[Task]] = {}
     dead: dict[int, list[Task]] = {}
+    running = TaskState.RUNNING
     for slot in sorted(slots):
-        living = updatable(slots[slot], service)
-        if living:
+        tasks = slots[slot]
+        if len(tasks) == 1 and tasks[0].desired_state <= running:  # most slots, without a call
+            alive[slot] = tasks
+        elif living := updatable(tasks, service):
             alive[slot] = living
         else:
-            dead[slot] = slots[slot]
+            dead[slot] = tasks
     done = True
     if (missing := need - len(alive)) > 0:
         allowed = max(tx.room // WRITES_PER_TASK, 1)
