@@ -8,7 +8,7 @@ from typing import Any
 from pyswarm.compose.entry import Entry
 from pyswarm.compose.keys import Ignored, Key, Keys, by_name, joined, section
 from pyswarm.compose.values import cpus, labels, name, ratio, seconds, size, texts, whole, word
-from pyswarm.model.limits import CONSTRAINTS, PREFERENCES
+from pyswarm.model.limits import CONSTRAINTS, LABELS, PREFERENCES
 from pyswarm.model.resources import GenericResource
 from pyswarm.model.specs import MODE_WORDS, Preference, RestartPolicy, UpdateConfig
 from pyswarm.model.states import FailureAction, RestartCondition, UpdateOrder
@@ -70,7 +70,7 @@ RESTART: Keys = {
 DEPLOY: Keys = {
     "mode": Key(word(*MODE_WORDS.values()), ", ".join(f"`{mode}`" for mode in MODE_WORDS.values())),
     "replicas": Key(whole, "the number of tasks (default 1), or of a job's completions"),
-    "labels": Key(labels, "service labels; `pyswarm.…` labels are settings", by_name),
+    "labels": Key(labels, "service labels; `pyswarm.…` labels are settings", by_name, limit=LABELS),
     "endpoint_mode": Key(word("vip", "dnsrr"), "`vip` or `dnsrr`"),
     "resources": section("resource limits and reservations", RESOURCES),
     "restart_policy": section("when to replace a task that has exited", RESTART),

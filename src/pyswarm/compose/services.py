@@ -43,7 +43,7 @@ from pyswarm.document import MappingNode, ScalarNode
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.build import service_spec
 from pyswarm.model.images import ImageReference
-from pyswarm.model.limits import FILES, MOUNTS, NETWORKS, VARIABLES
+from pyswarm.model.limits import FILES, LABELS, MOUNTS, NETWORKS, VARIABLES
 from pyswarm.model.specs import RestartPolicy, Ulimit
 from pyswarm.model.states import RestartCondition
 
@@ -328,7 +328,7 @@ SERVICE: Keys = {
     "stop_signal": Key(text, "the signal that stops a task"),
     "stop_grace_period": Key(seconds, "the time between the stop signal and SIGKILL"),
     "healthcheck": section("the health check", HEALTHCHECK),
-    "labels": Key(labels, "container labels; see also `deploy.labels`", by_name),
+    "labels": Key(labels, "container labels; see also `deploy.labels`", by_name, limit=LABELS),
     "ports": Key(ports, 'published ports: `"8080:80"` or the long form', merged_ports, LONG_PORT),
     "networks": Key(
         _networks,

@@ -73,6 +73,9 @@ STATUS_BYTES = Limit("bytes in the status of an object", 64 * KIB, "return a sum
 
 NAME_CHARACTERS = Limit("characters in the name of an object", 255)
 
+LABELS = Limit("labels", 20_000)
+"""Each label is validated separately, which takes longer than its bytes suggest."""
+
 REPLICAS = Limit("replicas", 100_000)
 """Every replica is a task in the memory of every manager, whether or not a node can run it."""
 
@@ -158,6 +161,9 @@ def storable(status: TaskStatus) -> TaskStatus:
 
 
 _KEYWORD_LIMITS = {
+    "labels": LABELS,
+    "container_labels": LABELS,
+    "ports": PORTS,
     "env": VARIABLES,
     "mounts": MOUNTS,
     "secrets": FILES,
@@ -205,6 +211,7 @@ def _minimum_size(spec: Any) -> int:
 
 
 def _amounts(spec: Any) -> Iterator[tuple[Limit, float]]:
+    yield LABELS, max(len(getattr(spec, "labels", ())), _container_labels(spec))
     if isinstance(spec, ServiceSpec):
         yield from _service_amounts(spec)
     elif isinstance(spec, NetworkSpec):
@@ -213,6 +220,11 @@ def _amounts(spec: Any) -> Iterator[tuple[Limit, float]]:
         yield CERTIFICATE_SECONDS, spec.ca.node_cert_expiry
         if spec.default_log_driver is not None:
             yield LOG_DRIVER_BYTES, size_of(spec.default_log_driver)
+
+
+def _container_labels(spec: Any) -> int:
+    container = spec.task.container if isinstance(spec, ServiceSpec) else None
+    return 0 if container is None else len(container.labels)
 
 
 def _service_amounts(spec: ServiceSpec) -> Iterator[tuple[Limit, float]]:

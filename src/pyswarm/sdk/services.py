@@ -296,6 +296,12 @@ class ServiceHandle(Handle[Service], target="service"):
 
 
 @exported_by("pyswarm")
+async def _prepare_create(services: object, arguments: dict[str, Any]) -> None:
+    """Refuse lists that are too long before they are sent to a daemon, then resolve paths."""
+    check_keywords(arguments.get("options", {}))
+    await resolve_host_paths(services, arguments)
+
+
 class Services(Collection[ServiceHandle], target="services"):
     """``cluster.services``."""
 
@@ -308,7 +314,7 @@ class Services(Collection[ServiceHandle], target="services"):
         """Return the services that match every filter (see :class:`ServiceFilters`)."""
         return await self._list(filters, stale)
 
-    @writes(prepare=resolve_host_paths)
+    @writes(prepare=_prepare_create)
     async def create(
         self,
         spec: ServiceSpec | str | None = None,

@@ -40,6 +40,7 @@ SERVICES = [
     (limits.TEMPLATES, {"env": [f"A{number}={{{{.Task.ID}}}}" for number in range(257)]}),
     (limits.MOUNTS, {"mounts": [f"/m{number}" for number in range(4097)]}),
     (limits.NETWORKS, {"networks": ["unknown"] * 1025}),
+    (limits.LABELS, {"labels": dict.fromkeys(map(str, range(20_001)), "")}),
     (limits.FILES, {"secrets": ["unknown"] * 4097}),
     (limits.ALIAS_CHARACTERS, {"networks": [NetworkAttachmentConfig("host", (LARGE[:70_000],))]}),
     (limits.CONSTRAINTS, {"constraints": ["node.role==worker"] * 1025}),
@@ -123,6 +124,8 @@ async def test_the_sockets_of_a_daemon(tmp_path):
         services = daemon.cluster.services
         with refused(limits.REPLICAS):
             await services.create("web", image="sleeper", replicas=10**9)
+        with refused(limits.MOUNTS):  # before the client parses them
+            await services.create("web", image="sleeper", mounts=[""] * 4097)
         with refused(frames.CALL_BYTES):
             await services.create("web", image="sleeper", env={"A": LARGE * 2})
         with pytest.raises(InvalidArgument, match="surrogate"):

@@ -49,7 +49,10 @@ Prepared: TypeAlias = tuple[ServiceSpec, tuple[str, ...]]
 AUTH_HEADER = "x-registry-auth"
 
 LIST_LIMITS = {
+    "Labels": limits.LABELS,
     "EndpointSpec.Ports": limits.PORTS,
+    "TaskTemplate.ContainerSpec.Labels": limits.LABELS,
+    "TaskTemplate.ContainerSpec.Env": limits.VARIABLES,
     "TaskTemplate.Networks": limits.NETWORKS,
     "TaskTemplate.ContainerSpec.Mounts": limits.MOUNTS,
     "TaskTemplate.ContainerSpec.Secrets": limits.FILES,
