@@ -295,13 +295,13 @@ class ServiceHandle(Handle[Service], target="service"):
         return read_logs(self._member, those, options)
 
 
-@exported_by("pyswarm")
 async def _prepare_create(services: object, arguments: dict[str, Any]) -> None:
     """Refuse lists that are too long before they are sent to a daemon, then resolve paths."""
     check_keywords(arguments.get("options", {}))
     await resolve_host_paths(services, arguments)
 
 
+@exported_by("pyswarm")
 class Services(Collection[ServiceHandle], target="services"):
     """``cluster.services``."""
 
