@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import inspect
 import re
 import sys
@@ -17,6 +18,8 @@ from pyswarm import blocking
 from pyswarm.exports import defining_module
 from pyswarm.ioutil.operations import ApiObject
 from pyswarm.sdk.sync import SyncProxy
+
+gc.set_threshold(1_000_000)  # Sphinx keeps its trees, so frequent collections only cost time
 
 project = "pyswarm"
 author = "the pyswarm contributors"
