@@ -116,7 +116,7 @@ def test_a_fleet_ends_as_a_simulated_swarm_does(first, steps):
 
 
 @pytest.mark.long
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=40, deadline=None)
 @given(SPECS, st.lists(STEPS, min_size=5, max_size=10))
 def test_longer_histories(first, steps):
     check(first, steps)

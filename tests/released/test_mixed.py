@@ -27,19 +27,19 @@ from released.stored import options
 from swarms import WAIT_S, free_ports, until
 
 HERE = Path(__file__).parent
+pytestmark = pytest.mark.long
+
 T = TypeVar("T")
 EXAMPLE = HERE.parents[1] / "examples" / "replicated_dict.py"
 
 
 FORMATS = {"e0c1718": 1, "b048750f": 2}
-"""The format of each release. All but the newest are in the ``long`` set."""
+"""The format of each release."""
 
 *OLDER, NEWEST = FORMATS
 
 
-@pytest.fixture(
-    scope="module", params=[NEWEST, *(pytest.param(one, marks=pytest.mark.long) for one in OLDER)]
-)
+@pytest.fixture(scope="module", params=[NEWEST, *OLDER])
 def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Where the released package is imported from."""
     directory = tmp_path_factory.mktemp("release") / request.param
@@ -329,7 +329,6 @@ async def answers(one: Program | Member, command: str, expected: str) -> None:
     await until(is_right)
 
 
-@pytest.mark.long
 async def test_a_raft_group_is_upgraded_member_by_member(release: Path, tmp_path: Path) -> None:
     """Whoever starts again has lost the lead: so each version leads the other."""
     ports = free_ports(3)

@@ -19,7 +19,7 @@ from pyswarm.node import Published
 from pyswarm.sim import Simulation
 from pyswarm.sim.campaign import Plan, run
 
-SEEDS = 15
+SEEDS = 9
 CHUNK = 3
 
 

@@ -18,7 +18,10 @@ import pytest
 from recorded.daemons import Daemons
 
 docker = pytest.importorskip("docker")
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="daemons run on Linux")
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(sys.platform != "linux", reason="daemons run on Linux"),
+]
 
 PATIENCE_S = 60.0
 

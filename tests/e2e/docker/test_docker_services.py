@@ -12,7 +12,7 @@ import pytest
 
 from e2e.docker_cli import HAS_CLI, NEEDS_CLI, PATIENCE_S, Cli, opened
 
-pytestmark = pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)
+pytestmark = [pytest.mark.long, pytest.mark.skipif(not HAS_CLI, reason=NEEDS_CLI)]
 
 QUICK = "--update-monitor 2s --update-delay 0s --stop-grace-period 1s"
 """The CLI shows no end of an update that was over, monitor period included, before it looked."""
@@ -160,7 +160,6 @@ def test_tasks_are_containers(cli: Cli) -> None:
     assert "mysql" in cli("n2", "images --format '{{.Repository}}'")
 
 
-@pytest.mark.long
 def test_an_update_pauses_until_its_label_is_removed(cli: Cli) -> None:
     label = "pyswarm.update.pause-after"
     create = f"service create --name slow --replicas 3 --label {label}=1 {QUICK}"

@@ -57,6 +57,7 @@ def test_a_farm_tells_each_job_with_its_log_and_exit_code() -> None:
     assert told == "passed (0): echo hello\nhello\nfailed (3): sh -c 'echo oops; exit 3'\noops\n"
 
 
+@pytest.mark.long
 def test_each_session_gets_a_server_of_its_own() -> None:
     code, told = _run("session_servers.py", "ada", "grace")
     ada, grace = (line.split() for line in told.splitlines())

@@ -106,6 +106,7 @@ async def _kill(process: trio.Process) -> None:
     process.kill()
 
 
+@pytest.mark.long
 async def test_three_processes_survive_the_loss_of_their_leader(tmp_path: Path) -> None:
     """Managers on three addresses; the leader's process dies; the next write is accepted."""
     async with AsyncExitStack() as stack:

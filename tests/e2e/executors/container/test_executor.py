@@ -56,6 +56,8 @@ from pyswarm.testing.executors import (
 )
 from pyswarm.testing.programs import PROGRAM_CHECKS
 
+pytestmark = pytest.mark.long
+
 ALL = os.environ.get("ENGINE_CHECKS") == "all"
 """Both engines do every check; else Docker does those that take seconds, and Podman a few."""
 
@@ -78,7 +80,6 @@ def an_engine(request: pytest.FixtureRequest) -> Iterator[EngineProcess]:
         yield one
 
 
-@pytest.mark.long
 async def test_an_engine_killed_at_any_moment_leaves_a_task_one_container_or_none(
     an_engine: EngineProcess,
 ) -> None:
@@ -303,7 +304,6 @@ async def test_a_prepared_task_keeps_its_networks_when_the_engine_is_back(
     assert an_engine_is_empty(an_engine)
 
 
-@pytest.mark.long
 def test_a_node_killed_at_any_moment_forgets_no_container_and_makes_none_twice(
     an_engine: EngineProcess,
 ) -> None:

@@ -20,7 +20,7 @@ from pyswarm.testing.executors import Bench, ShellBehaviours
 from registries import HTPASSWD, NEEDS_REGISTRY, REGISTRY, push, registry
 from swarms import until
 
-pytestmark = pytest.mark.skipif(not REGISTRY, reason=NEEDS_REGISTRY)
+pytestmark = [pytest.mark.long, pytest.mark.skipif(not REGISTRY, reason=NEEDS_REGISTRY)]
 
 USER = {"username": "me", "password": "hunter2"}
 AUTH = urlsafe_b64encode(json.dumps(USER).encode()).decode()
