@@ -34,12 +34,14 @@ EXAMPLE = HERE.parents[1] / "examples" / "replicated_dict.py"
 
 
 FORMATS = {"e0c1718": 1, "b048750f": 2}
-"""The format of each release."""
+"""The format of each release. Other files run all but the newest in the ``long`` set."""
 
 *OLDER, NEWEST = FORMATS
 
 
-@pytest.fixture(scope="module", params=[NEWEST, *OLDER])
+@pytest.fixture(
+    scope="module", params=[NEWEST, *(pytest.param(one, marks=pytest.mark.long) for one in OLDER)]
+)
 def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Where the released package is imported from."""
     directory = tmp_path_factory.mktemp("release") / request.param
