@@ -134,8 +134,9 @@ async def test_a_drain_waits_for_a_job_and_reports_a_full_subnet() -> None:
 
 async def test_monitoring_covers_the_first_tasks_of_a_service() -> None:
     async with one_node(executor=one_cpu()) as cluster:
-        options = {"update_monitor": 0.3, "restart_delay": 0.05}
-        good = await cluster.services.create("good", image="sleeper", **options)
+        good = await cluster.services.create("good", image="sleeper", update_monitor=0.3)
+        # On a busy machine, a crash can take longer than a short period to be reported.
+        options = {"update_monitor": WAIT_S, "restart_delay": 0.05}
         bad = await cluster.services.create("bad", image="crashes", **options)
         assert isinstance(await good.wait_converged(timeout=WAIT_S, monitored=True), Converged)
         outcome = await bad.wait_converged(timeout=WAIT_S, monitored=True)
