@@ -14,7 +14,6 @@ from typing import Any
 
 import trio
 
-from pyswarm.cli.output import print_line
 from pyswarm.errors import Compacted, SwarmError
 from pyswarm.model import TaskState
 from pyswarm.model.strings import printable
@@ -53,7 +52,7 @@ class Screen:
 
     def _print(self, line: str) -> None:
         if self._live is None:
-            print_line(line)
+            print(printable(line), flush=True)
         else:
             self._live.console.print(printable(line), markup=False, highlight=False)
 
