@@ -152,7 +152,7 @@ class ContainerExecutor:
         with engine_errors(TaskRejected):
             found = None if is_new else await find(self.client, TASK_LABEL, task.id)
             if found is not None and found["State"] != "created":
-                self._tasks[task.id] = await self._adopt(task.id, found["Id"])
+                await self._adopt(task.id, found["Id"])
                 return
             auth = task.registry_auth or task.container.registry_auth
             name, image = await self._images.provide(task.container.image, auth, task.progress)
@@ -483,13 +483,16 @@ class ContainerExecutor:
                 found = await find(self.client, TASK_LABEL, task_id)
                 if found is None:
                     raise gone_error(task_id)
-                task = self._tasks[task_id] = await self._adopt(task_id, found["Id"])
+                task = await self._adopt(task_id, found["Id"])
         return task
 
     async def _adopt(self, task_id: str, container_id: str) -> Container:
-        """Return the state of a container that another process created."""
+        """Take over a container that another process created, and return its state."""
         task = Container(self.client, self._watch, task_id, container_id)
         found = await task.inspect()
+        if task_id in self._tasks:  # a concurrent call was faster, and may have set the address
+            return self._tasks[task_id]
+        self._tasks[task_id] = task
         self._namespaces.adopt(task_id, found)
         self._networks.adopt(task_id, found)
         task.adopt(found)

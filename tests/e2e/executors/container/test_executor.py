@@ -31,7 +31,7 @@ from pyswarm.agent import Exited, TaskFailed, TaskFile, TemporaryFailure, task_c
 from pyswarm.agent.abilities import Execution
 from pyswarm.docker.client import EngineClient, engine as client, find_engine
 from pyswarm.errors import Unavailable
-from pyswarm.executors.container import ContainerExecutor, watch
+from pyswarm.executors.container import ContainerExecutor, executor as container_executor, watch
 from pyswarm.executors.container.leftovers import Leftovers
 from pyswarm.executors.directories import MEMORY_PLACE
 from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
@@ -301,6 +301,33 @@ async def test_a_prepared_task_keeps_its_networks_when_the_engine_is_back(
         prepared.set()
         await cleaned.wait()
         assert (await executor.start("t1")).pid
+    assert an_engine_is_empty(an_engine)
+
+
+async def test_concurrent_calls_after_a_restart_keep_the_address_of_a_task(
+    an_engine: EngineProcess, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A restarted node waits for a task while it restores its networks. Both look it up."""
+    looking, rejoined, find = trio.Event(), trio.Event(), container_executor.find
+
+    async def find_late_once(*args):
+        found = await find(*args)
+        if not looking.is_set():
+            looking.set()
+            await rejoined.wait()
+        return found
+
+    async with ContainerExecutor(an_engine.address) as first:
+        await first.prepare(task_on_networks())
+        await first.start("t1")
+        monkeypatch.setattr(container_executor, "find", find_late_once)
+        async with ContainerExecutor(an_engine.address) as second:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(second.start, "t1")
+                await looking.wait()
+                await second.rejoin(task_on_networks())
+                rejoined.set()
+            assert await second.reach("t1", 80, "tcp") == ("127.0.0.1", 80)
     assert an_engine_is_empty(an_engine)
 
 
