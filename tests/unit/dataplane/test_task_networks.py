@@ -143,6 +143,36 @@ async def test_a_network_that_comes_back_after_a_failure_is_made_again(
     networks._thread.stop()
 
 
+async def test_a_first_task_and_a_first_network_share_one_fabric(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A task that only publishes a port waits for no network, so both arrive at once."""
+    opened: list[Plugs] = []
+
+    def open_kernel(*_: Any) -> Plugs:
+        opened.append(Plugs())
+        return opened[-1]
+
+    monkeypatch.setattr("pyswarm.dataplane.overlay.task_networks._open", open_kernel)
+    agent: Any = SimpleNamespace(node_id="n1", networks=(), managers=())
+    networks = TaskNetworks(agent, NetworksView(), print)
+    networks.is_on = True
+    network = Network("n", NetworkSpec("back"), driver_state={VXLAN_OPTION: "4097"})
+    here = NetworkNews("n", network, members=(NetworkMember("n1", "n1", "10.9.0.1"),))
+    networks.learn(NetworksChanged((here,), full=True))
+    namespace = os.open(os.devnull, os.O_RDONLY)
+    async with trio.open_nursery() as life:
+        applied = networks._applied
+        life.start_soon(networks._follow)
+        await networks.attach(Task("t1", "s1", TaskSpec()), namespace)
+        await applied.wait()
+        await networks.detach("t1")
+        life.cancel_scope.cancel()
+    os.close(namespace)
+    networks._thread.stop()
+    assert len(opened) == 1
+
+
 async def test_a_kernel_that_cannot_encrypt_says_so_and_gets_no_task() -> None:
     view = NetworksView()
     view.learn(

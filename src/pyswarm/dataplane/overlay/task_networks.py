@@ -110,6 +110,7 @@ class TaskNetworks:
         """Whether the leader's version sends networks; None before its first message."""
         self._thread = OwnThread("pyswarm networks")
         self._kernel: Kernel | None = None
+        self._opening = trio.Lock()
         self._key = ""  # the private key, if this kernel has WireGuard
         self._attached: dict[str, _Attached] = {}
         self._attaching = trio.Lock()
@@ -301,14 +302,15 @@ class TaskNetworks:
 
     async def _opened(self) -> Kernel:
         """Return the :class:`Kernel`, which the first network or task creates."""
-        if self._kernel is None:
-            try:
-                node_id, peers = self._agent.node_id, self._peers()
-                self._kernel = await self._thread.run(_open, node_id, self._key, peers)
-            except OSError:
-                self.is_on = False  # the kernel lacks a feature: tasks share the host's network
-                raise
-        return self._kernel
+        async with self._opening:  # a second one would take the first one's namespace for the host
+            if self._kernel is None:
+                try:
+                    node_id, peers = self._agent.node_id, self._peers()
+                    self._kernel = await self._thread.run(_open, node_id, self._key, peers)
+                except OSError:
+                    self.is_on = False  # the kernel lacks a feature: tasks share the host's network
+                    raise
+            return self._kernel
 
     def _peers(self) -> list[str]:
         """Return the hosts of the managers, and of the nodes that share a network with this one."""
