@@ -105,3 +105,15 @@ def host_entry(text: str) -> str:
 def variable(text: str) -> str:
     """Give a variable without a value the one that it has in this process, if any."""
     return f"{text}={os.environ[text]}" if "=" not in text and text in os.environ else text
+
+
+def env_file(path: str) -> list[str]:
+    """Return the variables of a file as ``NAME=VALUE``. As in Docker, values are literal, and a
+    name alone has its value in this process or is left out."""
+    from pyswarm.compose.envfiles import literal_variables
+    from pyswarm.document.reader import SIZE_MAX
+
+    with open(path, "rb") as file:
+        found = literal_variables(file.read(SIZE_MAX + 1), path, "write NAME=VALUE")
+    values = {name: os.environ.get(name) if x is None else x for name, (x, _) in found.items()}
+    return [f"{name}={value}" for name, value in values.items() if value is not None]

@@ -43,7 +43,8 @@ RENAMED = {
     "affinities": "affinity",
 }
 SHORT = {"env": "-e", "label": "-l", "publish": "-p", "tty": "-t", "user": "-u", "workdir": "-w"}
-WITHOUT_FLAG = ("dir", "force_update")  # --workdir and --force do the same
+WITHOUT_FLAG = ("dir", "force_update", "registry_auth")
+"""Their flags are ``--workdir``, ``--force`` and ``--with-registry-auth``."""
 HEALTH_FIELDS = tuple(name for name in attrs.fields_dict(Healthcheck) if name != "test")
 
 SYNTAX: dict[str, Callable[[str], object]] = {
@@ -62,6 +63,10 @@ COLLECTIONS = {"secret": "secrets", "config": "configs", "network": "networks"}
 def flags(*, is_update: bool, without: tuple[str, ...] = ()) -> list[click.Option]:
     """Return the flags in alphabetical order, except for keywords that begin with ``without``."""
     found = [*_keyword_flags(is_update), *_list_flags(is_update), *_health_flags()]
+    if not is_update:
+        text = "A file of NAME=VALUE lines, whose values are literal. --env takes precedence."
+        path = click.Path(exists=True, dir_okay=False)
+        found.append(_option("env_file", "env_file", multiple=True, type=path, help=text))
     kept = [one for one in found if not str(one.name).startswith(without)]
     return sorted(kept, key=lambda one: one.opts[0])
 
@@ -185,6 +190,10 @@ def changes_of(values: Mapping[str, Any], current: ContainerSpec | None = None) 
         for keyword, value in values.items()
         if value is not None and value != ()
     }
+    if files := given.pop("env_file", ()):
+        variables = [one for path in files for one in docker_syntax.env_file(path)]
+        variables += given.get("env_add", ())
+        given["env_add"] = list({one.partition("=")[0]: one for one in variables}.values())
     current = current or ContainerSpec("")
     _merge_health(given, current.healthcheck or Healthcheck())
     added, dropped = given.get("cap_add", ()), given.get("cap_drop", ())

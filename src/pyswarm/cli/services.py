@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Sequence
 from functools import cached_property
@@ -30,6 +31,11 @@ if TYPE_CHECKING:
 SERVICE = click.argument("name", metavar="SERVICE", shell_complete=SERVICES)
 SEVERAL = click.argument(
     "names", metavar="SERVICE...", nargs=-1, required=True, shell_complete=SERVICES
+)
+REGISTRY_AUTH = click.option(
+    "--with-registry-auth",
+    is_flag=True,
+    help="Pass the docker CLI's credentials for the image's registry to the nodes.",
 )
 OPTIONS_FIRST = {"allow_interspersed_args": False}  # later options belong to the task's program
 EXIT_NOT_FOUND = 127
@@ -98,14 +104,28 @@ def _waiting(values: dict[str, Any]) -> dict[str, Any]:
     return waiting
 
 
+def _registry_auth(image: str) -> dict[str, str]:
+    """Return the keyword with the docker CLI's credentials for an image, if it has any."""
+    import trio
+
+    from pyswarm.docker.registry.dockerconfig import docker_credentials
+
+    found, warnings = trio.run(docker_credentials, [image], os.environ)
+    missing = f"the docker CLI has no credentials for {image}; `docker login` stores them"
+    for warning in warnings or (() if found else (missing,)):
+        print_warning(warning)
+    return {"registry_auth": found.popitem()[1]} if found else {}
+
+
 @service.command(cls=KeywordCommand, without=("image", "args"), context_settings=OPTIONS_FIRST)
 @click.argument("image")
 @click.argument("args", metavar="[COMMAND] [ARG]...", nargs=-1)
 @click.option("--name", required=True, help="The name of the service.")
+@REGISTRY_AUTH
 @WAITING
 @CONTROL
 @JSON
-def create(name: str, control: str, **values: Any) -> None:
+def create(name: str, with_registry_auth: bool, control: str, **values: Any) -> None:
     """Create a service, and wait until its tasks run.
 
     Options go before IMAGE. The image `host` runs a program that is installed on the node; other
@@ -118,6 +138,8 @@ def create(name: str, control: str, **values: Any) -> None:
     from pyswarm.cli.service_flags import options_of
 
     waiting, options = _waiting(values), options_of(values)
+    if with_registry_auth:
+        options |= _registry_auth(options["image"])
     with connected(control, write=True) as cluster:
         _finish(cluster, [cluster.services.create(name, **options)], "created", **waiting)
 
@@ -142,10 +164,11 @@ def scale(wanted: tuple[str, ...], control: str, **values: Any) -> None:
 @service.command(cls=KeywordCommand, is_update=True, without=("mode",))
 @SERVICE
 @click.option("--force", is_flag=True, default=None, help="Replace tasks even without a change.")
+@REGISTRY_AUTH
 @WAITING
 @CONTROL
 @JSON
-def update(name: str, control: str, **values: Any) -> None:
+def update(name: str, with_registry_auth: bool, control: str, **values: Any) -> None:
     """Change a service, and replace its tasks in a rolling update.
 
     \b
@@ -155,11 +178,15 @@ def update(name: str, control: str, **values: Any) -> None:
     from pyswarm.cli.service_flags import changes_of
 
     waiting = _waiting(values)
-    if not changes_of(values):
+    if not changes_of(values) and not with_registry_auth:
         raise click.UsageError("nothing would change: give an option such as --image, or --force")
     with connected(control, write=True) as cluster:
         found = cluster.services.get(name)
-        found.update(**changes_of(values, found.spec.task.container))
+        container = found.spec.task.container
+        changes = changes_of(values, container)
+        if with_registry_auth and container is not None:
+            changes |= _registry_auth(changes.get("image", container.image))
+        found.update(**changes)
         _finish(cluster, [found], "updated", **waiting)
 
 
@@ -230,6 +257,7 @@ def rm(names: tuple[str, ...], control: str, as_json: bool) -> None:
     metavar="N",
     help="Retry N times if its node dies.",
 )
+@REGISTRY_AUTH
 @TIMEOUT
 @CONTROL
 @JSON
@@ -237,6 +265,7 @@ def run(
     program: str,
     arguments: tuple[str, ...],
     retries: int | None,
+    with_registry_auth: bool,
     timeout: float | None,
     control: str,
     as_json: bool,
@@ -254,6 +283,10 @@ def run(
     from pyswarm.orchestrator.event_messages import describe_error
 
     options = options_of(values)
+    if with_registry_auth:
+        if "image" not in options:
+            raise click.UsageError("--with-registry-auth needs --image")
+        options |= _registry_auth(options["image"])
     with connected(control, write=True) as cluster:
         done = cluster.run([program, *arguments], timeout=timeout, retries=retries or 0, **options)
     if as_json:

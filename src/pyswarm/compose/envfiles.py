@@ -13,10 +13,10 @@ from functools import partial
 import attrs
 
 from pyswarm.compose.dotenv import parse_dotenv
-from pyswarm.compose.entry import Diagnostics, Entry, Severity
+from pyswarm.compose.entry import Entry, Severity
 from pyswarm.compose.values import flag, name, pairs, word
 from pyswarm.compose.variables import USE_COMPOSE
-from pyswarm.document import MappingNode, ScalarNode
+from pyswarm.document import MappingNode, Place, ScalarNode
 from pyswarm.document.reader import decode
 from pyswarm.errors import InvalidArgument
 
@@ -81,7 +81,11 @@ def read_variables(data: bytes, path: str, file: EnvFile) -> dict[str, str]:
         with suppress(InvalidArgument):  # Compose rejects the file, so there is nothing to compare
             as_compose = parse_dotenv(data, path, notes.env, "compose")
     found: dict[str, str | None] = {}
-    for key, (written, place) in _lines(data, path, notes).items():
+    lines = literal_variables(data, path, f"write KEY=VALUE, or {USE_COMPOSE}")
+    for key, (written, number) in lines.items():
+        node = ScalarNode()
+        node.file, node.line = path, number
+        place = Entry(node, path, "", notes)
         found[key] = _filled(key, written, place)
         if written and as_compose.get(key, written) != written:
             problem = f"quotes, comments, spaces and $ are part of the value of {key}"
@@ -89,21 +93,21 @@ def read_variables(data: bytes, path: str, file: EnvFile) -> dict[str, str]:
     return {key: value for key, value in found.items() if value is not None}
 
 
-def _lines(data: bytes, path: str, notes: Diagnostics) -> dict[str, tuple[str | None, Entry]]:
-    """Return each variable's literal value and its place."""
+def literal_variables(data: bytes, path: str, hint: str) -> dict[str, tuple[str | None, int]]:
+    """Return each variable's literal value and line number, as the docker CLI reads an env file.
+
+    Raises :class:`~pyswarm.errors.InvalidArgument` with file, line and ``hint``.
+    """
     found = {}
     for number, line in enumerate(decode(data, path).split("\n"), 1):
         line = line.removesuffix("\r").lstrip()
         if not line or line.startswith("#"):
             continue
         key, sign, value = line.partition("=")
-        node = ScalarNode()
-        node.file, node.line = path, number
-        place = Entry(node, path, "", notes)
         if not key or key.split() != [key]:
             problem = (
                 "a variable name contains white space" if key else "a name is missing before '='"
             )
-            raise place.refuse(problem, f"write KEY=VALUE, or {USE_COMPOSE}")
-        found[key] = (value if sign else None, place)
+            raise Place(None, path).refuse(problem, hint, line=number)
+        found[key] = (value if sign else None, number)
     return found

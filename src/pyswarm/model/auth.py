@@ -7,13 +7,33 @@ a task.
 
 from __future__ import annotations
 
-from base64 import b64decode, b64encode
+import json
+from base64 import b64decode, b64encode, urlsafe_b64encode
+from collections.abc import Mapping
 
 import msgpack
 
+from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import Sealed
 
 MARK = "sealed:1:"  # prefix with a version. Docker's own strings are base64, which has no colon.
+
+AUTH_KEYS = ("username", "password", "identitytoken", "registrytoken", "serveraddress")
+
+
+def auth_header(credentials: object) -> str:
+    """Return the value of ``X-Registry-Auth`` for a mapping of ``AUTH_KEYS``; a string is such a
+    value already. Raises ``InvalidArgument``, which shows no part of the argument."""
+    if isinstance(credentials, str):
+        return credentials
+    if not isinstance(credentials, Mapping) or not all(
+        key in AUTH_KEYS and isinstance(value, str) for key, value in credentials.items()
+    ):
+        raise InvalidArgument(
+            f"registry_auth must be a dict of strings with keys from {', '.join(AUTH_KEYS)}",
+            hint='write it like {"username": "deploy", "password": password}',
+        )
+    return urlsafe_b64encode(json.dumps(dict(credentials)).encode()).decode()
 
 
 def auth_text(sealed: Sealed) -> str:

@@ -18,6 +18,7 @@ from typing import Annotated, Any, Protocol, TypeAlias, TypedDict, TypeVar, Unpa
 from pyswarm.exports import exported_by
 from pyswarm.keywords import check_keywords
 from pyswarm.model import policies
+from pyswarm.model.auth import auth_header
 from pyswarm.model.keyword_rules import (
     ENDPOINT,
     FUNCTION,
@@ -112,6 +113,9 @@ class ServiceOptions(TypedDict, total=False):
 
     image: Annotated[str, in_container("image", trimmed)]
     """The image. The default, ``"host"``, runs a program that is installed on the node."""
+    registry_auth: Annotated[Mapping[str, str] | str, in_container("registry_auth", auth_header)]
+    """The credentials for a private image: ``{"username": …, "password": …}``, or the value of
+    Docker's ``X-Registry-Auth`` header. They are stored encrypted."""
     command: Annotated[Sequence[str | PathLike[str]], in_container("command")]
     """The program and its arguments. It replaces the image's entrypoint."""
     function: Annotated[str, FUNCTION]

@@ -92,7 +92,7 @@ class Job:
     """What to run, and how often to try."""
 
     command: Sequence[str | os.PathLike[str]]
-    options: Mapping[str, Any]
+    options: Mapping[str, Any] = attrs.field(repr=False)  # they may hold credentials
     timeout: float | None = None
     retries: int = 0
     arguments: bytes = attrs.field(default=b"", repr=False)

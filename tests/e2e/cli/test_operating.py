@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import shlex
+from base64 import b64encode
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, redirect_stdout
 from pathlib import Path
@@ -18,6 +19,7 @@ from pyswarm import CallableExecutor, Cluster, MemoryNetwork
 from pyswarm.cli.commands import pyswarm
 from pyswarm.daemon import HostConfig, control, open_host
 from pyswarm.daemon.process import DaemonConfig, run_daemon
+from pyswarm.docker.registry import Credentials
 from swarms import until
 
 FAST = "--update-monitor 10ms --rollback-monitor 10ms"
@@ -36,6 +38,10 @@ async def greets(task) -> None:
     task.log("hello")
 
 
+async def shows_password(task) -> None:
+    task.log(Credentials.parse(task.registry_auth).password or "anonymous")
+
+
 @pytest.fixture(autouse=True)
 def home(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.chdir(tmp_path)
@@ -48,6 +54,7 @@ def home(tmp_path: Path, monkeypatch) -> None:
 async def daemons(*names: str) -> AsyncIterator[None]:
     """Serve one daemon for each state directory; ``pyswarm`` is the default one."""
     network, images = MemoryNetwork(), {"sleeps": sleeps, "crashes": crashes, "greets": greets}
+    images["127.0.0.1:9/private"] = shows_password
     async with AsyncExitStack() as stack:
         for name in names:
             config = HostConfig(
@@ -237,3 +244,24 @@ async def test_a_locked_manager_is_unlocked() -> None:
 async def test_errors_are_json_too(line: str, code: int, kind: str) -> None:
     done = await run(f"{line} --json", code)
     assert (done.stdout, json.loads(done.stderr)["error"]["code"]) == ("", kind)
+
+
+async def test_tasks_get_the_credentials_of_docker_login(tmp_path: Path, monkeypatch) -> None:
+    def log_in(password: str) -> None:
+        auth = b64encode(f"deploy:{password}".encode()).decode()
+        Path("config.json").write_text(json.dumps({"auths": {"127.0.0.1:9": {"auth": auth}}}))
+
+    monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
+    image, flag = "127.0.0.1:9/private", "--with-registry-auth"
+    async with daemons("pyswarm"):
+        await run("swarm init")
+        done = await run(f"run {flag} --image {image} x")
+        assert done.stdout == "anonymous\n" and "`docker login` stores them" in done.stderr
+        assert "needs --image" in (await run(f"run {flag} x", 2)).stderr
+        log_in("first")
+        assert (await run(f"run {flag} --image {image} x")).stdout == "first\n"
+        await run(f"service create --name job --mode replicated-job {flag} {image}")
+        assert "first" in (await run("service logs job")).stdout
+        log_in("second")
+        await run(f"service update --force {flag} job")
+        assert "second" in (await run("service logs job")).stdout

@@ -28,7 +28,7 @@ from pyswarm.agent import TaskContext
 from pyswarm.docker.api.messages import Response
 from pyswarm.docker.registry import Credentials, RegistryClient
 from pyswarm.docker.server.server import Engine
-from pyswarm.errors import NotFound, Unauthenticated, Unavailable
+from pyswarm.errors import InvalidArgument, NotFound, Unauthenticated, Unavailable
 from pyswarm.executors import CallableExecutor
 from pyswarm.model import ContainerSpec, Platform, ServiceSpec, TaskSpec
 from pyswarm.model.auth import MARK, sealed_auth
@@ -316,6 +316,20 @@ async def test_credentials_reach_the_task_and_nothing_else(tmp_path: Path) -> No
             assert auth not in repr(seen[0])
             again = await cluster.services.apply(attrs.evolve(spec))
             assert again.value.version == web.value.version  # the same credentials, sealed once
+
+            password = {"username": "u", "password": "pass"}
+            api = await cluster.services.create(
+                "api", image=f"{host}/app:1", registry_auth=password
+            )
+            await api.wait_converged(timeout=WAIT_S)
+            assert api.spec.task.container.image == f"{host}/app:1@{digest}"
+            assert Credentials.parse(seen[1].registry_auth) == Credentials("u", "pass")
+            await api.update(registry_auth={"identitytoken": "refresh-me"})
+            assert api.spec.task.container.registry_auth.startswith(MARK)
+            for wrong in ({"hunter2": "x"}, {"password": b"hunter2"}, ("u", "hunter2")):
+                with pytest.raises(InvalidArgument, match="registry_auth must be") as refused:
+                    await api.update(registry_auth=wrong)
+                assert "hunter2" not in str(refused.value)
 
 
 def test_credentials_are_read_as_docker_sends_them() -> None:

@@ -15,7 +15,7 @@ from pyswarm.model.build import KEYWORDS
 from pyswarm.model.change import LIST_OPTIONS, changed
 from pyswarm.sdk.jobs import Job
 
-OWN = ("name", "detach", "quiet", "timeout", "control", "as_json")
+OWN = ("name", "detach", "quiet", "timeout", "control", "as_json", "with_registry_auth")
 
 
 def values(command, line: str) -> dict:
@@ -30,7 +30,15 @@ def created(line: str):
 def test_every_keyword_has_a_flag_with_help() -> None:
     names = {one.name for one in create.params}
     names |= {form.keyword for name, form in LIST_OPTIONS.items() if f"{name}_add" in names}
-    without = {"dir", "force_update", "privileges", "restart", "update", "rollback"}
+    without = {
+        "dir",
+        "force_update",
+        "privileges",
+        "registry_auth",
+        "restart",
+        "update",
+        "rollback",
+    }
     assert KEYWORDS.keys() - names == without
     for command in (create, update, run):
         assert [x.name for x in command.params if isinstance(x, click.Option) and not x.help] == []
@@ -70,6 +78,18 @@ def test_docker_syntax(monkeypatch) -> None:
         affinities={"node.labels.a==b": 5},
     )
     assert spec == changed(expected, {"dns_add": "192.0.2.53", "dns_search_add": "a.example"})
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_env_files_are_literal_and_yield_to_env(tmp_path, monkeypatch, encoding: str) -> None:
+    monkeypatch.setenv("FROM_SHELL", "yes")
+    file = tmp_path / "app.env"
+    file.write_bytes('# note\r\nA=1\r\nB="é $A"\r\nC=\r\nFROM_SHELL\r\nUNSET'.encode(encoding))
+    env = created(f"-e A=2 --env-file {file} host").task.container.env
+    assert sorted(env) == ["A=2", 'B="é $A"', "C=", "FROM_SHELL=yes"]
+    file.write_text("A=1\nexport B=2\n")
+    with pytest.raises(InvalidArgument, match=r"app\.env:2: a variable name contains white space"):
+        created(f"--env-file {file} host")
 
 
 def test_an_update_keeps_what_it_does_not_name() -> None:

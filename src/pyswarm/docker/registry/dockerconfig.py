@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import subprocess
-from base64 import b64decode, urlsafe_b64encode
+from base64 import b64decode
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
@@ -19,6 +19,7 @@ import trio
 
 from pyswarm.docker.registry.client import Credentials
 from pyswarm.errors import InvalidArgument
+from pyswarm.model.auth import AUTH_KEYS, auth_header
 from pyswarm.model.images import HUB, ImageReference
 
 HUB_KEY = "https://index.docker.io/v1/"  # what the CLI calls Docker Hub in its configuration
@@ -136,7 +137,5 @@ async def _ask_helper(
 
 
 def _header(credentials: Credentials, key: str) -> str:
-    names = ("username", "password", "identitytoken", "registrytoken")
-    fields = dict(zip(names, attrs.astuple(credentials), strict=True))
-    said = {name: value for name, value in fields.items() if value}
-    return urlsafe_b64encode(json.dumps({**said, "serveraddress": key}).encode()).decode()
+    fields = zip(AUTH_KEYS, (*attrs.astuple(credentials), key), strict=True)
+    return auth_header({name: value for name, value in fields if value})
