@@ -207,11 +207,11 @@ class Agent:
         message = self._session.assigned(part)
         if message is None:
             return self._session.send_heartbeat(now)
-        told: list[Effect] = [] if message.traffic is None else [TrafficChanged(message.traffic)]
+        effects: list[Effect] = [] if message.traffic is None else [TrafficChanged(message.traffic)]
         if message.networks or message.full:
-            is_told = message.traffic is not None
-            told.append(NetworksChanged(message.networks, message.full, is_told))
-        return told + self._worker.assign(now, message)
+            is_sent = message.traffic is not None
+            effects.append(NetworksChanged(message.networks, message.full, is_sent))
+        return effects + self._worker.assign(now, message)
 
     def _describe(self, now: float, description: NodeDescription) -> list[Effect]:
         if description == self._session.description:

@@ -117,14 +117,14 @@ class Session:
 
     # -- events
 
-    def managers_known(self, now: float, news: ManagersKnown) -> list[Effect]:
+    def managers_known(self, now: float, message: ManagersKnown) -> list[Effect]:
         """Add managers. If there is a new leader, request a session from it at once."""
-        self.remotes.add(news.managers)
-        changed = news.leader_addr not in ("", self._leader_known)
-        self._leader_known = news.leader_addr
-        with_leader = self.manager is not None and self.manager.addr == news.leader_addr
+        self.remotes.add(message.managers)
+        changed = message.leader_addr not in ("", self._leader_known)
+        self._leader_known = message.leader_addr
+        with_leader = self.manager is not None and self.manager.addr == message.leader_addr
         if changed and not (self.phase is Phase.OPEN and with_leader):
-            return self._begin_round(now, news.leader_addr)
+            return self._begin_round(now, message.leader_addr)
         if self.phase is Phase.IDLE and len(self.remotes):
             return self._begin_round(now)
         return []
@@ -171,8 +171,8 @@ class Session:
         # An older request may have opened the session, even one from before this node's upgrade.
         # The description is repeated only once, so as not to flood a leader that always has
         # another.
-        told = message.node.description
-        is_known = told is None or told == introduced(self.description)
+        reported = message.node.description
+        is_known = reported is None or reported == introduced(self.description)
         self._repeats = not (is_known or self._repeats)
         if self._repeats:
             return found + self.reopen(now, "the leader has another description of this node")

@@ -367,8 +367,8 @@ class Worker:
 
     def _note_exit(self, work: LocalTask, answer: OperationDone, out: list[Effect]) -> None:
         """Add the exit code to the status of a task that was asked to stop and has ended."""
-        told = work.status.state in (TaskState.RUNNING, TaskState.SHUTDOWN)
-        if isinstance(answer.result, Exited) and told and not work.removing:
+        is_reported = work.status.state in (TaskState.RUNNING, TaskState.SHUTDOWN)
+        if isinstance(answer.result, Exited) and is_reported and not work.removing:
             before = work.status
             work.status = attrs.evolve(before, exit_code=answer.result.code)
             if before.state is TaskState.SHUTDOWN and work.status != before:

@@ -364,19 +364,19 @@ class Host:
         self._nursery.start_soon(self._runner.run)
         return await self._runner.wait_began()
 
-    async def _force_new_cluster(self, wish: InitSwarm) -> str:
+    async def _force_new_cluster(self, request: InitSwarm) -> str:
         """Restart a manager that lost its quorum as the only one, with all its state.
 
         A manager that started without a quorum does not know which entries of its log are
         committed, perhaps not even its swarm.
         """
         member = self._manager()
-        found = self._checked(wish)
-        validate_swarm_spec(wish.spec)
-        if wish.listen_addr == addresses.DEFAULT_LISTEN:  # none requested: keep the current ones
+        found = self._checked(request)
+        validate_swarm_spec(request.spec)
+        if request.listen_addr == addresses.DEFAULT_LISTEN:  # none requested: keep the current ones
             found = attrs.evolve(found, listen=self._addresses.listen)
             found = attrs.evolve(found, advertise=found.advertise or self._addresses.advertise)
-        settings = self._settings(found, wish.availability)
+        settings = self._settings(found, request.availability)
         before, runner = self._addresses, self._runner
         assert runner is not None
         with trio.CancelScope(shield=True):  # a cancelled caller must not leave it stopped
@@ -390,7 +390,7 @@ class Host:
                 await self._begin(again, sdk.reopen(again, as_before), before)
                 raise
         await sdk.until_ready(member)
-        await _apply_settings(member, wish)
+        await _apply_settings(member, request)
         return member.node_id
 
     def _ended(self, runner: NodeRunner, member: sdk.Member | None) -> None:
@@ -432,30 +432,30 @@ class Host:
         """Whether the node that cannot start was a manager: then its log still exists."""
         return bool(SystemFiles().list(self.config.state_dir / "raft"))
 
-    def _checked(self, wish: InitSwarm | JoinSwarm) -> Addresses:
+    def _checked(self, request: InitSwarm | JoinSwarm) -> Addresses:
         """Return the requested addresses, checked. Raises ``InvalidArgument``.
 
         A joining node can do without an address to advertise, so an invalid one is ignored with a
         warning in the log, as recorded from Docker.
         """
-        if not wish.listen_addr:
+        if not request.listen_addr:
             raise InvalidArgument('invalid ListenAddr "": invalid empty address')
-        if isinstance(wish, JoinSwarm) and not wish.remote_addrs:
+        if isinstance(request, JoinSwarm) and not request.remote_addrs:
             raise InvalidArgument("at least 1 RemoteAddr is required to join")
-        advertise = wish.advertise_addr
+        advertise = request.advertise_addr
         if isinstance(self.config.network, TlsNetwork):
             try:
-                check_addresses(self.config.network, wish.listen_addr, advertise or None)
+                check_addresses(self.config.network, request.listen_addr, advertise or None)
             except InvalidArgument as problem:
-                if isinstance(wish, InitSwarm) or not advertise:
+                if isinstance(request, InitSwarm) or not advertise:
                     raise
-                check_addresses(self.config.network, wish.listen_addr, None)
+                check_addresses(self.config.network, request.listen_addr, None)
                 self._log("join.advertise-ignored", "warning", addr=advertise, why=str(problem))
                 advertise = ""
-        if wish.data_path_addr:
-            addresses.data_path_address(wish.data_path_addr)
+        if request.data_path_addr:
+            addresses.data_path_address(request.data_path_addr)
         return Addresses(
-            listen=wish.listen_addr, advertise=advertise, data_path=wish.data_path_addr
+            listen=request.listen_addr, advertise=advertise, data_path=request.data_path_addr
         )
 
     def _settings(self, found: Addresses, availability: str = "active") -> sdk.Settings:
@@ -480,10 +480,12 @@ class Host:
         )
 
 
-def _normalized(wish: W) -> W:
+def _normalized(request: W) -> W:
     """Return the request with its tokens, addresses and options normalized."""
-    texts = {field.name: trimmed(getattr(wish, field.name)) for field in attrs.fields(type(wish))}
-    return attrs.evolve(wish, **texts)
+    texts = {
+        field.name: trimmed(getattr(request, field.name)) for field in attrs.fields(type(request))
+    }
+    return attrs.evolve(request, **texts)
 
 
 def _checked_port(port: int) -> int:

@@ -50,7 +50,7 @@ class HostMethods(ApiObject, target="daemon"):
         if isinstance(default_addr_pools, str):
             raise InvalidArgument("default_addr_pools must be a list of CIDRs")
         chosen = spec or SwarmSpec()
-        wish = InitSwarm(
+        request = InitSwarm(
             listen_addr=listen_addr,
             advertise_addr=advertise_addr,
             data_path_addr=data_path_addr,
@@ -61,7 +61,7 @@ class HostMethods(ApiObject, target="daemon"):
             availability=str(availability),
             spec=attrs.evolve(chosen, autolock=autolock or chosen.autolock),
         )
-        return await self._host.init(wish)
+        return await self._host.init(request)
 
     @writes
     async def join(
@@ -80,7 +80,7 @@ class HostMethods(ApiObject, target="daemon"):
         if no manager answers within 20 seconds: joining then continues in the background.
         """
         remotes = (remote_addrs,) if isinstance(remote_addrs, str) else tuple(remote_addrs)
-        wish = JoinSwarm(
+        request = JoinSwarm(
             listen_addr=listen_addr,
             advertise_addr=advertise_addr,
             data_path_addr=data_path_addr,
@@ -88,7 +88,7 @@ class HostMethods(ApiObject, target="daemon"):
             token=token,
             availability=str(availability),
         )
-        await self._host.join(wish)
+        await self._host.join(request)
 
     @writes
     async def unlock(self, key: str) -> None:

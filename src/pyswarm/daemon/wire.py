@@ -150,8 +150,8 @@ class Wire:
                 return [self._decode(item, depth + 1) for item in content[0]]
             case "t":
                 items = [self._decode(item, depth + 1) for item in content[0]]
-                is_told = bool(items) and isinstance(items[0], Explanation)
-                return Explanations(items) if is_told else tuple(items)
+                has_explanations = bool(items) and isinstance(items[0], Explanation)
+                return Explanations(items) if has_explanations else tuple(items)
             case "d":
                 below = depth + 1
                 return {self._decode(k, below): self._decode(v, below) for k, v in content[0]}

@@ -144,10 +144,10 @@ def chosen_ports(task: TaskContext) -> tuple[PortConfig, ...]:
 
 def in_namespace(task: TaskContext) -> TaskContext:
     """Return the task with a network namespace of its own, where it may listen at all addresses."""
-    told = {ADDRESS: "0.0.0.0"} if ADDRESS in task.host_env else {}
-    told |= {port_name(one): str(one.target_port) for one in _unnumbered(task)}
+    variables = {ADDRESS: "0.0.0.0"} if ADDRESS in task.host_env else {}
+    variables |= {port_name(one): str(one.target_port) for one in _unnumbered(task)}
     return attrs.evolve(
-        task, env={**task.env, **told, **task.names_env()}, host_env={}, names_env=dict
+        task, env={**task.env, **variables, **task.names_env()}, host_env={}, names_env=dict
     )
 
 
@@ -175,17 +175,19 @@ def reached_at(
     ports = task.task.endpoint.ports if task.task.endpoint is not None else ()
     own = [p for p in ports if p.target_port == number and str(p.protocol) == protocol]
     named = env.get(f"PYSWARM_PORT_{number}_{protocol.upper()}", "")
-    told = int(named) if named.isdecimal() else number
+    assigned = int(named) if named.isdecimal() else number
     if sys.platform == "linux" and not os.path.isdir("/proc/self/net"):
-        return "127.0.0.1", told
-    candidates = dict.fromkeys(filter(None, (told, number, *(one.published_port for one in own))))
+        return "127.0.0.1", assigned
+    candidates = dict.fromkeys(
+        filter(None, (assigned, number, *(one.published_port for one in own)))
+    )
     found = listening(pids, protocol, candidates)
     address = env.get(ADDRESS, "")
     for port in candidates:
         hosts = [host for host, at in found if at == port]
         if address in hosts:
             return address, port
-        if hosts and (is_alone or port == told):
+        if hosts and (is_alone or port == assigned):
             return connectable(hosts[0]), port
     return None
 

@@ -187,6 +187,6 @@ def own_ports(sockets: Iterable[Socket], task: TaskContext) -> tuple[PortConfig,
 def _given(task: TaskContext) -> Mapping[tuple[Protocol, int], int]:
     """Return the free ports that the task was given, and the target ports that they stand for."""
     ports = task.task.endpoint.ports if task.task.endpoint is not None else ()
-    said = {(one.protocol, task.env.get(port_name(one), "")): one.target_port for one in ports}
-    numbers = [(protocol, text, port) for (protocol, text), port in said.items()]
+    targets = {(one.protocol, task.env.get(port_name(one), "")): one.target_port for one in ports}
+    numbers = [(protocol, text, port) for (protocol, text), port in targets.items()]
     return {(protocol, int(text)): port for protocol, text, port in numbers if text.isdecimal()}

@@ -148,12 +148,12 @@ class Dispatcher:
         known, networks = tuple(managers), self._networks_of(view, node)
         opened = SessionOpened(session.id, period, node, known, self._current_trust(view), networks)
         self._send(session, opened)
-        told = (
+        messages = (
             (self._traffic.full(), self._networks.full(node, view))
             if session.format >= TRAFFIC_FORMAT
             else (None, ())
         )
-        session.queue(session.full(view.tasks_of_node(node.id), view, *told))
+        session.queue(session.full(view.tasks_of_node(node.id), view, *messages))
         self._send_assignments(session)
 
     def heartbeat(
@@ -260,11 +260,11 @@ class Dispatcher:
         if traffic is not None:
             touched = self._sessions
         for session in touched.values():
-            is_told = session.format >= TRAFFIC_FORMAT
+            gets_traffic = session.format >= TRAFFIC_FORMAT
             difference = session.difference(
                 view,
-                traffic if is_told else None,
-                networks.get(session.node_id, ()) if is_told else (),
+                traffic if gets_traffic else None,
+                networks.get(session.node_id, ()) if gets_traffic else (),
             )
             if difference is not None:
                 session.queue(difference)
@@ -363,10 +363,10 @@ class Dispatcher:
     ) -> None:
         session.changes += 1
         networks = self._networks_of(view, node)
-        news = SessionChanged(
+        update = SessionChanged(
             session.id, node, managers, session.changes, self._current_trust(view), networks
         )
-        self._send(session, news)
+        self._send(session, update)
 
     def _networks_of(self, view: Reader, node: Node) -> tuple[Network, ...]:
         """Return the networks of a node: those of its tasks, ingress, and the node-local ones."""
@@ -393,8 +393,8 @@ class Dispatcher:
             self._send(session, message)
 
     def _send(self, session: Session, message: ToAgent) -> None:
-        said = within(message, session.format)
-        self.out.append(ToNode(session.node_id, session.addr, said))
+        downgraded = within(message, session.format)
+        self.out.append(ToNode(session.node_id, session.addr, downgraded))
 
     def _next_period(self) -> float:
         jitter = self._period * PERIOD_JITTER

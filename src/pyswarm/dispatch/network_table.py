@@ -184,15 +184,15 @@ class NetworkTable:
         for node_id, networks in moved.items():
             for id in networks:
                 is_there = node_id in self._nodes.get(id, {})
-                told = self.all_of(id, view) if is_there else NetworkNews(id, is_gone=True)
-                found.setdefault(node_id, []).append(told)
+                update = self.all_of(id, view) if is_there else NetworkNews(id, is_gone=True)
+                found.setdefault(node_id, []).append(update)
         for id, keys in changed.items():
             difference: NetworkNews | None = None
             for node_id in self._nodes.get(id, {}):
                 if id not in moved.get(node_id, {}):
                     difference = difference or self._difference(id, keys, view)
                     found.setdefault(node_id, []).append(difference)
-        return {node_id: tuple(news) for node_id, news in found.items()}
+        return {node_id: tuple(updates) for node_id, updates in found.items()}
 
     def full(self, node: Node, view: Reader) -> tuple[NetworkNews, ...]:
         """Return all that a node must know, for a new session."""

@@ -148,8 +148,8 @@ class Session:
         self, reader: Reader, traffic: Traffic | None = None, networks: tuple[NetworkNews, ...] = ()
     ) -> Assignments | None:
         """Return the changes since the last message; None if there are none."""
-        is_told = traffic is not None or networks
-        if not (is_told or self._changed or self._gone or self._fresh or self._stale):
+        has_updates = traffic is not None or networks
+        if not (has_updates or self._changed or self._gone or self._fresh or self._stale):
             return None
         return self._message(reader, traffic, networks, full=False)
 

@@ -452,8 +452,8 @@ class ExecutorBridge:
                 names.serve(context.id, sockets, open_inside=open_inside)
             return attachment
 
-        told = partial(names.in_namespace, context, reports_ports=networks.space is not None)
-        return attrs.evolve(context, attach=attach, names_env=told)
+        names_env = partial(names.in_namespace, context, reports_ports=networks.space is not None)
+        return attrs.evolve(context, attach=attach, names_env=names_env)
 
     def _opened(self, source: FileSource) -> bytes:
         if isinstance(source.payload, Plain):

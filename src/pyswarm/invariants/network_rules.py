@@ -36,18 +36,18 @@ class RulesOfNodes:
 
     def learn(self, host: Any, effect: TrafficChanged | NetworksChanged) -> None:
         """Apply a change that a node received."""
-        told = self._of(host)
+        received = self._of(host)
         if isinstance(effect, TrafficChanged):
-            told.traffic.learn(effect.news)
+            received.traffic.learn(effect.news)
         else:
-            touched = told.networks.learn(effect.news, full=effect.full)
-            told.rules.update(overlay_rules(told.networks, host.node_id, touched))
+            touched = received.networks.learn(effect.news, full=effect.full)
+            received.rules.update(overlay_rules(received.networks, host.node_id, touched))
 
     def _of(self, host: Any) -> _NodeView:
-        told = self._views.get(host.name)
-        if told is None or told.life != host.life:
-            told = self._views[host.name] = _NodeView(host.life)
-        return told
+        received = self._views.get(host.name)
+        if received is None or received.life != host.life:
+            received = self._views[host.name] = _NodeView(host.life)
+        return received
 
     def unlike(self, store: Store, hosts: Iterable[Any]) -> Iterator[Violation]:
         """Yield each difference between a node's rules and those that the store asks for."""
@@ -56,14 +56,14 @@ class RulesOfNodes:
             node = store.node(host.node_id)
             if node is None:
                 continue
-            told = self._of(host)
+            received = self._of(host)
             forwards = {
                 (str(port.protocol), port.number): sorted([one.task_id for one in forward.targets])
-                for port, forward in data_plane(told.traffic).items()
+                for port, forward in data_plane(received.traffic).items()
             }
             if difference := _difference(forwards, ports):
                 yield Violation("published ports", f"{host.name} has {difference}")
-            yield from _unlike(told, table, node, store)
+            yield from _unlike(received, table, node, store)
 
 
 def _difference(there: Mapping[Any, Any], wanted: Mapping[Any, Any]) -> str:
@@ -86,11 +86,13 @@ def _published(store: Store) -> dict[tuple[str, int], list[str]]:
     }
 
 
-def _unlike(told: _NodeView, table: NetworkTable, node: Node, store: Store) -> Iterator[Violation]:
+def _unlike(
+    received: _NodeView, table: NetworkTable, node: Node, store: Store
+) -> Iterator[Violation]:
     anew = NetworksView()
     anew.learn(table.full(node, store), full=True)
     wanted = overlay_rules(anew, node.id)
-    rules = {subject: found for subject, found in told.rules.items() if found}
+    rules = {subject: found for subject, found in received.rules.items() if found}
     if difference := _difference(rules, {one: found for one, found in wanted.items() if found}):
         yield Violation("networks", f"{node.hostname} has {difference}")
     for (network_id, kind, id), found in rules.items():

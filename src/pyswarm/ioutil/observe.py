@@ -63,9 +63,9 @@ class SafeObserver:
     def observe(self, name: str, value: float) -> None:
         self._call_observer("observe", name, value)
 
-    def _call_observer(self, method: str, *told: object) -> None:
+    def _call_observer(self, method: str, *arguments: object) -> None:
         try:
-            getattr(self._observer, method)(*told)
+            getattr(self._observer, method)(*arguments)
         except Exception as error:
             level, exc = ("debug", None) if self._has_failed else ("error", error)
             self._has_failed = True
@@ -98,19 +98,19 @@ class JsonFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         """Return the line."""
         event, fields = getattr(record, "event", ""), getattr(record, "fields", {})
-        told: dict[str, Any] = {
+        entry: dict[str, Any] = {
             "time": datetime.fromtimestamp(record.created, UTC).isoformat(),
             "level": record.levelname.lower(),
             "logger": record.name,
         }
         if event:
-            told |= {"event": event, "node": getattr(record, "node", "")}
-            told |= {f"{key}_" if key in told else key: value for key, value in fields.items()}
+            entry |= {"event": event, "node": getattr(record, "node", "")}
+            entry |= {f"{key}_" if key in entry else key: value for key, value in fields.items()}
         else:
-            told["message"] = record.getMessage()
+            entry["message"] = record.getMessage()
         if record.exc_info:
-            told["exception"] = self.formatException(record.exc_info)
-        return printable_document(json.dumps(told, default=str, ensure_ascii=False))
+            entry["exception"] = self.formatException(record.exc_info)
+        return printable_document(json.dumps(entry, default=str, ensure_ascii=False))
 
 
 def log_event(node: str, event: str, level: str, fields: Mapping[str, Any]) -> None:

@@ -44,8 +44,8 @@ def introduced(description: NodeDescription) -> NodeDescription:
 
 
 def format_of(description: NodeDescription | None) -> int:
-    said = description.engine_labels.get(FORMAT_LABEL, "") if description is not None else ""
-    return int(said) if said.isdecimal() else 1
+    label = description.engine_labels.get(FORMAT_LABEL, "") if description is not None else ""
+    return int(label) if label.isdecimal() else 1
 
 
 def within(value: T, format: int) -> T:

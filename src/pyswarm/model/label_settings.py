@@ -87,9 +87,9 @@ def check_settings(spec: ServiceSpec) -> None:
         if isinstance(spec.mode, _JOBS):
             raise InvalidArgument(f"{PAUSE_AFTER}: a job has no rolling update")
         if not pause_after(spec):
-            said = spec.labels[PAUSE_AFTER]
+            label = spec.labels[PAUSE_AFTER]
             raise InvalidArgument(
-                f"{PAUSE_AFTER}: expected a number of slots, at least 1, not {said!r}"
+                f"{PAUSE_AFTER}: expected a number of slots, at least 1, not {label!r}"
             )
     if any(name in spec.labels for name in (SCHEDULE, TIMEZONE, OVERLAP)):
         _check_schedule(spec)
@@ -104,11 +104,11 @@ def _check_schedule(spec: ServiceSpec) -> None:
             hint="the mode must be replicated-job or global-job",
         )
     parse_schedule(spec.labels[SCHEDULE], spec.labels.get(TIMEZONE, "UTC"))
-    if (said := overlap_of(spec)) not in OVERLAPS:
-        raise InvalidArgument(f"{OVERLAP}: expected {', '.join(OVERLAPS)}, not {said!r}")
+    if (overlap := overlap_of(spec)) not in OVERLAPS:
+        raise InvalidArgument(f"{OVERLAP}: expected {', '.join(OVERLAPS)}, not {overlap!r}")
     mode = spec.mode
     is_slow = isinstance(mode, ReplicatedJob) and mode.max_concurrent < _completions(mode)
-    if said == "allow" and is_slow:
+    if overlap == "allow" and is_slow:
         raise InvalidArgument(
             f"{OVERLAP}: runs can overlap only if all tasks of a run start together",
             hint="set max_concurrent to the number of replicas",

@@ -98,11 +98,11 @@ class Names:
 
     def all_of(self, networks: Iterable[str]) -> Iterator[str]:
         """Yield all names on these networks, each once."""
-        told: dict[str, None] = {}
+        listed: dict[str, None] = {}
         for id in networks:
             for name in self._index.get(id, {}):
-                if name not in told and not name.endswith(REVERSE):
-                    told[name] = None
+                if name not in listed and not name.endswith(REVERSE):
+                    listed[name] = None
                     yield name
 
     def _having(self, network_id: str, name: str) -> Iterable[Subject]:

@@ -170,8 +170,8 @@ def inner_address(node_id: str) -> str:
 
 def vxlan_id(network: Network) -> int:
     """Return the network's VXLAN id, or 0 if it has none."""
-    said = network.driver_state.get(VXLAN_OPTION, "").partition(",")[0]
-    return int(said) if said.isdecimal() else 0
+    option = network.driver_state.get(VXLAN_OPTION, "").partition(",")[0]
+    return int(option) if option.isdecimal() else 0
 
 
 def with_prefix(network: Network, address: str) -> str:
@@ -214,8 +214,8 @@ def _rules(view: NetworkView, node_id: str, subject: Subject) -> Iterable[Rule]:
 
 def _segment(view: NetworkView, own: NetworkMember) -> Iterable[Rule]:
     network = view.network
-    said = network.spec.driver_options.get(MTU_OPTION, "")
-    mtu = int(said) if said.isdecimal() else 0
+    option = network.spec.driver_options.get(MTU_OPTION, "")
+    mtu = int(option) if option.isdecimal() else 0
     host, port = own.host, own.vxlan_port
     if network.is_encrypted:
         inner = inner_address(own.node_id)

@@ -62,23 +62,23 @@ class NetworkView:
             del self._of_service[old.service_id]
         return old.service_id
 
-    def _learn(self, news: NetworkNews) -> Iterable[tuple[str, str]]:
-        if news.secret != self.secret:
-            self.secret = news.secret
+    def _learn(self, update: NetworkNews) -> Iterable[tuple[str, str]]:
+        if update.secret != self.secret:
+            self.secret = update.secret
             yield "network", self.network.id
-        for service in news.services:
+        for service in update.services:
             self.services[service.service_id] = service
             yield "service", service.service_id
-        for id in news.removed_services:
+        for id in update.removed_services:
             self.services.pop(id, None)
             yield "service", id
-        for member in news.members:
+        for member in update.members:
             before = self._put(member)
             yield "member", member.id
             if not member.service_id:
                 yield "network", self.network.id  # this node's own address may have changed
             yield from [("service", id) for id in {before: None, member.service_id: None} if id]
-        for id in news.removed_members:
+        for id in update.removed_members:
             before = self._drop(id)
             yield "member", id
             if before:
@@ -119,8 +119,8 @@ class NetworksView:
         news = tuple(news)
         touched: dict[Subject, None] = {}
         if full:
-            told = {one.network_id for one in news}
-            for id in [id for id in self.networks if id not in told]:
+            updated = {one.network_id for one in news}
+            for id in [id for id in self.networks if id not in updated]:
                 touched.update(dict.fromkeys(self._forget(id)))
         for one in news:
             if one.is_gone or one.network is not None:

@@ -139,8 +139,8 @@ def _as_admitted(
 
 
 def _change(store: Reader, step: Step, found: WhatIf, services: dict[str, Service]) -> StackChange:
-    said = about(store, step)
-    kind, name = said["kind"], said["name"]
+    subject = about(store, step)
+    kind, name = subject["kind"], subject["name"]
     action = type(step).__name__.removesuffix("_").lower().removesuffix(kind)
     old: Any = store.by_name(kind, name)
     fields: Iterable[Difference] = ()

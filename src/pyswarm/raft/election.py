@@ -79,11 +79,11 @@ def request_votes(s: State, *, pre: bool = False, transfer: bool = False) -> Non
     member was removed while it was partitioned, they may be the only ones left to tell it.
     """
     term = s.term + 1 if pre else s.term
-    say = s.send if pre else s.promise
+    send = s.send if pre else s.promise
     for member in s.configuration.ids if pre else s.configuration.voters:
         if member != s.id:
             last = (s.log.last_index, s.log.last_term)
-            say(VoteRequest(member, s.id, term, s.epoch, *last, pre, transfer))
+            send(VoteRequest(member, s.id, term, s.epoch, *last, pre, transfer))
 
 
 def own_vote_stored(s: State, term: int) -> None:

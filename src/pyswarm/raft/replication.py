@@ -85,10 +85,10 @@ def on_append_reply(s: State, m: AppendReply) -> bool:
         if p.rejected(m.index, log.last_with_term(m.hint_index, m.hint_term)):
             p.paused = False
         return False
-    news = p.accepted(m.index)
+    advanced = p.accepted(m.index)
     if p.state is not REPLICATE:
         settle_state(p)
-    if news:
+    if advanced:
         if p.match > s.acked:
             s.acked = p.match
         if not p.caught_up:

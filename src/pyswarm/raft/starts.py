@@ -141,7 +141,7 @@ def report_lost_disks(s: State, ready: Ready) -> Ready:
     """Return ``ready`` with the members whose disks are older copies. If this member is one of
     them, leave out everything else."""
     if s.forgot:
-        said = [one for one in ready.messages if type(one) is Started and not one.number]
-        return Ready(ready.number, messages=tuple(said), lost_disks=s.lost_disks)
+        announcements = [one for one in ready.messages if type(one) is Started and not one.number]
+        return Ready(ready.number, messages=tuple(announcements), lost_disks=s.lost_disks)
     lost, s.lost_disks = s.lost_disks, ()
     return attrs.evolve(ready, lost_disks=lost)

@@ -131,13 +131,13 @@ class MemberAddresses:
     def moved(self, own: MemberID, at: str, configuration: Configuration) -> list[UpdateMember]:
         """Return the changes that record the members' new addresses in the log. This member,
         ``own``, is reached ``at``."""
-        news = []
+        updates = []
         for member in configuration.members:
             written, given = member.context.decode(errors="replace"), self._given.get(member.id)
             has_left = self._left.get(member.id) == written or (member.id == own and at == given)
             if given is not None and given != written and has_left:
-                news.append(UpdateMember(member.id, given.encode()))
-        return news
+                updates.append(UpdateMember(member.id, given.encode()))
+        return updates
 
     def confirm(self, id: MemberID, address: str, configuration: Configuration) -> None:
         """Record that the peer ``id`` was heard, and gives ``address`` as its own."""

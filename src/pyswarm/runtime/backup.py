@@ -159,8 +159,8 @@ def read_note(path: Path) -> Backup:
             raise NewerFormat(
                 f"the backup is in format {form['format']}; this version reads up to {FORMAT}"
             )
-        said = form.pop("sha256", None)
-        if (said is not None or form["format"] > 1) and said != _checksum(form):
+        checksum = form.pop("sha256", None)
+        if (checksum is not None or form["format"] > 1) and checksum != _checksum(form):
             raise DamagedBackup(f"{NOTE} is damaged in the backup", details={"file": NOTE})
         return Backup(
             path=path,

@@ -247,7 +247,7 @@ async def join_by_certificate(
 
 
 def refusals(
-    say: Callable[[str, str, dict[str, Any]], None],
+    observe: Callable[[str, str, dict[str, Any]], None],
 ) -> Callable[[str, dict[str, Any]], None]:
     """Return a function that reports refused messages: malformed ones of a member as a warning,
     once for each new error, all others at debug level."""
@@ -258,7 +258,9 @@ def refusals(
         is_new_error = reason == "garbage" and bool(node) and known.get(node) != error
         if is_new_error:
             known[node] = error
-        say("peer.refused", "warning" if is_new_error else "debug", {"reason": reason, **fields})
+        observe(
+            "peer.refused", "warning" if is_new_error else "debug", {"reason": reason, **fields}
+        )
 
     return refused
 

@@ -278,8 +278,8 @@ class RunningNode:
         """
         store = self.machine.store
         watch = store.watch(after, kinds)
-        news = RepeatingEvent()
-        self._change_listeners[news.set] = None
+        changes = RepeatingEvent()
+        self._change_listeners[changes.set] = None
         try:
             while True:
                 for commit in watch.take():
@@ -290,21 +290,21 @@ class RunningNode:
                     raise Compacted(
                         "a snapshot replaced the store: list the objects and start a new watch"
                     )
-                await news.wait()
+                await changes.wait()
         finally:
-            del self._change_listeners[news.set]
+            del self._change_listeners[changes.set]
             watch.close()
 
     async def wait_changed(self) -> None:
         """Wait until the next commit is installed here, or the node halts."""
         if self.halted is not None:
             return
-        news = RepeatingEvent()
-        self._change_listeners[news.set] = None
+        changes = RepeatingEvent()
+        self._change_listeners[changes.set] = None
         try:
-            await news.wait()
+            await changes.wait()
         finally:
-            del self._change_listeners[news.set]
+            del self._change_listeners[changes.set]
 
     def seal(self, data: bytes) -> Sealed:
         """Seal a payload under the swarm's key, before it enters a request."""

@@ -142,9 +142,9 @@ class Disk:
     def _submit(self, ready: Ready, done: Done) -> None:
         batch = Batch(ready.hard_state, ready.entries, ready.snapshot)
         log = self._new_log()
-        told = done if self._log_is_noted else partial(self._written_first, log, done)
+        on_written = done if self._log_is_noted else partial(self._written_first, log, done)
         # The Ready's messages have left, so the followers work while the loop writes.
-        log.submit(batch, told, prompt=True)
+        log.submit(batch, on_written, prompt=True)
 
     def _written_first(self, log: LogStorage, done: Done, error: BaseException | None) -> None:
         if error is None and self._log is log and not self._log_is_noted:

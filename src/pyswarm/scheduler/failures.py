@@ -97,19 +97,19 @@ class Failures:
             if event in known:
                 continue
             version = event[0]
-            told = self.by_version.setdefault(version, {}).setdefault(event[1], {})
-            if event not in told:
+            by_node = self.by_version.setdefault(version, {}).setdefault(event[1], {})
+            if event not in by_node:
                 heappush(self.deadlines, (event[3] + FAILURE_SECONDS, event))
-            told[event] = told.get(event, 0) + 1
+            by_node[event] = by_node.get(event, 0) + 1
             self._update_penalty(version, event[1])
 
     def forget(self, task_id: str) -> Iterator[str]:
         """Drop the failures that a task records; yields the nodes that rank better without them."""
         for event in self.by_task.pop(task_id, ()):
-            told = self.by_version.get(event[0], {}).get(event[1], {})
-            if event in told:
-                told[event] -= 1
-                if not told[event]:
+            by_node = self.by_version.get(event[0], {}).get(event[1], {})
+            if event in by_node:
+                by_node[event] -= 1
+                if not by_node[event]:
                     yield from self._drop(event)
 
     def expire(self, now: float) -> Iterator[str]:

@@ -107,10 +107,13 @@ class NodeHandle(Handle[Node], target="node"):
             raise InvalidArgument("drain: timeout requires wait=True")
         if order is not None and not self._member.tells_all:
             raise FailedPrecondition("Docker's managers stop the tasks of a drained node at once")
-        told = {} if order is None else {DRAIN_ORDER: str(order)}
+        order_label = {} if order is None else {DRAIN_ORDER: str(order)}
 
         await self._put(
-            lambda spec: {"availability": Availability.DRAIN, "labels": {**spec.labels, **told}}
+            lambda spec: {
+                "availability": Availability.DRAIN,
+                "labels": {**spec.labels, **order_label},
+            }
         )
         if wait:
             emptying = DrainWatcher(self.value, self._member.make_scheduler)

@@ -74,18 +74,18 @@ async def resolve(member: Member, name: str) -> Resolved:
 def candidate_names(store: Reader, name: str) -> Names:
     """Return the names of the services that ``name`` may mean, on all their networks."""
     view = NetworksView()
-    news: dict[str, NetworkNews] = {}
+    updates: dict[str, NetworkNews] = {}
     for service in _candidates(store, name):
         for id in dict.fromkeys([one.target for one in service.spec.task.networks]):
-            before = news.get(id) or NetworkNews(id, store.network(id))
+            before = updates.get(id) or NetworkNews(id, store.network(id))
             there = service_on(id, service)
             tasks = [task_on(id, one, store) for one in store.tasks_of_service(service.id)]
-            news[id] = attrs.evolve(
+            updates[id] = attrs.evolve(
                 before,
                 services=(*before.services, *([there] if there is not None else [])),
                 members=(*before.members, *[one for one in tasks if one is not None]),
             )
-    view.learn(news.values(), full=True)
+    view.learn(updates.values(), full=True)
     return Names(view)
 
 

@@ -239,10 +239,10 @@ async def shows_lines_as_they_come(bench: Bench) -> None:
 
 async def follows_from_before_the_start(bench: Bench) -> None:
     task, never = bench.task(bench.behaviours.says("a", "b")), bench.task(bench.behaviours.exits(0))
-    told: dict[str, list[bytes]] = {}
+    printed: dict[str, list[bytes]] = {}
 
     async def follow(id: str) -> None:
-        told[id] = [line.data async for line in bench.executor.logs(id, follow=True)]
+        printed[id] = [line.data async for line in bench.executor.logs(id, follow=True)]
 
     async with trio.open_nursery() as nursery:
         for one in (task, never):
@@ -251,7 +251,7 @@ async def follows_from_before_the_start(bench: Bench) -> None:
         await trio.testing.wait_all_tasks_blocked()
         await bench.executor.start(task.id)
         await bench.executor.shutdown(never.id)
-    assert told == {task.id: [b"a", b"b"], never.id: []}
+    assert printed == {task.id: [b"a", b"b"], never.id: []}
 
 
 async def stops_what_listens(bench: Bench) -> None:

@@ -161,10 +161,10 @@ async def runs_commands(bench: Bench) -> None:
     command = Command(argv=("/bin/sh", "-c", script), stdin=True, stdout=True, stderr=True)
     execution = await executor.execute(id, command)
     await execution.feed(b"this\n")
-    said = {"stdout": b"", "stderr": b""}
+    output = {"stdout": b"", "stderr": b""}
     while part := await execution.read():
-        said[part[0]] += part[1]
-    assert said == {"stdout": b"this\n", "stderr": b"this\n"}
+        output[part[0]] += part[1]
+    assert output == {"stdout": b"this\n", "stderr": b"this\n"}
     assert await execution.wait() == 4
     execution.close()
     await executor.shutdown(id)
@@ -245,12 +245,12 @@ async def attaches_to_what_runs(bench: Bench) -> None:
 
 async def _read(streams: Execution, until: bytes = b"") -> bytes:
     """Return the output, up to ``until`` or its end."""
-    said = b""
-    while not until or until not in said:
+    output = b""
+    while not until or until not in output:
         if (part := await streams.read()) is None:
             break
-        said += part[1]
-    return said
+        output += part[1]
+    return output
 
 
 async def copies_files(bench: Bench) -> None:

@@ -183,13 +183,13 @@ SETTINGS = (
 """The kernel settings that forbid user namespaces to ordinary users."""
 
 
-def _refusal(said: str) -> str:
+def _refusal(output: str) -> str:
     """Return why the kernel refuses a user namespace: the setting, or else its error message."""
     for name, value in SETTINGS:
         with suppress(OSError), open(f"/proc/sys/{name}", encoding="ascii") as file:
             if file.read().strip() == value:
                 return f"the kernel's setting {name.replace('/', '.')} is {value}"
-    return said.strip().rpartition("\n")[2] or "the kernel refuses them"
+    return output.strip().rpartition("\n")[2] or "the kernel refuses them"
 
 
 class UserNamespace:

@@ -222,6 +222,8 @@ _JSON_TYPE = re.compile(r"application/json\s*(;.*)?", re.IGNORECASE)
 
 
 def _check_content_type(request: HttpRequest) -> None:
-    said = request.headers.get("content-type", "")
-    if (said or request.body) and not _JSON_TYPE.fullmatch(said.strip()):
-        raise Refused(400, f"unsupported Content-Type header ({said}): must be 'application/json'")
+    content_type = request.headers.get("content-type", "")
+    if (content_type or request.body) and not _JSON_TYPE.fullmatch(content_type.strip()):
+        raise Refused(
+            400, f"unsupported Content-Type header ({content_type}): must be 'application/json'"
+        )

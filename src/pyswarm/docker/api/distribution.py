@@ -62,9 +62,9 @@ NOT_IN_A_HOST = re.compile(r"[\s\"<>\\^`{|}%@#]|[^ -~]")
 
 def log_in(request: HttpRequest) -> Conversation:
     """Try credentials at their registry; return an identity token, if the registry issues one."""
-    said = _credentials(request)
-    server = _server(said.pop("serveraddress", ""))
-    auth = urlsafe_b64encode(json.dumps(said).encode()).decode()
+    credentials = _credentials(request)
+    server = _server(credentials.pop("serveraddress", ""))
+    auth = urlsafe_b64encode(json.dumps(credentials).encode()).decode()
     try:
         token: str = yield LogIn(server, auth)
     except Unauthenticated as error:

@@ -117,17 +117,17 @@ def _outside() -> Any:
 
 def _listen_addr(body: dict[str, Any]) -> str:
     """Parse the address to listen at; ``:2377`` means all addresses."""
-    said: str = body.get("ListenAddr", "")
-    if not said:
+    given: str = body.get("ListenAddr", "")
+    if not given:
         raise Refused(400, 'invalid ListenAddr "": invalid empty address')
-    return f"{ANYWHERE}{said}" if said.startswith(":") else said
+    return f"{ANYWHERE}{given}" if given.startswith(":") else given
 
 
 def _availability(body: dict[str, Any]) -> str:
-    said: str = body.get("Availability", "")
-    if said not in AVAILABILITIES:
-        raise Refused(500, f'invalid Availability: "{said}"')
-    return said or "active"
+    given: str = body.get("Availability", "")
+    if given not in AVAILABILITIES:
+        raise Refused(500, f'invalid Availability: "{given}"')
+    return given or "active"
 
 
 def join(request: HttpRequest) -> Conversation:

@@ -105,12 +105,12 @@ class EngineClient:
         if not self._version:
             async with self._open("GET", "/_ping", b"", {}) as reply:
                 await reply.read(ANSWER_BYTES_MAX)
-                said = reply.headers.get("api-version", "")
-            theirs = _numbers(said)
+                header = reply.headers.get("api-version", "")
+            theirs = _numbers(header)
             if reply.status == 400 and self.address.certificates is None:
                 raise Unavailable(f"the engine at {self.address} requires TLS", hint=TLS_HINT)
             if reply.status != 200 or theirs < self._oldest:
-                what = f"speaks version {said} of it" if theirs else "does not"
+                what = f"speaks version {header} of it" if theirs else "does not"
                 wanted = ".".join(map(str, self._oldest))
                 raise Unavailable(
                     f"what listens at {self.address} should speak the Docker Engine API, "
@@ -293,11 +293,11 @@ async def _check(reply: Reply) -> None:
         return
     text = await reply.read(ANSWER_BYTES_MAX)
     try:
-        said = str(json.loads(text)["message"])
+        message = str(json.loads(text)["message"])
     except (ValueError, LookupError, TypeError):
-        said = text.decode("utf-8", "replace").strip()[:500] or f"status {reply.status}"
+        message = text.decode("utf-8", "replace").strip()[:500] or f"status {reply.status}"
     kind = NoSuchObject if reply.status == 404 else EngineRefusal
-    raise kind(said, reply.status)
+    raise kind(message, reply.status)
 
 
 def _word(value: Any) -> str:

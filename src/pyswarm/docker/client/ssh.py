@@ -86,10 +86,10 @@ class _Piped(trio.abc.HalfCloseableStream):
         """Raise the message of ssh, or of docker on the other host."""
         if self._has_answered or self._process.stderr is None:
             return
-        said = b""
+        output = b""
         while part := await self._process.stderr.receive_some(MESSAGE_BYTES_MAX):
-            said = (said + part)[-MESSAGE_BYTES_MAX:]
-        reason = said.decode(errors="replace").strip() or f"status {await self._process.wait()}"
+            output = (output + part)[-MESSAGE_BYTES_MAX:]
+        reason = output.decode(errors="replace").strip() or f"status {await self._process.wait()}"
         raise trio.BrokenResourceError(f"ssh ended: {reason}")
 
     async def send_eof(self) -> None:

@@ -170,15 +170,15 @@ class RegistryClient:
         if answer.status != 200:
             return _refusal(answer)
         digest = f"sha256:{hashlib.sha256(answer.body).hexdigest()}"
-        said = answer.headers.get(DIGEST, digest)
-        if said.startswith("sha256:") and said != digest:
-            return Unavailable(f"the manifest does not match its digest {said}")
+        reported = answer.headers.get(DIGEST, digest)
+        if reported.startswith("sha256:") and reported != digest:
+            return Unavailable(f"the manifest does not match its digest {reported}")
         media_type = answer.headers.get("content-type", "").partition(";")[0].strip()
         platforms = _platforms(answer)
         if media_type not in LISTS:
             with trio.move_on_after(self._timeout_s * PLATFORM_SHARE):
                 platforms = await _platform_in_config(asking, url, headers, answer)
-        found = ResolvedImage(said, platforms, media_type, len(answer.body))
+        found = ResolvedImage(reported, platforms, media_type, len(answer.body))
         if DIGEST in answer.headers:
             self._known[url] = found
             if len(self._known) > KNOWN_MAX:
@@ -371,8 +371,8 @@ def _error_message(answer: RegistryResponse) -> str:
         body = json.loads(answer.body)
         if isinstance(body.get("details"), str):
             return str(body["details"])[:300]
-        said = body["errors"][0]
-        return str(said.get("message") or said.get("code"))[:300]
+        first = body["errors"][0]
+        return str(first.get("message") or first.get("code"))[:300]
     except (ValueError, LookupError, TypeError, AttributeError):
         return "authentication required" if answer.status == 401 else ""
 

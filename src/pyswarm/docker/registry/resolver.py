@@ -82,8 +82,8 @@ async def pin(
         resolved = await resolver.resolve(image.tagged, auth)
         pinned = str(image.pinned(resolved.digest))
     except SwarmError as error:
-        if told := error.details.get(WARNING):
-            return spec, str(told)
+        if reported := error.details.get(WARNING):
+            return spec, str(reported)
         warning = f"unable to pin image {image} to digest: {error}"
         logger.warning("%s", warning)
         return spec, warning

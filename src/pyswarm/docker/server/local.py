@@ -326,8 +326,8 @@ async def list_processes(pids: Sequence[int], arguments: str) -> Processes:
     return select_rows(done.stdout.decode("utf-8", "replace"), pids)
 
 
-def _first_line(said: bytes) -> str:
-    return said.decode("utf-8", "replace").strip().partition("\n")[0]
+def _first_line(output: bytes) -> str:
+    return output.decode("utf-8", "replace").strip().partition("\n")[0]
 
 
 def select_rows(table: str, pids: Sequence[int]) -> Processes:

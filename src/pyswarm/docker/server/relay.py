@@ -182,9 +182,9 @@ class EngineRelay:
                     await merged.put(data)
 
         async def engine() -> None:
-            news = engine_events(self._client, dict(parse_qsl(urlsplit(target).query)))
-            async with aclosing(news):
-                async for event in news:
+            events = engine_events(self._client, dict(parse_qsl(urlsplit(target).query)))
+            async with aclosing(events):
+                async for event in events:
                     if (shown := await self._combined.views.event(event)) is not None:
                         await merged.put(json.dumps(shown).encode() + b"\n")
 

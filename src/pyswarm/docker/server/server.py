@@ -99,9 +99,9 @@ class NodeHost(Protocol):
         """Describe this host, in a swarm or not."""
         ...
 
-    async def init(self, wish: InitSwarm, /) -> str: ...
+    async def init(self, request: InitSwarm, /) -> str: ...
 
-    async def join(self, wish: JoinSwarm, /) -> None: ...
+    async def join(self, request: JoinSwarm, /) -> None: ...
 
     async def unlock(self, key: str, /) -> None: ...
 
@@ -243,13 +243,13 @@ class Engine:
         return CommitFeed(self.host.member, ask, self.clock)
 
     def _read_logs(self, ask: operations.ReadLogs) -> AsyncIterator[Any]:
-        wish = ask.options
+        request = ask.options
         options: LogOptions = {
-            "follow": wish.follow,
-            "tail": wish.tail,
-            "since": wish.since,
-            "stdout": wish.stdout,
-            "stderr": wish.stderr,
+            "follow": request.follow,
+            "tail": request.tail,
+            "since": request.since,
+            "stdout": request.stdout,
+            "stderr": request.stderr,
         }
         lines = read_logs(self.host.member(), ask.tasks, options, task_id=ask.task_id)
         return _with_what_is_missing(lines)
@@ -269,7 +269,7 @@ class Engine:
         return await self.images.login(ask.server, ask.auth)
 
     async def _ask_host(self, ask: operations.HostOperation) -> Any:
-        host, wish = self.host, ask.arguments
+        host, arguments = self.host, ask.arguments
         match ask.verb:
             case "status":
                 return host.state()
@@ -278,13 +278,13 @@ class Engine:
                 facts = read_facts(host.describe(), root, version(), self.clock)
                 return self._local.counted(facts)
             case "init":
-                return await host.init(wish)
+                return await host.init(arguments)
             case "join":
-                return await host.join(wish)
+                return await host.join(arguments)
             case "leave":
-                return await host.leave(force=wish.force)
+                return await host.leave(force=arguments.force)
             case "unlock":
-                return await host.unlock(wish.key)
+                return await host.unlock(arguments.key)
 
 
 async def _with_what_is_missing(lines: Stream[TaskLine]) -> AsyncGenerator[Any, None]:

@@ -79,18 +79,18 @@ class EngineImageResolver:
         message."""
         headers = {AUTH_HEADER: auth} if auth else {}
         try:
-            said = await self._client.ask("GET", f"/distribution/{image}/json", headers=headers)
+            document = await self._client.ask("GET", f"/distribution/{image}/json", headers=headers)
         except SwarmError as problem:
             warning = f"{UNPINNED.format(image)} ({problem})"
             raise Unavailable(str(problem), details={WARNING: warning}) from None
-        found = said["Descriptor"]
-        platforms = [_platform(one) for one in said.get("Platforms") or ()]
+        found = document["Descriptor"]
+        platforms = [_platform(one) for one in document.get("Platforms") or ()]
         media_type, size = found.get("mediaType", ""), found.get("size", 0)
         return ResolvedImage(found["digest"], tuple(platforms), media_type, size)
 
 
-def _platform(said: dict[str, str]) -> Platform:
+def _platform(document: dict[str, str]) -> Platform:
     """Return the platform without the architecture "arm", for which nodes report other names
     (docker/swarmkit#2294)."""
-    architecture = said.get("architecture", "")
-    return Platform(said.get("os", ""), "" if architecture.lower() == "arm" else architecture)
+    architecture = document.get("architecture", "")
+    return Platform(document.get("os", ""), "" if architecture.lower() == "arm" else architecture)

@@ -44,12 +44,12 @@ LEADERLESS = "the engine at {} answers, but its swarm does not: it may have no l
 def asked_version(env: Mapping[str, str]) -> tuple[int, ...] | None:
     """Return the API version that the user has set, as for the docker CLI; ``None`` if there is
     none."""
-    said = trimmed(env.get(API_VERSION, ""))
-    if not said:
+    setting = trimmed(env.get(API_VERSION, ""))
+    if not setting:
         return None
-    parts = said.split(".")
+    parts = setting.split(".")
     if len(parts) != 2 or not all(part.isdecimal() for part in parts):
-        raise InvalidArgument(f"{API_VERSION} is not a version such as 1.41: {said!r}")
+        raise InvalidArgument(f"{API_VERSION} is not a version such as 1.41: {setting!r}")
     return int(parts[0]), int(parts[1])
 
 
@@ -69,8 +69,8 @@ class SwarmEngine:
 
     async def info(self) -> Mapping[str, Any]:
         """Return the engine's facts about its node and the swarm."""
-        said = await self.ask("GET", "/info")
-        found: Mapping[str, Any] = said.get("Swarm") or {}
+        info = await self.ask("GET", "/info")
+        found: Mapping[str, Any] = info.get("Swarm") or {}
         return found
 
     async def look(self, looks: Sequence[Look]) -> dict[Look, list[Any]]:

@@ -125,8 +125,8 @@ class DockerMember(Member):
 
     @property
     def is_leader(self) -> bool:
-        said = self.mirror.said("node", self.node_id) or {}
-        return bool((said.get("ManagerStatus") or {}).get("Leader"))
+        document = self.mirror.said("node", self.node_id) or {}
+        return bool((document.get("ManagerStatus") or {}).get("Leader"))
 
     @property
     def own_node(self) -> Node:
@@ -312,8 +312,8 @@ class DockerMember(Member):
 
     async def _change(self, body: Any) -> Any:
         call = self._call(body)
-        said = await self._send(call) or {}
-        id = call.id or said.get("ID") or said.get("Id", "")
+        document = await self._send(call) or {}
+        id = call.id or document.get("ID") or document.get("Id", "")
         look = Look(call.kind) if call.kind == "swarm" else Look(call.kind, "id", id)
         await self.fetch((look,))
         if call.kind == "network" and not call.id:
@@ -348,8 +348,8 @@ class DockerMember(Member):
     async def _is_made(self, call: Call) -> bool:
         """Return whether the object has the spec that the change asked for."""
         await self.fetch((Look(call.kind, "id", call.id),))
-        said = self.mirror.said(call.kind, call.id)
-        return said is not None and said.get("Spec") == call.body
+        document = self.mirror.said(call.kind, call.id)
+        return document is not None and document.get("Spec") == call.body
 
     async def call(self, body: Any) -> Any:
         raise Unimplemented(f"{type(body).__name__.lower()} is not supported on a Docker swarm")
@@ -363,14 +363,14 @@ class DockerMember(Member):
     async def has_payload(self, thing: Secret | Config, payload: bytes) -> bool:
         if isinstance(thing, Config):
             return await super().has_payload(thing, payload)
-        said = self.mirror.said("secret", thing.id)
+        document = self.mirror.said("secret", thing.id)
         token = await self.read(lambda store: store.swarm.root_ca.manager_token)
-        return said is not None and is_marked(said, token, payload)
+        return document is not None and is_marked(document, token, payload)
 
     def is_known(self, secret: Secret) -> bool:
         """Return whether the secret has a mark."""
-        said = self.mirror.said("secret", secret.id) or {}
-        return MARK in ((said.get("Spec") or {}).get("Labels") or {})
+        document = self.mirror.said("secret", secret.id) or {}
+        return MARK in ((document.get("Spec") or {}).get("Labels") or {})
 
     async def compare(self, secret: Secret, payload: bytes) -> bool:
         """Have the engine compare: see :mod:`pyswarm.docker.api.client.secret_digests`."""

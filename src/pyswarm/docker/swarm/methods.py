@@ -75,8 +75,8 @@ class DockerMethods:
     @reads
     async def unlock_key(self) -> str:
         """Return the key that unlocks a manager which starts again; "" while autolock is off."""
-        said = await self._member.engine.ask("GET", "/swarm/unlockkey")
-        key: str = (said or {}).get("UnlockKey", "")
+        response = await self._member.engine.ask("GET", "/swarm/unlockkey")
+        key: str = (response or {}).get("UnlockKey", "")
         return key
 
     @writes

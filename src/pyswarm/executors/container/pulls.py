@@ -38,12 +38,12 @@ class PullProgress:
         self._bytes: dict[str, int] = {}
         self._here: set[str] = set()
 
-    def note(self, news: Mapping[str, Any]) -> None:
+    def note(self, message: Mapping[str, Any]) -> None:
         """Process one line of the engine's response. Docker and Podman use the same messages."""
-        status, layer = str(news.get("status")), str(news.get("id"))
+        status, layer = str(message.get("status")), str(message.get("id"))
         if status not in LAYER:
             return
-        response = fields(news, "progressDetail")
+        response = fields(message, "progressDetail")
         known = self._bytes.setdefault(layer, 0)
         if status == "Downloading":
             self._bytes[layer] = max(known, int(response.get("current") or 0))
@@ -109,13 +109,13 @@ class Pulls:
             try:
                 path = "/images/create"
                 async with self._client.open("POST", path, query, headers=headers) as reply:
-                    async for news in reply.values():
+                    async for message in reply.values():
                         silence.deadline = inf
-                        if problem := fields(news, "errorDetail").get("message"):
+                        if problem := fields(message, "errorDetail").get("message"):
                             return str(problem)
-                        if problem := news.get("error"):
+                        if problem := message.get("error"):
                             return str(problem)
-                        pull.progress.note(news)
+                        pull.progress.note(message)
             except EngineRefusal as refusal:
                 return refusal.message
             return ""

@@ -139,18 +139,18 @@ class Execution:
 
     async def begin(self, frame: bytes) -> str:
         """Start the command. Return "", or the error as ``STEP ERRNO TEXT``."""
-        said = b""
+        received = b""
         stream = trio.SocketStream(trio.socket.from_stdlib_socket(self._line))
         async with stream:
             with suppress(trio.BrokenResourceError):
                 await stream.send_all(frame)
-                while len(said) < MESSAGE_BYTES_MAX:
+                while len(received) < MESSAGE_BYTES_MAX:
                     chunk = await stream.receive_some(MESSAGE_BYTES_MAX)
                     if not chunk:
                         break
-                    said += chunk
+                    received += chunk
         await self._forked.wait()
-        return said.decode("utf-8", "replace")
+        return received.decode("utf-8", "replace")
 
     def forked(self, pid: int) -> None:
         """Record that the process exists."""

@@ -266,11 +266,11 @@ def _tmpfs(mount: Mount) -> str:
     options = mount.tmpfs
     if options is None:
         return "mode=1777,noexec"
-    said = ["=".join(option) for option in tmpfs_options(options.options)]
-    for option in said:
+    words = ["=".join(option) for option in tmpfs_options(options.options)]
+    for option in words:
         if option not in ("exec", "noexec"):
             raise TaskRejected(f"{_problem(mount)}: invalid option: {option}")
-    parts = [f"mode={options.mode or 0o1777:o}", "exec" if "exec" in said else "noexec"]
+    parts = [f"mode={options.mode or 0o1777:o}", "exec" if "exec" in words else "noexec"]
     return ",".join(parts + ([f"size={options.size_bytes}"] if options.size_bytes else []))
 
 

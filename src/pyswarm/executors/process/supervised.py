@@ -254,8 +254,8 @@ class Supervised:
                 raise TemporaryFailure(f"exec: {problem.strerror}") from None
             self._executions[number] = execution
             execution.close_theirs()
-            if said := await execution.begin(frame):
-                raise _failed(said, start)
+            if report := await execution.begin(frame):
+                raise _failed(report, start)
         except BaseException:
             execution.close_theirs()
             execution.close()
@@ -342,8 +342,8 @@ class Supervised:
             case ["probed", number, code, *output]:
                 if (probe := self._probes.get(int(number))) is not None:
                     probe.code = int(code)
-                    said = bytes.fromhex("".join(output)).decode(errors="replace")
-                    probe.output = probe_words(probe.code, said, self._check, directory)
+                    text = bytes.fromhex("".join(output)).decode(errors="replace")
+                    probe.output = probe_words(probe.code, text, self._check, directory)
                     probe.answered.set()
             case ["executing", number, pid]:
                 self._executions[int(number)].forked(int(pid))
@@ -380,26 +380,28 @@ class Supervised:
             self._executions.popitem()[1].ended(KILLED_CODE)
 
 
-def start_error(step: str, number: int, program: str, directory: str, said: str = "") -> TaskFailed:
+def start_error(
+    step: str, number: int, program: str, directory: str, detail: str = ""
+) -> TaskFailed:
     """Return the error of a task that could not start, with Docker's messages and exit codes."""
     code = DID_NOT_START
     if step == "exec":
         code = NOT_FOUND if number == errno.ENOENT else CANNOT_RUN
-    why = reason(step, number, program, directory, said)
+    why = reason(step, number, program, directory, detail)
     return TaskFailed(f"starting container failed: {why}", exit_code=code)
 
 
-def probe_words(code: int, said: str, program: str, directory: str) -> str:
+def probe_words(code: int, output: str, program: str, directory: str) -> str:
     """Return what a health check printed, or why it could not start."""
-    if code == NOT_FOUND and (found := UNSTARTED.fullmatch(said)):
+    if code == NOT_FOUND and (found := UNSTARTED.fullmatch(output)):
         return reason(found[1], int(found[2]), program, directory, found[3])
-    return said
+    return output
 
 
-def _failed(said: str, start: CommandSpec) -> CommandFailed:
+def _failed(report: str, start: CommandSpec) -> CommandFailed:
     """Return the error of a command that could not start, as :func:`start_error` does for a
     task."""
-    step, text, *rest = said.split()
+    step, text, *rest = report.split()
     number = int(text)
     if step == "chdir":
         what = os.strerror(number).lower()
@@ -410,7 +412,7 @@ def _failed(said: str, start: CommandSpec) -> CommandFailed:
     return command_error(why, number if step == "exec" else 0)
 
 
-def reason(step: str, number: int, program: str, directory: str, said: str) -> str:
+def reason(step: str, number: int, program: str, directory: str, detail: str) -> str:
     """Describe the error of a step in the supervisor's child."""
     match step, number:
         case "exec", errno.ENOENT if "/" in program:
@@ -425,10 +427,10 @@ def reason(step: str, number: int, program: str, directory: str, said: str) -> s
             why = f'exec: "{program}": {os.strerror(number).lower()}'
         case "chdir", _:
             why = f'chdir to "{directory}": {os.strerror(number).lower()}'
-        case "sandbox", _ if said:
-            why = said
+        case "sandbox", _ if detail:
+            why = detail
         case "limits", 0:
-            why = f"limits: {said}"
+            why = f"limits: {detail}"
         case _:
             why = f"{step}: {os.strerror(number).lower() if number else 'invalid value'}"
     return why

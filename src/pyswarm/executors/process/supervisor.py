@@ -159,14 +159,14 @@ class Supervisor:
             self.become_task(self.check, into, into, into, self.join)
         os.close(into)
         os.set_blocking(out, False)
-        said = self.outputs[out] = bytearray()
-        self.probes[pid] = number, out, said
+        output = self.outputs[out] = bytearray()
+        self.probes[pid] = number, out, output
 
     def probed(self, pid: int, status: int) -> None:
-        number, out, said = self.probes.pop(pid)
+        number, out, output = self.probes.pop(pid)
         if out in self.outputs:
             self.take_output(out)  # all of it: one read empties a pipe
-        self.send(f"probed {number} {exit_code(status)} {said.hex()}")
+        self.send(f"probed {number} {exit_code(status)} {output.hex()}")
 
     def end_probe(self, number: str) -> None:
         for pid in [pid for pid in self.probes if self.probes[pid][0] == number]:

@@ -173,8 +173,8 @@ def resolve_server(kind: str, device: str, words: str) -> tuple[str, str]:
         return device, words
     if name := value_of(words, "addr"):
         address = address_of(name)
-        said = [f"addr={address}" if one == f"addr={name}" else one for one in words.split(",")]
-        return device, ",".join(said)
+        resolved = [f"addr={address}" if one == f"addr={name}" else one for one in words.split(",")]
+        return device, ",".join(resolved)
     host, slash, share = device.removeprefix("//").partition("/")
     if kind == "cifs" and device.startswith("//") and host:
         return f"//{address_of(host)}{slash}{share}", words

@@ -548,12 +548,12 @@ def why_broken(addr: str, problem: BaseException) -> SessionBroken:
     cause = cause_of(problem)
     tls = isinstance(cause, ssl.SSLError)
     about_trust = tls and any(word in str(cause).upper() for word in ABOUT_TRUST)
-    said = (cause.strerror if isinstance(cause, OSError) else "") or str(cause)
+    reason = (cause.strerror if isinstance(cause, OSError) else "") or str(cause)
     if tls:
-        said = f"TLS: {said}"
+        reason = f"TLS: {reason}"
     elif isinstance(cause, OSError) and cause.errno is not None and cause.errno > 0:
-        said = os.strerror(cause.errno)  # without the address, which is reported separately
-    return SessionBroken(addr, said or type(cause).__name__, about_trust)
+        reason = os.strerror(cause.errno)  # without the address, which is reported separately
+    return SessionBroken(addr, reason or type(cause).__name__, about_trust)
 
 
 def _tune(tcp: trio.SocketStream) -> None:

@@ -126,10 +126,10 @@ def kinds() -> tuple[Kind, ...]:
     return tuple(_by_number[number] for number in sorted(_by_number))
 
 
-def encode(said: Any) -> bytes:
+def encode(message: Any) -> bytes:
     """Return the bytes of a message."""
-    kind = kind_of(type(said))
-    return wire.pack((WIRE_VERSION, kind.number, kind.encode(said)))
+    kind = kind_of(type(message))
+    return wire.pack((WIRE_VERSION, kind.number, kind.encode(message)))
 
 
 def decode(data: bytes, limit: int = MESSAGE_BYTES_MAX) -> tuple[Kind, Any]:

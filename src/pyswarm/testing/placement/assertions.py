@@ -174,8 +174,8 @@ def _why_not(answer: Plan, service: str, there: Sequence[str]) -> list[str]:
     infos: dict[str, NodeInfo] = {answer.name_of(i): i for i in answer.scheduler.by_id.values()}
     lines = ["one more task there:"]
     for name in there[:SHOWN_MAX]:
-        says = rejected.get(infos[name].name)
+        reason = rejected.get(infos[name].name)
         tasks = infos[name].active_tasks
-        lines.append(f"  {says}" if says else f"  {name} could take one; it has {tasks} tasks")
+        lines.append(f"  {reason}" if reason else f"  {name} could take one; it has {tasks} tasks")
     more = len(there) - SHOWN_MAX
     return [*lines, f"  and {more} more nodes"] if more > 0 else lines

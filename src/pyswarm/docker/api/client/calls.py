@@ -77,7 +77,7 @@ def _create_service(request: requests.CreateService, mirror: Mirror) -> Call:
 
 
 def _update_service(request: requests.UpdateService, mirror: Mirror) -> Call:
-    said = _current(mirror, "service", request.service_id, request.version)
+    document = _current(mirror, "service", request.service_id, request.version)
     path = f"/services/{request.service_id}/update"
     query: dict[str, Any] = {"version": request.version}
     if request.resume:
@@ -89,7 +89,7 @@ def _update_service(request: requests.UpdateService, mirror: Mirror) -> Call:
         return Call(
             *("POST", path, "service", request.service_id),
             query={**query, "rollback": "previous"},
-            body=said["Spec"],
+            body=document["Spec"],
         )
     service = mirror.store.service(request.service_id)
     assert service is not None and request.spec is not None
@@ -103,7 +103,7 @@ def _update_service(request: requests.UpdateService, mirror: Mirror) -> Call:
     return Call(
         *("POST", path, "service", request.service_id),
         query=query,
-        body=merge_change(said["Spec"], old, new),
+        body=merge_change(document["Spec"], old, new),
         headers=_auth(request.spec),
     )
 
@@ -161,24 +161,24 @@ def _marked(mirror: Mirror, name: str, labels: Json, payload: bytes) -> Json:
 def comparison(secret: Secret, payload: bytes, mirror: Mirror) -> Call:
     """Return a call that marks a secret. The engine refuses it as ``InvalidArgument`` if the secret
     has another payload."""
-    said = _current(mirror, "secret", secret.id, secret.version)["Spec"]
-    labels = _marked(mirror, secret.spec.name, said.get("Labels") or {}, payload)
+    document = _current(mirror, "secret", secret.id, secret.version)["Spec"]
+    labels = _marked(mirror, secret.spec.name, document.get("Labels") or {}, payload)
     return Call(
         *("POST", f"/secrets/{secret.id}/update", "secret", secret.id),
         query={"version": secret.version},
-        body={**said, "Labels": labels, "Data": base64.b64encode(payload).decode()},
+        body={**document, "Labels": labels, "Data": base64.b64encode(payload).decode()},
     )
 
 
 def _update_labels(request: requests.UpdateSecret | requests.UpdateConfig_, mirror: Mirror) -> Call:
     kind = "secret" if isinstance(request, requests.UpdateSecret) else "config"
-    said = _current(mirror, kind, request.id, request.version)
-    present = said["Spec"].get("Labels") or {}
+    document = _current(mirror, kind, request.id, request.version)
+    present = document["Spec"].get("Labels") or {}
     mark = {MARK: present[MARK]} if MARK in present else {}
     return Call(
         *("POST", f"/{kind}s/{request.id}/update", kind, request.id),
         query={"version": request.version},
-        body={**said["Spec"], "Labels": {**request.labels, **mark}},
+        body={**document["Spec"], "Labels": {**request.labels, **mark}},
     )
 
 
@@ -186,7 +186,7 @@ def _update_labels(request: requests.UpdateSecret | requests.UpdateConfig_, mirr
 
 
 def _update_node(request: requests.UpdateNode, mirror: Mirror) -> Call:
-    said = _current(mirror, "node", request.node_id, request.version)
+    document = _current(mirror, "node", request.node_id, request.version)
     node = mirror.store.node(request.node_id)
     assert node is not None
     if request.spec.membership is not node.spec.membership:
@@ -194,7 +194,9 @@ def _update_node(request: requests.UpdateNode, mirror: Mirror) -> Call:
     return Call(
         *("POST", f"/nodes/{request.node_id}/update", "node", request.node_id),
         query={"version": request.version},
-        body=merge_change(said["Spec"], show_node_spec(node.spec), show_node_spec(request.spec)),
+        body=merge_change(
+            document["Spec"], show_node_spec(node.spec), show_node_spec(request.spec)
+        ),
     )
 
 
@@ -210,7 +212,7 @@ def _update_swarm(request: requests.UpdateSwarm, mirror: Mirror) -> Call:
             hint="docker swarm ca --rotate",
         )
     swarm = mirror.store.swarm
-    said = _current(mirror, "swarm", swarm.id, request.version)
+    document = _current(mirror, "swarm", swarm.id, request.version)
     query: dict[str, Any] = {
         "version": request.version,
         "rotateWorkerToken": bool(request.rotate_worker_token),
@@ -221,18 +223,18 @@ def _update_swarm(request: requests.UpdateSwarm, mirror: Mirror) -> Call:
     return Call(
         *("POST", "/swarm/update", "swarm", swarm.id),
         query=query,
-        body=merge_change(said["Spec"], spec_json(swarm.spec), spec_json(request.spec)),
+        body=merge_change(document["Spec"], spec_json(swarm.spec), spec_json(request.spec)),
     )
 
 
 def _current(mirror: Mirror, kind: str, id: str, version: int) -> Json:
     """Return the engine's description of the object at the version that a change replaces."""
-    said, known = mirror.said(kind, id), mirror.store.get(kind, id)
-    if said is None or known is None:
+    document, known = mirror.said(kind, id), mirror.store.get(kind, id)
+    if document is None or known is None:
         raise NotFound(f"{kind} {id} not found")
     if known.version != version:
         raise OutOfSequence("update out of sequence")
-    return said
+    return document
 
 
 def _removal(kind: str, field: str) -> Callable[[Any, Mirror], Call]:

@@ -114,18 +114,18 @@ class Mirror:
         return self.store.mirror(max(self.store.version + 1, *seen, 0), now, changes)
 
     def _take(self, look: Look, items: Sequence[Json], asked: int, draft: Draft) -> None:
-        kind, said = look.kind, self._json[look.kind]
+        kind, documents = look.kind, self._json[look.kind]
         found: dict[str, None] = {}
         for data in items:
             id = data["Id"] if kind == "network" else data["ID"]
             found[id] = None
-            if self._is_latest(kind, id, asked) and said.get(id) != data:
-                said[id] = data
+            if self._is_latest(kind, id, asked) and documents.get(id) != data:
+                documents[id] = data
                 self._read(kind, id, draft)
         for id in [id for id in self._known(look) if id not in found]:
             if not self._is_latest(kind, id, asked):
                 continue
-            said.pop(id, None)
+            documents.pop(id, None)
             self.unread.pop(f"{kind} {id}", None)
             draft[kind][id] = None
 

@@ -13,29 +13,29 @@ IDENTITIES = ("Target", "SecretID", "ConfigID", "TargetPort", "Subnet", "Name", 
 """Fields that identify an item in a list; the first one that an item has counts."""
 
 
-def merge_change(said: Any, old: Any, new: Any) -> Any:
-    """Return ``said`` with the changes from ``old`` to ``new``, which both have its form."""
+def merge_change(original: Any, old: Any, new: Any) -> Any:
+    """Return ``original`` with the changes from ``old`` to ``new``, which both have its form."""
     if old == new:
-        return said
-    if isinstance(said, dict) and isinstance(old, dict) and isinstance(new, dict):
-        result = {key: value for key, value in said.items() if key in new or key not in old}
+        return original
+    if isinstance(original, dict) and isinstance(old, dict) and isinstance(new, dict):
+        result = {key: value for key, value in original.items() if key in new or key not in old}
         for key, value in new.items():
             if key not in old or old[key] != value:
-                result[key] = merge_change(said.get(key), old.get(key), value)
+                result[key] = merge_change(original.get(key), old.get(key), value)
         return result
-    if isinstance(said, list) and isinstance(old, list) and isinstance(new, list):
-        return [_item(said, old, one) for one in new]
+    if isinstance(original, list) and isinstance(old, list) and isinstance(new, list):
+        return [_item(original, old, one) for one in new]
     return new
 
 
-def _item(said: list[Any], old: list[Any], new: Any) -> Any:
+def _item(original: list[Any], old: list[Any], new: Any) -> Any:
     """Return one item of a list, merged into its former JSON, wherever that was in the list."""
-    if len(said) != len(old) or not isinstance(new, dict):
+    if len(original) != len(old) or not isinstance(new, dict):
         return new
-    for known, before in zip(said, old, strict=True):
+    for known, before in zip(original, old, strict=True):
         if before == new:
             return known
-    for known, before in zip(said, old, strict=True):
+    for known, before in zip(original, old, strict=True):
         if _identity(before) == _identity(new) is not None:
             return merge_change(known, before, new)
     return new

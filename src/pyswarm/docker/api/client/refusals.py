@@ -52,15 +52,17 @@ _BY_WORDS: tuple[tuple[str, type[errors.SwarmError], str], ...] = (
 def refusal(status: int, text: str) -> errors.SwarmError:
     """Return the error for an engine's answer, without the prefix of the managers' transport."""
     relayed = _RELAYED.fullmatch(text.strip())
-    name, said = relayed.groups() if relayed is not None else ("", text.strip())
+    name, description = relayed.groups() if relayed is not None else ("", text.strip())
     for words, kind, hint in _BY_WORDS:
-        if words in said:
+        if words in description:
             details = {LEADERLESS: True} if kind is errors.Unavailable else {}
-            return kind(said, hint=hint, details=details)
+            return kind(description, hint=hint, details=details)
     kind = _BY_NAME.get(name) or _BY_STATUS.get(status) or errors.FailedPrecondition
     if kind is errors.DeadlineExceeded:  # the managers' own limit, not the caller's
         details = {LEADERLESS: True}
         return errors.Unavailable(
-            f"the managers did not answer in time: {said}", details=details, outcome="unknown"
+            f"the managers did not answer in time: {description}",
+            details=details,
+            outcome="unknown",
         )
-    return kind(said)
+    return kind(description)

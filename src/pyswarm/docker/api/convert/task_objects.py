@@ -46,8 +46,10 @@ class TaskConverter:
         """Convert a task of ``service`` (None: it is gone, or there never was one)."""
         spec = self._spec(data, service)
         status = data.get("Status") or {}
-        told = status.get("ContainerStatus")  # by the task's node, even if there is no container
-        container = told or {}
+        reported = status.get(
+            "ContainerStatus"
+        )  # by the task's node, even if there is no container
+        container = reported or {}
         created_at, at = time_of(data.get("CreatedAt")), time_of(status.get("Timestamp"))
         state = STATES.get(status.get("State", ""), TaskState.NEW)
         desired = STATES.get(data.get("DesiredState", ""), TaskState.RUNNING)
@@ -67,7 +69,7 @@ class TaskConverter:
             message=status.get("Message", ""),
             err=status.get("Err", ""),
             status_at=at,
-            applied_at=0.0 if told is None else at,
+            applied_at=0.0 if reported is None else at,
             container_id=container.get("ContainerID", ""),
             pid=container.get("PID", 0),
             exit_code=container.get("ExitCode", 0),

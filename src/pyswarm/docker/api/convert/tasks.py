@@ -382,8 +382,8 @@ def _had_container(task: Task) -> bool:
     """Whether the agent reported a container, even one that could not be created."""
     if task.container_id:
         return True
-    told = TaskState.STARTING <= task.state < TaskState.REMOVE
-    return told and task.applied_at > 0
+    is_reported = TaskState.STARTING <= task.state < TaskState.REMOVE
+    return is_reported and task.applied_at > 0
 
 
 def show_port(port: PortConfig) -> dict[str, Any]:
