@@ -24,6 +24,7 @@ from pyswarm.model.session import (
     NetworkMember,
     NetworkNews,
     NetworkService,
+    is_loopback,
 )
 from pyswarm.store import Change, Reader
 from pyswarm.templating import TemplateError, expand, task_context
@@ -52,7 +53,7 @@ def place_of(node: Node | None, view: Reader) -> Place:
         return "", 0
     addr = traffic_addr(node)
     host = addr.rpartition(":")[0].strip("[]")
-    if host == "::1" or host.startswith("127."):
+    if is_loopback(host):
         return host, LOCAL_PORTS[crc32(addr.encode()) % len(LOCAL_PORTS)]
     return host, view.swarm.data_path_port if view.has_swarm else 0
 

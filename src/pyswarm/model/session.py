@@ -245,6 +245,11 @@ class NetworkMember:
     """The public key of a node, on an encrypted network."""
 
 
+def is_loopback(host: str) -> bool:
+    """Return whether a member's ``host`` is a loopback address, so that nodes share that host."""
+    return host == "::1" or host.startswith("127.")
+
+
 @value
 @attrs.frozen(weakref_slot=False)
 class NetworkNews:

@@ -10,8 +10,11 @@ from pathlib import Path
 import pytest
 
 from hosts import NEEDS_HOSTS, ip, on, switched
-from pyswarm.dataplane.overlay import missing
-from swarms import WAIT_S
+from pyswarm import Cluster, ProcessExecutor
+from pyswarm.dataplane.overlay import missing, task_networks
+from pyswarm.dataplane.overlay.pings import Pings
+from pyswarm.network.reachability import TURNS
+from swarms import WAIT_S, until
 
 pytestmark = [NEEDS_HOSTS, pytest.mark.skipif(bool(missing()), reason=missing())]
 
@@ -116,3 +119,26 @@ def test_networks_lead_to_the_tasks_that_a_host_reaches_while_it_is_cut_off(tmp_
             for node in nodes:
                 node.terminate()
                 node.wait(WAIT_S)
+
+
+async def test_nodes_of_one_host_do_not_lose_each_other(monkeypatch, caplog) -> None:
+    monkeypatch.delenv("PYSWARM_HOST_NETWORK")
+    monkeypatch.setattr(task_networks, "ASK_S", 0.02)
+    rounds: list[Pings] = []
+    ask = Pings.ask
+    monkeypatch.setattr(Pings, "ask", lambda self, to: (rounds.append(self), ask(self, to)))
+
+    def options(host: str) -> dict:
+        return {"listen_addr": f"{host}:0", "name": host, "executor": ProcessExecutor()}
+
+    async with Cluster.init(**options("127.0.0.2")) as cluster:
+        token = await cluster.join_token("worker")
+        async with Cluster.join([cluster.addr], token, **options("127.0.0.3")):
+            await cluster.networks.create("back")
+            web = await cluster.services.create(
+                "web", command=["sleep", "100"], mode="global", networks=["back"]
+            )
+            assert await web.wait_converged()
+            rounds.clear()
+            await until(lambda: len(rounds) > 6 * TURNS)
+    assert "networks.reach" not in caplog.text

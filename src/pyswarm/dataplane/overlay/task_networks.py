@@ -28,6 +28,7 @@ from pyswarm.ioutil import fork
 from pyswarm.ioutil.capabilities import NAMES, can_make_namespaces, effective
 from pyswarm.ioutil.thread import OwnThread
 from pyswarm.model import Network, Task
+from pyswarm.model.session import is_loopback
 from pyswarm.network import NetworksView, difference, overlay_rules
 from pyswarm.network.overlay import Rule, Segment, mac_of, with_prefix
 from pyswarm.network.reachability import ReachabilityTracker
@@ -290,7 +291,8 @@ class TaskNetworks:
             if (kernel := self._kernel) is None:
                 continue
             there = kernel.pings.answers()
-            nodes = self._view.nodes()
+            # Between the nodes of one host, the kernel delivers the tasks' traffic but no pings.
+            nodes = {id: one for id, one in self._view.nodes().items() if not is_loopback(one.host)}
             nodes.pop(self._agent.node_id, None)
             before = reach.lost
             turn = reach.turn(nodes, [id for id, address in asked.items() if address in there])
