@@ -53,7 +53,7 @@ async def main(port: int, *, keep: bool) -> None:
             joined = Cluster.join([cluster.addr], token, **options(host))
             await others.enter_async_context(joined)
         service = await cluster.services.create(
-            "web", image="web", replicas=3, ports=[f"{port}:80"]
+            "web", image="web", replicas=3, ports=[f"{port}:80"], ready="tcp:80"
         )
         await service.wait_converged()
         for host in NODES:
