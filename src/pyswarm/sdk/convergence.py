@@ -44,13 +44,23 @@ async def wait_stable(
         outcomes = await member.wait_until(look, timeout=timeout, late=late)
         if (rest := unproven_s(outcomes)) <= 0:
             return outcomes
-        await trio.sleep_until(min(trio.current_time() + rest, ends))
-        again = await member.wait_until(lambda view: look(view) or ())
-        if again and _running(again) <= _running(outcomes):
-            return again
+        running = _running(outcomes)
+        with trio.move_on_at(min(trio.current_time() + rest, ends)) as period:
+            await member.wait_until(functools.partial(_has_changed, look, running))
+        if period.cancelled_caught:
+            again = await member.wait_until(lambda view: look(view) or ())
+            if again and _running(again) <= running:
+                return again
         if trio.current_time() >= ends:
             raise late()
         timeout = None if timeout is None else max(ends - trio.current_time(), 0.0)
+
+
+def _has_changed(
+    look: Callable[[Store], Outcomes | None], running: set[str], view: Store
+) -> bool | None:
+    """Return True if the running tasks are no longer these, and otherwise None."""
+    return _running(look(view) or ()) != running or None
 
 
 def _running(outcomes: Outcomes) -> set[str]:

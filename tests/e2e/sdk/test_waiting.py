@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -140,4 +141,26 @@ async def test_monitoring_covers_the_first_tasks_of_a_service() -> None:
         bad = await cluster.services.create("bad", image="crashes", **options)
         assert isinstance(await good.wait_converged(timeout=WAIT_S, monitored=True), Converged)
         outcome = await bad.wait_converged(timeout=WAIT_S, monitored=True)
-        assert isinstance(outcome, Failed) and "RuntimeError; 3 tasks in a row" in outcome.reason
+        assert isinstance(outcome, Failed)
+        assert re.search(r"RuntimeError; \d tasks in a row", outcome.reason)
+
+
+async def test_a_crash_is_noticed_before_the_monitor_period_ends() -> None:
+    is_watched = trio.Event()
+
+    async def crashes_when_watched(task) -> None:
+        await is_watched.wait()
+        raise RuntimeError("bad configuration")
+
+    async def crash_later() -> None:
+        await trio.sleep(0.1)
+        is_watched.set()
+
+    executor = CallableExecutor({"crashes": crashes_when_watched}, own_thread=False)
+    async with one_node(executor=executor) as cluster, trio.open_nursery() as nursery:
+        options = {"update_monitor": "1h", "restart_delay": 0.05}
+        bad = await cluster.services.create("bad", image="crashes", **options)
+        await bad.wait_converged(timeout=WAIT_S)
+        nursery.start_soon(crash_later)
+        with trio.fail_after(WAIT_S):
+            assert isinstance(await bad.wait_converged(monitored=True), Failed)
