@@ -20,6 +20,7 @@ from tempfile import gettempdir
 import pytest
 import trio
 from hypothesis import HealthCheck, settings
+from trio.testing import MockClock
 
 try:
     import fcntl
@@ -61,6 +62,9 @@ def pytest_configure(config: pytest.Config) -> None:
         "markers",
         "seeds(name, range): parametrize with these seeds, or as many others by --hypothesis-seed; "
         "all but the first are long",
+    )
+    config.addinivalue_line(
+        "markers", "virtual_time: trio's clock advances only when all tasks wait"
     )
     config.addinivalue_line("markers", "long: left out by `pytest` without arguments")
     is_whole_run = config.args_source is pytest.Config.ArgsSource.TESTPATHS
@@ -138,5 +142,6 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
         if scope.cancelled_caught:
             pytest.fail(f"did not end within {ASYNC_TEST_SECONDS_MAX} s")
 
-    trio.run(guarded)
+    is_virtual = pyfuncitem.get_closest_marker("virtual_time") is not None
+    trio.run(guarded, clock=MockClock(autojump_threshold=0) if is_virtual else None)
     return True

@@ -32,6 +32,7 @@ def forced(swarm: Group, id: int, address: str = "new") -> RaftNode:
     return RaftNode(Log(), disk, transport, id=id, tick_seconds=TICK, force_new_cluster=True)
 
 
+@pytest.mark.virtual_time
 async def test_one_member_goes_on_alone_and_grows_again() -> None:
     async with group() as swarm:
         left = await lost_majority(swarm)
@@ -56,6 +57,7 @@ async def test_one_member_goes_on_alone_and_grows_again() -> None:
                 assert await newcomer.propose(b"4") == 4
 
 
+@pytest.mark.virtual_time
 async def test_it_is_on_disk_and_the_lost_ones_stay_out() -> None:
     """Started again as usual it is still alone; those of the old group reach nobody."""
     async with group() as swarm:
@@ -78,6 +80,7 @@ async def test_a_new_group_needs_something_to_be_made_of() -> None:
         RaftNode(Log(), MemoryStorage(), MemoryTransport({}, "a"), id=1, force_new_cluster=True)
 
 
+@pytest.mark.virtual_time
 async def test_without_room_nothing_is_begun() -> None:
     class Full(MemoryStorage):
         def submit(self, batch, done, *, prompt=False) -> None:
@@ -93,6 +96,7 @@ async def test_without_room_nothing_is_begun() -> None:
         assert swarm.disks[left].load().hard_state.epoch == 0
 
 
+@pytest.mark.virtual_time
 async def test_addresses_that_peers_claim_are_few(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pyswarm.raftnode.addresses.ADDRESSES_MAX", 4)
     import msgpack
@@ -113,6 +117,7 @@ async def test_addresses_that_peers_claim_are_few(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.parametrize("context", [b"", b"\xff\xfe"])
+@pytest.mark.virtual_time
 async def test_a_member_is_not_added_where_nobody_could_reach_it(context: bytes) -> None:
     """Such an entry would end every member that looks at it, whenever it is started."""
     async with group() as swarm:
@@ -125,6 +130,7 @@ async def test_a_member_is_not_added_where_nobody_could_reach_it(context: bytes)
         assert await leader.propose(b"1") == 1
 
 
+@pytest.mark.virtual_time
 async def test_what_is_no_command_is_refused_and_stops_nobody() -> None:
     """In a log it could not be sent or written, and all behind it would wait for ever."""
     import msgpack

@@ -116,6 +116,7 @@ async def until(condition) -> None:
         await trio.sleep(TICK)
 
 
+@pytest.mark.virtual_time
 async def test_any_member_takes_proposals_and_all_apply_them() -> None:
     async with group() as swarm:
         for number, node in enumerate([*swarm.nodes.values()] * 3, 1):
@@ -125,6 +126,7 @@ async def test_any_member_takes_proposals_and_all_apply_them() -> None:
             assert node.machine.commands == [str(number) for number in range(1, 10)]
 
 
+@pytest.mark.virtual_time
 async def test_many_at_once() -> None:
     async with group() as swarm:
         results: list[int] = []
@@ -138,6 +140,7 @@ async def test_many_at_once() -> None:
         assert sorted(results) == list(range(1, 301))
 
 
+@pytest.mark.virtual_time
 async def test_what_apply_refuses_reaches_the_proposer() -> None:
     async with group() as swarm:
         for node in swarm.nodes.values():
@@ -146,6 +149,7 @@ async def test_what_apply_refuses_reaches_the_proposer() -> None:
         assert await swarm.nodes[1].propose(b"x") == 1
 
 
+@pytest.mark.virtual_time
 async def test_a_leader_is_lost_and_comes_back_from_its_disk() -> None:
     async with group() as swarm:
         await swarm.nodes[1].propose(b"before")
@@ -163,6 +167,7 @@ async def test_a_leader_is_lost_and_comes_back_from_its_disk() -> None:
         assert back.machine.commands in (["before", "after"], ["before", "after", "after"])
 
 
+@pytest.mark.virtual_time
 async def test_without_a_majority_nothing_is_accepted() -> None:
     async with group() as swarm:
         leader = await swarm.leader()
@@ -176,6 +181,7 @@ async def test_without_a_majority_nothing_is_accepted() -> None:
         assert leader.machine.commands == ["1"]
 
 
+@pytest.mark.virtual_time
 async def test_snapshots_shorten_the_log_and_bring_up_a_member_that_was_away() -> None:
     async with group(snapshot_entries=20) as swarm:
         leader = await swarm.leader()
@@ -199,6 +205,7 @@ async def test_snapshots_shorten_the_log_and_bring_up_a_member_that_was_away() -
         assert again.snapshot is not None and again.snapshot.index > 600
 
 
+@pytest.mark.virtual_time
 async def test_leadership_is_handed_over() -> None:
     async with group() as swarm:
         leader = await swarm.leader()
@@ -209,6 +216,7 @@ async def test_leadership_is_handed_over() -> None:
         assert await leader.propose(b"2") == 2
 
 
+@pytest.mark.virtual_time
 async def test_garbage_is_dropped() -> None:
     async with group() as swarm:
         node = swarm.nodes[1]

@@ -226,11 +226,13 @@ async def test_metrics(tmp_path) -> None:
     await directory.aclose()
 
 
+@pytest.mark.virtual_time
 async def test_without_a_disk_nothing_is_said_of_it() -> None:
     async with group() as swarm:
         assert (await swarm.leader()).metrics().syncs is None
 
 
+@pytest.mark.virtual_time
 async def test_a_removed_member_keeps_nobody_waiting() -> None:
     async with group() as swarm:
         leader = await swarm.leader()
@@ -286,6 +288,7 @@ async def test_what_the_state_machine_raises_ends_the_member() -> None:
             await trio.sleep_forever()
 
 
+@pytest.mark.virtual_time
 async def test_followers_learn_of_a_commit_without_another_proposal() -> None:
     async with group(tick_seconds=0.05) as swarm:
         leader = await swarm.leader()

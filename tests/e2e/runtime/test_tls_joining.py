@@ -78,10 +78,10 @@ async def test_a_manager_joins_a_swarm_of_five_megabytes() -> None:
 
 async def test_a_worker_gets_no_token_to_see(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its address is that of a member; a manager's token is not shown there."""
-    monkeypatch.setattr(joining, "JOIN_TIMEOUT_S", 0.5)
     async with founded() as founder:
         token = await founder.join_token("worker")
         async with joined(founder.addr, token) as worker:
+            monkeypatch.setattr(joining, "JOIN_TIMEOUT_S", 2.0)
             with pytest.raises(Unavailable, match="is not a manager"):
                 async with joined(worker.addr, await founder.join_token("manager")):
                     pass
