@@ -8,7 +8,7 @@ a task.
 from __future__ import annotations
 
 import json
-from base64 import b64decode, b64encode, urlsafe_b64encode
+from base64 import b64decode, b64encode, urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Mapping
 
 import msgpack
@@ -22,18 +22,29 @@ AUTH_KEYS = ("username", "password", "identitytoken", "registrytoken", "serverad
 
 
 def auth_header(credentials: object) -> str:
-    """Return the value of ``X-Registry-Auth`` for a mapping of ``AUTH_KEYS``; a string is such a
-    value already. Raises ``InvalidArgument``, which shows no part of the argument."""
-    if isinstance(credentials, str):
+    """Return the value of ``X-Registry-Auth`` for a mapping of ``AUTH_KEYS``; a string must be
+    such a value already. Raises ``InvalidArgument``, which does not show the argument."""
+    if isinstance(credentials, str) and _is_header(credentials):
         return credentials
     if not isinstance(credentials, Mapping) or not all(
         key in AUTH_KEYS and isinstance(value, str) for key, value in credentials.items()
     ):
         raise InvalidArgument(
-            f"registry_auth must be a dict of strings with keys from {', '.join(AUTH_KEYS)}",
+            f"registry_auth must be a dict of strings with keys from {', '.join(AUTH_KEYS)}, "
+            "or the value of an X-Registry-Auth header",
             hint='write it like {"username": "deploy", "password": password}',
         )
     return urlsafe_b64encode(json.dumps(dict(credentials)).encode()).decode()
+
+
+def _is_header(text: str) -> bool:
+    """Return whether a string is empty, sealed, or a JSON object in base64."""
+    if not text or text.startswith(MARK):
+        return True
+    try:
+        return isinstance(json.loads(urlsafe_b64decode(text + "=" * (-len(text) % 4))), dict)
+    except (ValueError, RecursionError):
+        return False
 
 
 def auth_text(sealed: Sealed) -> str:

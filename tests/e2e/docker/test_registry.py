@@ -326,7 +326,12 @@ async def test_credentials_reach_the_task_and_nothing_else(tmp_path: Path) -> No
             assert Credentials.parse(seen[1].registry_auth) == Credentials("u", "pass")
             await api.update(registry_auth={"identitytoken": "refresh-me"})
             assert api.spec.task.container.registry_auth.startswith(MARK)
-            for wrong in ({"hunter2": "x"}, {"password": b"hunter2"}, ("u", "hunter2")):
+            for wrong in (
+                {"hunter2": "x"},
+                {"password": b"hunter2"},
+                ("u", "hunter2"),
+                "u:hunter2",
+            ):
                 with pytest.raises(InvalidArgument, match="registry_auth must be") as refused:
                     await api.update(registry_auth=wrong)
                 assert "hunter2" not in str(refused.value)
