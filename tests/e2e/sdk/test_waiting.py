@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 
 import pytest
@@ -136,13 +135,12 @@ async def test_a_drain_waits_for_a_job_and_reports_a_full_subnet() -> None:
 async def test_monitoring_covers_the_first_tasks_of_a_service() -> None:
     async with one_node(executor=one_cpu()) as cluster:
         good = await cluster.services.create("good", image="sleeper", update_monitor=0.3)
+        assert isinstance(await good.wait_converged(timeout=WAIT_S, monitored=True), Converged)
         # On a busy machine, a crash can take longer than a short period to be reported.
         options = {"update_monitor": WAIT_S, "restart_delay": 0.05}
         bad = await cluster.services.create("bad", image="crashes", **options)
-        assert isinstance(await good.wait_converged(timeout=WAIT_S, monitored=True), Converged)
         outcome = await bad.wait_converged(timeout=WAIT_S, monitored=True)
-        assert isinstance(outcome, Failed)
-        assert re.search(r"RuntimeError; \d tasks in a row", outcome.reason)
+        assert isinstance(outcome, Failed) and "RuntimeError; 3 tasks in a row" in outcome.reason
 
 
 async def test_a_crash_is_noticed_before_the_monitor_period_ends() -> None:
