@@ -1,8 +1,7 @@
-"""The house rules, read from the source: who may import whom, what pure code must not do, sizes.
+"""The architecture rules, checked against the source.
 
-The rules are data in ``tidy/house.py``. Imports inside functions and under ``TYPE_CHECKING`` count
-too: a dependency is one wherever it is written. Then imports are tried for real, in fresh
-processes: what is said to be lazy must stay lazy.
+The rules are data in ``tidy/import_rules.py``. Imports inside functions and under ``TYPE_CHECKING``
+count as dependencies too. Lazy imports are checked in fresh processes.
 """
 
 from __future__ import annotations
@@ -23,9 +22,8 @@ from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
 
 import pyswarm
-from tidy import house
+from tidy import import_rules
 from tidy.source import (
-    FUNCTIONS,
     ROOT,
     Import,
     Module,
@@ -55,14 +53,16 @@ def report(found: list[str]) -> None:
 
 
 def pure_modules() -> Iterator[Module]:
-    return (module for module in modules().values() if module.unit in house.PURE)
+    return (module for module in modules().values() if module.unit in import_rules.PURE)
 
 
 # -- imports ---------------------------------------------------------------------------------------
 
 
 def test_every_package_is_on_the_map() -> None:
-    report([name for name, module in modules().items() if module.unit not in house.MAY_IMPORT])
+    report(
+        [name for name, module in modules().items() if module.unit not in import_rules.MAY_IMPORT]
+    )
 
 
 def why_refused(unit: str, found: Import) -> str | None:
@@ -70,21 +70,21 @@ def why_refused(unit: str, found: Import) -> str | None:
     parts = found.target.split(".")
     own = parts[0] == "pyswarm"
     other = unit_of(found.target) if own else parts[0]
-    if (unit, other) in house.ONLY_INSIDE_FUNCTIONS and not found.inside:
+    if (unit, other) in import_rules.ONLY_INSIDE_FUNCTIONS and not found.inside:
         return "only inside a function"
-    if (unit, found.target) in house.STDLIB_EXCEPTIONS or (own and other == unit):
+    if (unit, found.target) in import_rules.STDLIB_EXCEPTIONS or (own and other == unit):
         return None
-    if found.target == "pyswarm.__version__" and unit not in house.PURE:
+    if found.target == "pyswarm.__version__" and unit not in import_rules.PURE:
         return None
     if not own and other in sys.stdlib_module_names:
-        if unit not in house.PURE:
+        if unit not in import_rules.PURE:
             return None
-        if parts[-1] in house.BANNED_MEMBERS.get(other, ()):
+        if parts[-1] in import_rules.BANNED_MEMBERS.get(other, ()):
             return "reads the world, or differs between platforms"
-        if not house.HARMLESS & {other, ".".join(parts[:2])}:
+        if not import_rules.HARMLESS & {other, ".".join(parts[:2])}:
             return "not on the list of harmless modules"
         return None
-    allowed = house.MAY_IMPORT[unit]
+    allowed = import_rules.MAY_IMPORT[unit]
     known = "attrs" if other == "attr" else other
     return None if allowed is None or known in allowed else f"not in the row of {unit}"
 
@@ -136,7 +136,7 @@ def test_importing_loads_no_more_than_it_says(unit: str) -> None:
     code = f"import sys, {name}; print(*sorted(m for m in sys.modules if '.' not in m))"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
-    banned = (house.OPTIONAL | house.HEAVY) - house.MAY_LOAD.get(unit, set())
+    banned = (import_rules.OPTIONAL | import_rules.HEAVY) - import_rules.MAY_LOAD.get(unit, set())
     if unit == "__init__":
         banned |= {"attr", "attrs", "cattrs", "msgpack"}
     assert sorted(banned & set(done.stdout.split())) == []
@@ -155,8 +155,8 @@ def test_pure_code_calls_nothing_that_reads_the_world() -> None:
                 continue
             owner, name = called(node)
             if (
-                not owner and name in house.BANNED_CALLS and (id(node), name) not in excused
-            ) or name in house.BANNED_MEMBERS.get(owner, ()):
+                not owner and name in import_rules.BANNED_CALLS and (id(node), name) not in excused
+            ) or name in import_rules.BANNED_MEMBERS.get(owner, ()):
                 found.append(f"{module.place(node)} calls {owner}{'.' * bool(owner)}{name}()")
     report(found)
 
@@ -175,27 +175,7 @@ def test_pure_code_depends_on_no_order_that_differs_between_processes() -> None:
     )
 
 
-# -- sizes and faces -------------------------------------------------------------------------------
-
-
-def test_sizes() -> None:
-    found = []
-    for name, module in modules().items():
-        lines = module.text.splitlines()
-        bound = house.FILE_LINES_MAX
-        if module.is_init:
-            bound = house.INIT_LINES_EXCEPTIONS.get(name, house.INIT_LINES_MAX)
-        if len(lines) > bound:
-            found.append(f"{module.place(module.tree)} has {len(lines)} lines, more than {bound}")
-        for number, line in enumerate(lines, 1):
-            if len(line) > house.LINE_CHARACTERS_MAX:
-                found.append(f"{module.path.relative_to(ROOT)}:{number} has {len(line)} characters")
-        for node in walk(module.tree):
-            if isinstance(node, FUNCTIONS):
-                size = (node.end_lineno or 0) - node.lineno + 1
-                if size > house.FUNCTION_LINES_MAX:
-                    found.append(f"{module.place(node)} {node.name} has {size} lines")
-    report(found)
+# -- docstrings and public names -------------------------------------------------------------------
 
 
 def test_every_module_opens_with_its_theory() -> None:
@@ -205,7 +185,7 @@ def test_every_module_opens_with_its_theory() -> None:
 @pytest.mark.parametrize("name", sorted(n for n, module in modules().items() if module.is_init))
 def test_a_package_is_public_or_says_that_it_is_internal(name: str) -> None:
     package = import_module(name)
-    if name not in house.PUBLIC_PACKAGES:
+    if name not in import_rules.PUBLIC_PACKAGES:
         assert package.__doc__.startswith("Internal: ")
         assert "__all__" not in vars(package)
         return

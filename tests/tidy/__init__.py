@@ -1,1 +1,1 @@
-"""What the tidy test is made of: the map as data (`house`), a reader of the source (`source`)."""
+"""Checks of the conventions: the rules as data (`import_rules`) and a source reader (`source`)."""

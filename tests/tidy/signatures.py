@@ -14,9 +14,9 @@ from typing import Any
 import attrs
 
 from pyswarm.exports import defining_module
-from tidy import house
+from tidy import import_rules
 
-PUBLIC_MODULES = house.PUBLIC_PACKAGES | {
+PUBLIC_MODULES = import_rules.PUBLIC_PACKAGES | {
     *("pyswarm.errors", "pyswarm.model.requests", "pyswarm.model.session"),
     "pyswarm.testing.executors",
 }

@@ -12,7 +12,7 @@ from typing import Any
 
 import pyswarm
 from pyswarm.exports import defining_module
-from tidy import house
+from tidy import import_rules
 from tidy.signatures import PUBLIC_MODULES, mentions
 
 
@@ -51,7 +51,7 @@ def test_pickles_name_the_public_module_and_older_ones_still_load() -> None:
 
 
 def test_the_names_of_pyswarm_need_no_extra_except_for_containers() -> None:
-    code = f"import sys; sys.modules.update(dict.fromkeys({sorted(house.OPTIONAL)}))\n"
+    code = f"import sys; sys.modules.update(dict.fromkeys({sorted(import_rules.OPTIONAL)}))\n"
     code += f"from pyswarm import {', '.join({*pyswarm.__all__} - {'ContainerExecutor'})}"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr

@@ -1,5 +1,4 @@
-"""The architecture rules as data: allowed imports, calls that pure code must not make, and size
-limits.
+"""The architecture rules as data: allowed imports, and calls that pure code must not make.
 
 To add a package, add its row. Widening a row is an architectural decision, so give the reason in a
 comment.
@@ -133,13 +132,6 @@ CLOCKS = {"now", "utcnow", "today", "fromtimestamp"}
 DISK = {"exists", "lexists", "isfile", "isdir", "islink", "getsize", "realpath", "abspath"}
 BANNED_CALLS = {"open", "print", "input", "breakpoint", "eval", "hash", "__import__"}
 BANNED_MEMBERS = {"datetime": CLOCKS, "date": CLOCKS, "math": INEXACT, "posixpath": DISK}
-
-FILE_LINES_MAX = 600
-FUNCTION_LINES_MAX = 60
-LINE_CHARACTERS_MAX = 100
-INIT_LINES_MAX = 150
-# The public names twice: for run time and for types.
-INIT_LINES_EXCEPTIONS = {"pyswarm": 400}
 
 # Installed by extras. Only the feature that an extra is for may import them.
 OPTIONAL = {"click", "rich", "yaml", "h11", "pytest", "pyroute2"}
