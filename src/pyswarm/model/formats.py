@@ -30,7 +30,7 @@ from pyswarm.model.replace import replace
 
 T = TypeVar("T")
 
-FORMAT = 3  # the format of this version. Format 1 is that of the versions that report none.
+FORMAT = 4  # the format of this version. Format 1 is that of the versions that report none.
 FORMAT_LABEL = "pyswarm.format"
 SETTINGS_FORMAT = 2  # the format that introduced settings in service labels
 
