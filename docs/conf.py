@@ -27,7 +27,7 @@ release = version = installed_version("pyswarm-orchestrator")
 
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
 myst_enable_extensions = ["colon_fence", "deflist"]
-myst_heading_anchors = 3
+myst_heading_anchors = 4
 exclude_patterns = ["_build"]
 suppress_warnings = [
     "myst.xref_missing",  # links to files of the repository, outside the manual

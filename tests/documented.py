@@ -37,8 +37,12 @@ RELEASED = sorted(path.parent for path in (ROOT / "tests" / "released").glob("*/
 ONE_PROGRAM = {"scheduler.md", "testing-placement.md"}
 """Pages whose later examples go on where the first ones end."""
 
-OWN_TESTS = {"tutorial.md", "recipes.md"}
-"""Pages whose programs need a prompt, a server or a kernel: see ``tests/e2e/docs``."""
+CONTINUED = re.compile(r"^## Testing placement\n.*?(?=^## )", re.S | re.M)
+"""A section whose examples form one program."""
+
+OWN_TESTS = {"tutorial.md", "recipes.md", "parts.md"}
+"""Pages with tests of their own, which check more or provide a prompt or server: see
+``tests/e2e/docs``."""
 
 DAEMON_S = 120.0
 """A guard: on a busy machine a process alone takes half a minute to start."""
@@ -82,7 +86,9 @@ def _programs(root: Path) -> Iterator[Program]:
     for page in (root / "README.md", *sorted(root.glob("docs/*.md"))):
         if page.name in OWN_TESTS:
             continue
-        blocks = BLOCK.findall(page.read_text(encoding="utf-8"))
+        content = page.read_text(encoding="utf-8")
+        blocks = ["\n".join(BLOCK.findall(section)) for section in CONTINUED.findall(content)]
+        blocks += BLOCK.findall(CONTINUED.sub("", content))
         if page.name in ONE_PROGRAM:
             blocks = ["\n".join(blocks)]
         for number, text in enumerate(blocks, 1):

@@ -2,7 +2,7 @@
 
 What differs in every run is taken out before two outputs are compared (:data:`EVERYWHERE`); single
 calls that differ are listed by number, with the reason. If users can notice a difference, also
-describe it in ``docs/docker-compatibility.md``.
+describe it in ``docs/docker.md``.
 """
 
 from __future__ import annotations

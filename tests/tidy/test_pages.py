@@ -13,6 +13,8 @@ from pyswarm.cli.commands import pyswarm
 
 ROOT = Path(__file__).parents[2]
 PAGES = sorted((ROOT / "docs").glob("*.md"))
+NOTES = [ROOT / "README.md", ROOT / "CHANGELOG.md", ROOT / "tests" / "README.md"]
+NOTES += sorted((ROOT / "src").rglob("README.md"))
 LINK = re.compile(r"\]\(([^)\s]+)\)|\{doc\}`([\w-]+)`")
 
 
@@ -28,7 +30,7 @@ def anchors(page: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", head.lower()).replace(" ", "-") for head in heads}
 
 
-@pytest.mark.parametrize("page", [ROOT / "README.md", *PAGES], ids=lambda page: page.name)
+@pytest.mark.parametrize("page", [*NOTES, *PAGES], ids=lambda page: str(page.relative_to(ROOT)))
 def test_links_lead_somewhere(page: Path) -> None:
     broken = []
     for link, name in LINK.findall(text_of(page)):
@@ -45,8 +47,8 @@ def test_every_page_is_listed() -> None:
     names = {page.stem for page in PAGES}
     listed = re.findall(r"^([\w-]+)$", (ROOT / "docs" / "index.md").read_text(), re.M)
     assert set(listed) == names - {"index"}
-    readme = re.findall(r"\]\(docs/([\w-]+)\.md\)", (ROOT / "README.md").read_text())
-    assert set(readme) == names - {"index"}
+    linked = re.findall(r"\]\(([\w-]+)\.md\)", (ROOT / "docs" / "index.md").read_text())
+    assert set(linked) == names - {"index"}
 
 
 def options_of(words: list[str]) -> set[str]:

@@ -1,4 +1,4 @@
-"""The list of events in docs/logging.md is whole."""
+"""The list of events in docs/monitoring.md is whole."""
 
 from __future__ import annotations
 
@@ -18,6 +18,6 @@ def test_the_list_of_events_is_whole() -> None:
         named |= set(re.findall(r"Observed\(\s*\"([a-z.]+)\"", text))
         said = r"(?:log_event\(\s*[a-z._\"]+,|\b_log\(|say\()\s*\"([a-z]+\.[a-z._]+)\""
         named |= set(re.findall(said, text))
-    page = (DOCS / "logging.md").read_text()
+    page = (DOCS / "monitoring.md").read_text().partition("## Events, logs and traces")[2]
     listed = set(re.findall(r"`((?:[a-z]+)\.(?:[a-z]+))`", page.split("The executors log")[0]))
     assert named == listed - {"pyswarm.node", "cluster.events", "cluster.autoscale"}

@@ -59,3 +59,11 @@ def test_plan_files_print_what_is_shown() -> None:
         command = [sys.executable, "-m", "pyswarm", "plan", "-"]
         done = subprocess.run(command, input=file, capture_output=True, text=True, check=True)
         assert [line.rstrip() for line in done.stdout.splitlines()] == output.splitlines()
+
+
+def test_the_parts_print_what_is_shown(tmp_path: Path) -> None:
+    page = (ROOT / "docs" / "parts.md").read_text()
+    shown = re.findall(r"```python\n(.*?)```\n\n```text\n(.*?)```", page, re.S)
+    assert len(shown) == 6
+    for text, output in shown:
+        assert run(Program("docs/parts.md", text), tmp_path) == output

@@ -18,7 +18,7 @@ from pyswarm import Cluster
 from swarms import free_ports
 
 # As the engine 20.10 answers at its `metrics-addr`: all names with their types and labels, but for
-# swarm_store_lookup_latency_seconds, which docs/web.md gives a reason for.
+# swarm_store_lookup_latency_seconds, which docs/monitoring.md gives a reason for.
 DOCKERS = {
     "swarm_node_info": ("gauge", {"node_id", "swarm_id"}),
     "swarm_node_manager": ("gauge", set()),

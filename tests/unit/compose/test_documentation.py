@@ -1,4 +1,4 @@
-"""``docs/compose-file.md`` lists the keys that the code defines; ``--rewrite`` updates it."""
+"""``docs/stacks.md`` lists the keys that the code defines; ``--rewrite`` updates it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 from pyswarm.compose.files import FILE
 from pyswarm.compose.keys import Ignored, Key, Keys, RejectedKey
 
-PAGE = Path(__file__).parents[3] / "docs" / "compose-file.md"
+PAGE = Path(__file__).parents[3] / "docs" / "stacks.md"
 TABLES = re.compile(r"(?<=<!-- keys -->\n).*?(?=<!-- end of keys -->)", re.DOTALL)
 HEADINGS = {
     "Top-level keys": {key: one for key, one in FILE.items() if key != "services"},
@@ -35,13 +35,20 @@ def others(keys: Keys, kind: type, path: str = "") -> Iterator[str]:
 def tables() -> str:
     lines = [""]
     for heading, keys in HEADINGS.items():
-        lines += [f"### {heading}", "", "| Key | Meaning |", "| --- | --- |", *rows(keys), ""]
+        lines += [f"#### {heading}", "", "| Key | Meaning |", "| --- | --- |", *rows(keys), ""]
     for heading, kind in (
         ("Ignored keys (with a warning)", Ignored),
         ("Rejected keys", RejectedKey),
     ):
         found = [line for keys in HEADINGS.values() for line in others(keys, kind)]
-        lines += [f"### {heading}", "", "| Key | What to do instead |", "| --- | --- |", *found, ""]
+        lines += [
+            f"#### {heading}",
+            "",
+            "| Key | What to do instead |",
+            "| --- | --- |",
+            *found,
+            "",
+        ]
     return "\n".join(lines) + "\n"
 
 

@@ -17,18 +17,14 @@ from pyswarm.storage import MemoryStorage
 from pyswarm.storage.wal import SEGMENT_BYTES
 
 DOCS = Path(__file__).parents[3] / "docs"
-PAGE = " ".join(
-    word
-    for name in ("raft", "raftnode", "storage")
-    for word in (DOCS / f"{name}.md").read_text().split()
-)
+PAGE = " ".join((DOCS / "raft.md").read_text().split())
 
 
 def test_the_machine_in_slices_becomes_what_it_was() -> None:
-    page = (DOCS / "raftnode.md").read_text()
+    page = (DOCS / "raft.md").read_text()
     scope: dict[str, Any] = {}
     exec(
-        compile(re.findall(r"```python\n(.*?)```", page, re.S)[1], "docs/raftnode.md", "exec"),
+        compile(re.findall(r"```python\n(.*?)```", page, re.S)[1], "docs/raft.md", "exec"),
         scope,
     )
     machine, again = scope["Words"](), scope["Words"]()
@@ -40,10 +36,10 @@ def test_the_machine_in_slices_becomes_what_it_was() -> None:
 
 
 async def test_the_transport_of_unix_sockets_carries_a_group() -> None:
-    page = (DOCS / "raftnode.md").read_text()
-    counter, _, transport = re.findall(r"```python\n(.*?)```", page, re.S)
+    page = (DOCS / "raft.md").read_text()
+    counter, _, transport = re.findall(r"```python\n(.*?)```", page, re.S)[:3]
     scope: dict[str, Any] = {}
-    exec(compile(counter.split("async def main")[0] + transport, "docs/raftnode.md", "exec"), scope)
+    exec(compile(counter.split("async def main")[0] + transport, "docs/raft.md", "exec"), scope)
     async with AsyncExitStack() as stack:
         short = stack.enter_context(TemporaryDirectory())  # such an address has 107 bytes at most
         founders = {id: f"{short}/{id}.sock" for id in (1, 2, 3)}

@@ -1,4 +1,4 @@
-"""The failure that docs/testing-placement.md shows is the one that is raised."""
+"""The failure that docs/testing.md shows is the one that is raised."""
 
 from __future__ import annotations
 
@@ -9,11 +9,12 @@ import pytest
 
 from pyswarm.testing import placement
 
-PAGE = Path(__file__).parents[3] / "docs" / "testing-placement.md"
+PAGE = Path(__file__).parents[3] / "docs" / "testing.md"
 
 
 def test_the_failure_that_is_shown() -> None:
-    (shown,) = re.findall(r"```text\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    section = PAGE.read_text().partition("### Reading a failure")[2]
+    shown = re.findall(r"```text\n(.*?)```", section, re.DOTALL)[0]
     racks = [
         node
         for rack in (1, 2, 3)

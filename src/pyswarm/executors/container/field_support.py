@@ -1,6 +1,6 @@
 """What Docker and Podman do with each field of a service's spec, and since which API version.
 
-``docs/containers.md`` shows these tables; tests compare them with the model's fields and with the
+``docs/docker.md`` shows these tables; tests compare them with the model's fields and with the
 engines. The support levels are those of :mod:`pyswarm.executors.field_support`.
 """
 

@@ -71,7 +71,7 @@ FOR_PODMAN = (
 ELSEWHERE = {
     ("podman", "mounts_what_volumes_ask_for"): "it takes a size for a quota of the disk",
 }
-"""What an engine does in its own way: see the table in docs/containers.md."""
+"""What an engine does in its own way: see the table in docs/docker.md."""
 
 
 @pytest.fixture(scope="module", params=NAMES_AS_PARAMS)

@@ -92,7 +92,7 @@ async def test_a_log_stream_is_taken_up_where_it_broke(
 async def test_a_long_line_comes_back_as_it_was_written(
     an_engine: EngineProcess, tty: bool
 ) -> None:
-    long = "€" * 20_000 if an_engine.name == "podman" else "x" * 60_000  # see docs/containers.md
+    long = "€" * 20_000 if an_engine.name == "podman" else "x" * 60_000  # see docs/docker.md
     container = ContainerSpec(IMAGE, command=("sh", "-c", "echo a; echo $0; echo b", long), tty=tty)
     task = Task("t1", "s1", TaskSpec(container), service_name="long", slot=1)
     async with ContainerExecutor(an_engine.address) as executor:

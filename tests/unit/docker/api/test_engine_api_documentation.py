@@ -1,4 +1,4 @@
-"""The tables of docs/docker-compatibility.md say what the code does."""
+"""The tables of docs/docker.md say what the code does."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 from pyswarm.docker.api import gojson, routes, versions
 from pyswarm.ioutil import httpserver
 
-PAGE = Path(__file__).parents[4] / "docs" / "docker-compatibility.md"
+PAGE = Path(__file__).parents[4] / "docs" / "docker.md"
 TEXT = PAGE.read_text(encoding="utf-8")
 
 

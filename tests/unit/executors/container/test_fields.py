@@ -29,7 +29,7 @@ from pyswarm.model.specs import (
 )
 from pyswarm.model.states import MountType
 
-PAGE = Path(__file__).parents[4] / "docs" / "containers.md"
+PAGE = Path(__file__).parents[4] / "docs" / "docker.md"
 TERMS = {Support.SUPPORTED: "supported", Support.IGNORED: "ignored", Support.REJECTED: "rejected"}
 
 
