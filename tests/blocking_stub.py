@@ -127,7 +127,6 @@ def api_classes() -> dict[Symbol, ast.ClassDef]:
     """Return the API classes, with base classes before their subclasses."""
     modules = [
         "pyswarm.cluster",
-        "pyswarm.cluster_work",
         "pyswarm.daemon_client",
         "pyswarm.daemon.rpc_methods",
     ]

@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from os import PathLike
 from prometheus_client.registry import Collector
 from pyswarm.agent.executor import Executor
-from pyswarm.cluster import T as T__
+from pyswarm.cluster import T as T_
 from pyswarm.compose.stack import ExportedStack
 from pyswarm.compose.variables import Dialect
 from pyswarm.docker.api.host_operations import HostStatus
@@ -91,7 +91,7 @@ from pyswarm.sdk.deployment import ResolveImage
 from pyswarm.sdk.events import After
 from pyswarm.sdk.events import Event
 from pyswarm.sdk.events import EventKind
-from pyswarm.sdk.handles import T as T_
+from pyswarm.sdk.handles import T as T__
 from pyswarm.sdk.jobs import CompletedRun
 from pyswarm.sdk.jobs import P
 from pyswarm.sdk.jobs import T
@@ -132,41 +132,6 @@ Shadow = SyncProxy
 shadowed = to_blocking
 
 H = TypeVar('H', bound=Handle[Any])
-
-class ClusterWork(SyncProxy):
-    """A part of :class:`Cluster`; it is not used on its own."""
-    @property
-    def call(self) -> FunctionCaller:
-        """Runs a Python function on some node: ``await cluster.call(function, *args)``."""
-    def address(
-        self,
-        task: TaskHandle | Task | str,
-        port: int,
-        *,
-        protocol: str = 'tcp',
-    ) -> tuple[str, int]:
-        """Return the host and port at which a client reaches the target ``port`` of one task.
-
-        Raises ``Unavailable`` if the task is not running, and ``FailedPrecondition`` if it is on
-        another node and no published port leads to it alone.
-        """
-    def run(
-        self,
-        command: Sequence[str | PathLike[str]],
-        /,
-        *,
-        timeout: float | None = None,
-        retries: int = 0,
-        **options: Unpack[ServiceOptions],
-    ) -> CompletedRun:
-        """Run a command once on some node, and return its exit code and output.
-
-        The keywords are those of a service. The job is removed when this call ends or is cancelled,
-        and also if this process dies. Raises ``TaskLost`` if its node dies and no ``retries`` are
-        left, ``FailedPrecondition`` if the node cannot run it, and ``DeadlineExceeded``.
-        """
-    def object_kinds(self) -> builtins.list[str]:
-        """Return the kinds of which applications have stored :meth:`objects`, sorted by name."""
 
 class HostMethods(SyncProxy):
     """A host's methods with plain arguments, as users call them."""
@@ -386,148 +351,7 @@ class PayloadWrites(SyncProxy):
 class TransactionRequests(SyncProxy):
     """Commits the writes of a transaction, in the node or in a daemon."""
 
-class Handle(SyncProxy, Generic[T_]):
-    """One object of the swarm. ``value`` is the object as this handle last read it."""
-    kind: ClassVar[str]
-    value: T_
-    @property
-    def id(self) -> str:
-        """The object's id."""
-    @property
-    def name(self) -> str:
-        """The object's name."""
-    def to_dict(self) -> dict[str, Json]:
-        """Return the object as plain JSON data, with its ``name``. It never contains a secret."""
-    def refresh(self, *, stale: bool = False) -> T_:
-        """Read the object again. Raises ``NotFound`` if it was removed."""
-
-class Collection(SyncProxy, Generic[H]):
-    """All objects of one kind. Reads are linearizable, unless ``stale`` is set."""
-    def get(self, reference: str, *, stale: bool = False) -> H:
-        """Return the object with this id, name or unique prefix of an id.
-
-        Raises ``NotFound``, and ``InvalidArgument`` if a prefix fits several objects.
-        """
-    def list(self, *, stale: bool = False, **filters: Unpack[ListFilters]) -> builtins.list[H]:
-        """Return the objects that match every filter; the values of one filter are alternatives."""
-
-class ObjectHandle(SyncProxy, Generic[S]):
-    """One object of an application's own kind, as this handle last read it."""
-    @property
-    def id(self) -> str:
-        """The object's id. An object that is created again under the same name has a new one."""
-    @property
-    def kind(self) -> str:
-        """The name of the object's kind."""
-    @property
-    def name(self) -> str:
-        """The object's name, which is unique within its kind."""
-    @property
-    def spec(self) -> S:
-        """A new instance of the object's class. Raises ``UndecodableObject`` if the stored data
-        does not fit the class.
-        """
-    @property
-    def labels(self) -> Mapping[str, str]:
-        """The object's labels."""
-    @property
-    def status(self) -> dict[str, Json]:
-        """What the kind's controller last returned; empty until then."""
-    @property
-    def error(self) -> str:
-        """The exception of the controller's last call; empty if that call succeeded."""
-    @property
-    def version(self) -> int:
-        """The log index of the object's last change, including changes of its status."""
-    @property
-    def generation(self) -> int:
-        """Starts at 1, and grows when the spec or the labels change or a removal begins."""
-    @property
-    def observed_generation(self) -> int:
-        """The generation that ``status`` describes; 0 until a controller has succeeded."""
-    @property
-    def pending_delete(self) -> bool:
-        """Whether the object was removed, and waits for its controller's ``finalize``."""
-    @property
-    def owner(self) -> str:
-        """The id of the object whose controller created this one, or an empty string."""
-    def to_dict(self) -> dict[str, Json]:
-        """Return the object as plain JSON data, with the spec as it is stored."""
-    def refresh(self, *, stale: bool = False) -> None:
-        """Read the object again. Raises ``NotFound`` if it was removed."""
-    def update(self, spec: S | None = None, *, labels: Mapping[str, str] | None = None) -> None:
-        """Replace the spec, the labels or both. Stored fields that the class lacks are kept.
-
-        Raises ``OutOfSequence`` if another writer has changed either since this handle read the
-        object. A new status is no conflict.
-        """
-    def remove(self, *, force: bool = False) -> None:
-        """Remove the object and everything that it owns.
-
-        If its controller has a ``finalize`` function, the object stays, with ``pending_delete``,
-        until that has succeeded. ``force`` removes it without waiting for that.
-        """
-
-class Objects(SyncProxy, Generic[S]):
-    """``cluster.objects(cls)``: all objects of one kind. Reads are linearizable, unless ``stale``
-    is set. Names ignore case.
-    """
-    kind: str
-    def create(
-        self,
-        name: str,
-        spec: S,
-        *,
-        labels: Mapping[str, str] | None = None,
-    ) -> ObjectHandle[S]:
-        """Create an object. Raises ``AlreadyExists`` and ``InvalidArgument``."""
-    def apply(
-        self,
-        name: str,
-        spec: S,
-        *,
-        labels: Mapping[str, str] | None = None,
-    ) -> ObjectHandle[S]:
-        """Create the object, or update the one of that name whatever its generation. Without
-        ``labels``, an existing object keeps its own.
-        """
-    def get(self, name: str, *, stale: bool = False) -> ObjectHandle[S]:
-        """Return the object with this name. Raises ``NotFound``."""
-    def list(
-        self,
-        *,
-        label: str | Sequence[str] = (),
-        stale: bool = False,
-    ) -> builtins.list[ObjectHandle[S]]:
-        """Return the objects in order of creation. ``label`` is ``key`` or ``key=value``; several
-        are alternatives.
-        """
-    def watch(self) -> Stream[ObjectChange[S]]:
-        """Return a stream with a ``create`` for each present object, followed by every change.
-
-        The present is the start of an ``async with`` block, or else the first read. The stream
-        continues across elections, log compaction and restarts of a daemon, and never repeats a
-        change. If changes are no longer available, it resynchronizes and sets ``after_gap``.
-        """
-
-class ObjectWrites(SyncProxy, Generic[S]):
-    """``tx.objects(cls)``."""
-    def create(self, name: str, spec: S, *, labels: Mapping[str, str] | None = None) -> None:
-        """Create an object."""
-    def update(
-        self,
-        handle: ObjectHandle[S],
-        spec: S | None = None,
-        *,
-        labels: Mapping[str, str] | None = None,
-    ) -> None:
-        """Replace the spec or labels of an object. With neither, only check that the object has not
-        changed since the handle read it.
-        """
-    def remove(self, handle: ObjectHandle[S]) -> None:
-        """Remove an object."""
-
-class Cluster(ClusterWork, Block[Cluster]):
+class Cluster(Block[Cluster]):
     """A node of a swarm, and the API of that swarm. Create one with the class methods."""
     services: Services
     tasks: Tasks
@@ -759,7 +583,7 @@ class Cluster(ClusterWork, Block[Cluster]):
         ``Compacted`` if the history does not reach back so far, for a position from before a
         restore, and for a reader that is too slow: then list the objects and watch again.
         """
-    def objects(self, cls: type[T__], *, kind: str | None = None) -> Objects[T__]:
+    def objects(self, cls: type[T_], *, kind: str | None = None) -> Objects[T_]:
         """Return the collection of objects whose specs are instances of ``cls``, an attrs class or
         a dataclass. Their ``kind`` defaults to the name of the class. See docs/objects.md.
         """
@@ -838,10 +662,10 @@ class Cluster(ClusterWork, Block[Cluster]):
         """
     def controller(
         self,
-        cls: type[T__],
-        reconcile: Callable[[ObjectHandle[T__], Cluster], object],
+        cls: type[T_],
+        reconcile: Callable[[ObjectHandle[T_], Cluster], object],
         *,
-        finalize: Callable[[ObjectHandle[T__], Cluster], object] | None = None,
+        finalize: Callable[[ObjectHandle[T_], Cluster], object] | None = None,
         kind: str | None = None,
         concurrency: int = 16,
         ttl: float | str = 10.0,
@@ -917,6 +741,179 @@ class Cluster(ClusterWork, Block[Cluster]):
         """Stop requiring a plug-in of ``Swarm.plugins``, which no manager may still have."""
     def check(self) -> builtins.list[Violation]:
         """Return the invariants that the swarm's state violates; each is a bug in pyswarm."""
+    @property
+    def call(self) -> FunctionCaller:
+        """Runs a Python function on some node: ``await cluster.call(function, *args)``."""
+    def address(
+        self,
+        task: TaskHandle | Task | str,
+        port: int,
+        *,
+        protocol: str = 'tcp',
+    ) -> tuple[str, int]:
+        """Return the host and port at which a client reaches the target ``port`` of one task.
+
+        Raises ``Unavailable`` if the task is not running, and ``FailedPrecondition`` if it is on
+        another node and no published port leads to it alone.
+        """
+    def run(
+        self,
+        command: Sequence[str | PathLike[str]],
+        /,
+        *,
+        timeout: float | None = None,
+        retries: int = 0,
+        **options: Unpack[ServiceOptions],
+    ) -> CompletedRun:
+        """Run a command once on some node, and return its exit code and output.
+
+        The keywords are those of a service. The job is removed when this call ends or is cancelled,
+        and also if this process dies. Raises ``TaskLost`` if its node dies and no ``retries`` are
+        left, ``FailedPrecondition`` if the node cannot run it, and ``DeadlineExceeded``.
+        """
+    def object_kinds(self) -> builtins.list[str]:
+        """Return the kinds of which applications have stored :meth:`objects`, sorted by name."""
+
+class Handle(SyncProxy, Generic[T__]):
+    """One object of the swarm. ``value`` is the object as this handle last read it."""
+    kind: ClassVar[str]
+    value: T__
+    @property
+    def id(self) -> str:
+        """The object's id."""
+    @property
+    def name(self) -> str:
+        """The object's name."""
+    def to_dict(self) -> dict[str, Json]:
+        """Return the object as plain JSON data, with its ``name``. It never contains a secret."""
+    def refresh(self, *, stale: bool = False) -> T__:
+        """Read the object again. Raises ``NotFound`` if it was removed."""
+
+class Collection(SyncProxy, Generic[H]):
+    """All objects of one kind. Reads are linearizable, unless ``stale`` is set."""
+    def get(self, reference: str, *, stale: bool = False) -> H:
+        """Return the object with this id, name or unique prefix of an id.
+
+        Raises ``NotFound``, and ``InvalidArgument`` if a prefix fits several objects.
+        """
+    def list(self, *, stale: bool = False, **filters: Unpack[ListFilters]) -> builtins.list[H]:
+        """Return the objects that match every filter; the values of one filter are alternatives."""
+
+class ObjectHandle(SyncProxy, Generic[S]):
+    """One object of an application's own kind, as this handle last read it."""
+    @property
+    def id(self) -> str:
+        """The object's id. An object that is created again under the same name has a new one."""
+    @property
+    def kind(self) -> str:
+        """The name of the object's kind."""
+    @property
+    def name(self) -> str:
+        """The object's name, which is unique within its kind."""
+    @property
+    def spec(self) -> S:
+        """A new instance of the object's class. Raises ``UndecodableObject`` if the stored data
+        does not fit the class.
+        """
+    @property
+    def labels(self) -> Mapping[str, str]:
+        """The object's labels."""
+    @property
+    def status(self) -> dict[str, Json]:
+        """What the kind's controller last returned; empty until then."""
+    @property
+    def error(self) -> str:
+        """The exception of the controller's last call; empty if that call succeeded."""
+    @property
+    def version(self) -> int:
+        """The log index of the object's last change, including changes of its status."""
+    @property
+    def generation(self) -> int:
+        """Starts at 1, and grows when the spec or the labels change or a removal begins."""
+    @property
+    def observed_generation(self) -> int:
+        """The generation that ``status`` describes; 0 until a controller has succeeded."""
+    @property
+    def pending_delete(self) -> bool:
+        """Whether the object was removed, and waits for its controller's ``finalize``."""
+    @property
+    def owner(self) -> str:
+        """The id of the object whose controller created this one, or an empty string."""
+    def to_dict(self) -> dict[str, Json]:
+        """Return the object as plain JSON data, with the spec as it is stored."""
+    def refresh(self, *, stale: bool = False) -> None:
+        """Read the object again. Raises ``NotFound`` if it was removed."""
+    def update(self, spec: S | None = None, *, labels: Mapping[str, str] | None = None) -> None:
+        """Replace the spec, the labels or both. Stored fields that the class lacks are kept.
+
+        Raises ``OutOfSequence`` if another writer has changed either since this handle read the
+        object. A new status is no conflict.
+        """
+    def remove(self, *, force: bool = False) -> None:
+        """Remove the object and everything that it owns.
+
+        If its controller has a ``finalize`` function, the object stays, with ``pending_delete``,
+        until that has succeeded. ``force`` removes it without waiting for that.
+        """
+
+class Objects(SyncProxy, Generic[S]):
+    """``cluster.objects(cls)``: all objects of one kind. Reads are linearizable, unless ``stale``
+    is set. Names ignore case.
+    """
+    kind: str
+    def create(
+        self,
+        name: str,
+        spec: S,
+        *,
+        labels: Mapping[str, str] | None = None,
+    ) -> ObjectHandle[S]:
+        """Create an object. Raises ``AlreadyExists`` and ``InvalidArgument``."""
+    def apply(
+        self,
+        name: str,
+        spec: S,
+        *,
+        labels: Mapping[str, str] | None = None,
+    ) -> ObjectHandle[S]:
+        """Create the object, or update the one of that name whatever its generation. Without
+        ``labels``, an existing object keeps its own.
+        """
+    def get(self, name: str, *, stale: bool = False) -> ObjectHandle[S]:
+        """Return the object with this name. Raises ``NotFound``."""
+    def list(
+        self,
+        *,
+        label: str | Sequence[str] = (),
+        stale: bool = False,
+    ) -> builtins.list[ObjectHandle[S]]:
+        """Return the objects in order of creation. ``label`` is ``key`` or ``key=value``; several
+        are alternatives.
+        """
+    def watch(self) -> Stream[ObjectChange[S]]:
+        """Return a stream with a ``create`` for each present object, followed by every change.
+
+        The present is the start of an ``async with`` block, or else the first read. The stream
+        continues across elections, log compaction and restarts of a daemon, and never repeats a
+        change. If changes are no longer available, it resynchronizes and sets ``after_gap``.
+        """
+
+class ObjectWrites(SyncProxy, Generic[S]):
+    """``tx.objects(cls)``."""
+    def create(self, name: str, spec: S, *, labels: Mapping[str, str] | None = None) -> None:
+        """Create an object."""
+    def update(
+        self,
+        handle: ObjectHandle[S],
+        spec: S | None = None,
+        *,
+        labels: Mapping[str, str] | None = None,
+    ) -> None:
+        """Replace the spec or labels of an object. With neither, only check that the object has not
+        changed since the handle read it.
+        """
+    def remove(self, handle: ObjectHandle[S]) -> None:
+        """Remove an object."""
 
 class Daemon(HostMethods, Block[Daemon]):
     """A daemon, in a swarm or not: ``async with Daemon.connect("unix:///…/control.sock")``.

@@ -12,13 +12,12 @@ swarm until ``await cluster.leave()``. Without a block, use ``await Cluster.init
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, overload
 
-from pyswarm.cluster_blocks import connect, serve_dashboard, start_node
-from pyswarm.cluster_work import ClusterWork
 from pyswarm.exports import LazyModule, exported_by
-from pyswarm.ioutil.operations import reads, streams, writes
+from pyswarm.ioutil.operations import ApiObject, local, reads, streams, writes
 from pyswarm.ioutil.paths import absolute_path, absolute_url
 from pyswarm.ioutil.startable import Closeable, Startable
 from pyswarm.keywords import checks_keywords
@@ -46,7 +45,7 @@ async def _absolute_path(_: Cluster, arguments: dict[str, Any]) -> None:
 
 
 @exported_by("pyswarm")
-class Cluster(ClusterWork, Closeable, target="cluster"):
+class Cluster(ApiObject, Closeable, target="cluster"):
     """A node of a swarm, and the API of that swarm. Create one with the class methods."""
 
     _member: sdk.Member
@@ -111,7 +110,7 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
             autolock=autolock,
             root_ca=sdk.authority.given_root(root_cert, root_key, settings.network),
         )
-        return start_node(cls, settings, sdk.init_swarm(settings, swarm), sdk.until_ready)
+        return _start_node(cls, settings, sdk.init_swarm(settings, swarm), sdk.until_ready)
 
     @classmethod
     @checks_keywords
@@ -127,7 +126,7 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
         """
         settings = sdk.settings(options)
         prepare = sdk.join(settings, sdk.remotes(remote_addrs, options), sdk.checked_token(token))
-        return start_node(cls, settings, prepare, sdk.until_joined)
+        return _start_node(cls, settings, prepare, sdk.until_joined)
 
     @classmethod
     @checks_keywords
@@ -152,7 +151,7 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
         """
         settings = sdk.settings({**options, "state_dir": state_dir})
         how = sdk.resuming(unlock_key, force_new_cluster)
-        return start_node(cls, settings, sdk.reopen(settings, how), sdk.at_once)
+        return _start_node(cls, settings, sdk.reopen(settings, how), sdk.at_once)
 
     @classmethod
     @checks_keywords
@@ -178,7 +177,7 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
         )
         how = sdk.resuming(unlock_key)
         prepare = sdk.reopen_or_found(settings, swarm, how)
-        return start_node(cls, settings, prepare, sdk.at_once, shared)
+        return _start_node(cls, settings, prepare, sdk.at_once, shared)
 
     @classmethod
     @checks_keywords
@@ -211,7 +210,7 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
         swarm = sdk.new_swarm(default_addr_pools=default_addr_pools, subnet_size=subnet_size)
         how = sdk.resuming(unlock_key)
         replica = sdk.Replica(settings, swarm, how, peers, secret, managers, timeout)
-        return start_node(cls, settings, replica.prepare, replica.wait, shared, timeout)
+        return _start_node(cls, settings, replica.prepare, replica.wait, shared, timeout)
 
     @classmethod
     @checks_keywords
@@ -236,7 +235,7 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
         """
         if certificates is not None:
             certificates = absolute_path(certificates, "certificates")
-        return Startable("Cluster", connect(cls, absolute_url(url), write, certificates))
+        return Startable("Cluster", _connect(cls, absolute_url(url), write, certificates))
 
     # -- this node
 
@@ -413,7 +412,7 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
         if certificate is not None:
             cert, key = certificate
             certificate = absolute_path(cert, "the certificate"), absolute_path(key, "the key")
-        block = serve_dashboard(self, address, token, certificate)
+        block = _serve_dashboard(self, address, token, certificate)
         return Startable("Dashboard", block, self._member.loop)
 
     @checks_keywords
@@ -587,8 +586,118 @@ class Cluster(ClusterWork, Closeable, target="cluster"):
         """Return the invariants that the swarm's state violates; each is a bug in pyswarm."""
         return await sdk.check(self._member)
 
+    # -- running and finding an application's own work
+
+    @property
+    def call(self) -> sdk.FunctionCaller:
+        """Runs a Python function on some node: ``await cluster.call(function, *args)``."""
+        return sdk.FunctionCaller(self)
+
+    @reads
+    async def address(
+        self, task: sdk.TaskHandle | model.Task | str, port: int, *, protocol: str = "tcp"
+    ) -> tuple[str, int]:
+        """Return the host and port at which a client reaches the target ``port`` of one task.
+
+        Raises ``Unavailable`` if the task is not running, and ``FailedPrecondition`` if it is on
+        another node and no published port leads to it alone.
+        """
+        return await sdk.address(self._member, task, port, protocol)
+
+    @local
+    async def run(
+        self,
+        command: Sequence[str | os.PathLike[str]],
+        /,
+        *,
+        timeout: float | None = None,
+        retries: int = 0,
+        **options: Unpack[model.ServiceOptions],
+    ) -> sdk.CompletedRun:
+        """Run a command once on some node, and return its exit code and output.
+
+        The keywords are those of a service. The job is removed when this call ends or is cancelled,
+        and also if this process dies. Raises ``TaskLost`` if its node dies and no ``retries`` are
+        left, ``FailedPrecondition`` if the node cannot run it, and ``DeadlineExceeded``.
+        """
+        job = sdk.jobs.Job(command, options, timeout, retries)
+        return await sdk.jobs.run_job(self, job)
+
+    @local
+    async def object_kinds(self) -> list[str]:
+        """Return the kinds of which applications have stored :meth:`objects`, sorted by name."""
+        from pyswarm.sdk.object_requests import ObjectRequests
+
+        return sorted({one.spec.kind for one in await ObjectRequests(self._member)._list_all()})
+
+    @reads
+    async def _wait_for_job(self, id: str, version: int, error: str) -> tuple[model.Task, str]:
+        return await sdk.jobs.wait_for_task(self._member, id, version, error)
+
     def __repr__(self) -> str:
         return f"<Cluster node={self.node_id} addr={self.addr}>"
+
+
+def _start_node(
+    cls: type[Cluster],
+    settings: sdk.Settings,
+    prepare: sdk.Prepare,
+    wait: sdk.Wait,
+    shared: bool = False,
+    timeout: float | None = None,
+) -> Startable[Cluster]:
+    """Return a block that runs a node. If it is ``shared``, another process may run it instead, for
+    which this one waits ``timeout`` seconds."""
+    if shared:
+        from pyswarm.daemon.shared import SharedNode
+
+        block = SharedNode(settings, prepare, wait, cls).connected(timeout)
+    else:
+        block = sdk.running(settings, prepare, wait)
+    return Startable("Cluster", _as_cluster(cls, block), own_thread=settings.own_thread)
+
+
+@asynccontextmanager
+async def _as_cluster(
+    cls: type[Cluster], block: AbstractAsyncContextManager[sdk.Member]
+) -> AsyncIterator[Cluster]:
+    async with block as member:
+        yield cls(member)
+
+
+@asynccontextmanager
+async def _connect(
+    cls: type[Cluster],
+    url: str | os.PathLike[str],
+    write: bool | None,
+    certificates: str | os.PathLike[str] | None,
+) -> AsyncIterator[Cluster]:
+    """Connect to a Docker engine or to a daemon, whichever answers at ``url``."""
+    from pyswarm.control import client
+    from pyswarm.sdk.backends import docker
+
+    engine = await docker.engine_at(url, certificates)
+    if engine is not None:
+        async with docker.docker_swarm(cls, engine, write=bool(write)) as cluster:
+            yield cluster
+        return
+    async with client.open_connection(url, write=write is not False) as connection:
+        cluster = cls(connection.as_member())
+        if not connection.is_in_swarm:
+            await cluster.status()  # raises why
+        yield cluster
+
+
+@asynccontextmanager
+async def _serve_dashboard(
+    cluster: Cluster, address: str, token: str | None, certificate: Any
+) -> AsyncIterator[Dashboard]:
+    """Serve the dashboard of ``cluster``."""
+    from pyswarm.web import options, served
+
+    where = options(address, token=token, certificate=certificate)
+    async with served(lambda: cluster, where) as page:
+        yield page
 
 
 async def run_in_asyncio(main: Callable[[*Ts], Awaitable[T]], *args: *Ts) -> T:

@@ -27,7 +27,7 @@ trio.run(main)
 print(*sys.modules)
 """
 UNUSED_BY_A_NODE = {
-    *("pyswarm.daemon", "pyswarm.docker.api", "pyswarm.docker.swarm", "pyswarm.raftnode"),
+    *("pyswarm.daemon", "pyswarm.docker.api", "pyswarm.sdk.backends.docker", "pyswarm.raftnode"),
     *("pyswarm.compose.loader", "pyswarm.compose.services", "pyswarm.templating.parser"),
     *("pyswarm.web", "pyswarm.sim"),
     *("pyswarm.executors.container", "jinja2", "yaml", "h11", "click"),

@@ -8,7 +8,7 @@ import attrs
 import pytest
 
 import pyswarm
-from pyswarm.daemon.wire_classes import VALUES
+from pyswarm.control.wire_classes import VALUES
 from released.test_mixed import FORMATS, HERE, program, release  # noqa: F401 - a fixture
 
 PEER = HERE / "socket_peer.py"

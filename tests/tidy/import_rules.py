@@ -80,15 +80,13 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "runtime": IO | {"dataplane", "executors", "storage", "cryptography"},
     "runner": IO | {"cattrs", "executors"},
     "sdk": IO | {"runner", "runtime", "storage", "docker.registry", "opentelemetry"},
-    "docker.swarm": FACADE | {"docker.client", "docker.registry"},
-    "docker.server": FACADE
-    | {"daemon", "docker.client", "docker.registry", "executors", "storage", "h11"},
-    "web": FACADE | {"daemon", "cryptography", "prometheus_client"},
-    "daemon": FACADE | {"docker.registry", "docker.server", "storage", "web"},
-    "cluster": FACADE | {"prometheus_client", "cluster_blocks", "cluster_work", "web"},
-    "cluster_work": FACADE,
-    "cluster_blocks": FACADE | {"daemon", "docker.swarm", "web"},
-    "daemon_client": VOCABULARY | {"cluster", "daemon", "ioutil"},
+    "control": FACADE | {"storage"},
+    "sdk.backends.docker": FACADE | {"docker.client", "docker.registry"},
+    "docker.server": FACADE | {"docker.client", "docker.registry", "executors", "storage", "h11"},
+    "web": FACADE | {"cryptography", "prometheus_client"},
+    "daemon": FACADE | {"control", "docker.registry", "docker.server", "storage", "web"},
+    "cluster": FACADE | {"prometheus_client", "control", "daemon", "sdk.backends.docker", "web"},
+    "daemon_client": VOCABULARY | {"cluster", "control", "daemon", "ioutil"},
     "blocking": {"cluster", "daemon_client", "ioutil", "sdk"},
     "testing": None,
     "cli": None,
@@ -111,7 +109,6 @@ HARMLESS = {
 }
 # fmt: on
 STDLIB_EXCEPTIONS = {
-    ("cluster_work", "pyswarm.Cluster"): "for annotations only: it is a base class of Cluster",
     ("sdk", "pyswarm.Cluster"): "for annotations only: a lease gives access to a cluster",
     ("exports", "importlib.import_module"): "names that are imported when first used",
     ("node", "inspect"): "whether an admission function is a coroutine function",

@@ -18,10 +18,10 @@ from pyswarm.cli.options import pairs as pairs
 from pyswarm.cluster import Cluster
 from pyswarm.daemon import HostConfig
 from pyswarm.daemon.process import CONTROL, DaemonConfig, run_daemon
-from pyswarm.daemon.tls import TlsFiles
 from pyswarm.executors import Image
 from pyswarm.ioutil.observe import JsonFormatter
 from pyswarm.ioutil.paths import absolute_socket_path, checked_path
+from pyswarm.ioutil.tls_server import TlsFiles
 from pyswarm.model import GenericResource
 from pyswarm.model.strings import trimmed
 from pyswarm.runtime.custom_parts import with_checked_plugins

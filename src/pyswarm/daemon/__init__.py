@@ -1,9 +1,8 @@
-"""Internal: a process that may become a node of a swarm, as dockerd does.
+"""Internal: the program around a node, which may become a member of a swarm as dockerd does.
 
 Read in this order: ``saved_addresses`` (what it stores beside its node), ``node_runner`` (one node,
-from its preparation to its end), ``host`` (init, join, leave, unlock); then the control socket:
-``frames``, ``wire`` (values), ``rpc_methods`` (the daemon's own methods), ``control`` (the server)
-and ``remote`` (the client).
+from its preparation to its end), ``host`` (init, join, leave, unlock), ``rpc_methods`` and
+``control`` (its control socket), and ``process`` (options, listeners and signals).
 """
 
 from pyswarm.daemon.host import Host as Host, HostConfig as HostConfig, open_host as open_host

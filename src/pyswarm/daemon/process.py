@@ -18,14 +18,15 @@ from pathlib import Path
 import attrs
 import trio
 
-from pyswarm.daemon.control import MakeCluster, serving
+from pyswarm.control.server import MakeCluster
+from pyswarm.daemon.control import serving
 from pyswarm.daemon.host import Host, HostConfig, open_host
-from pyswarm.daemon.listener import parse_address
-from pyswarm.daemon.tls import TlsFiles, verifying_context
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil import private_paths
 from pyswarm.ioutil.errorgroups import plain_errors
+from pyswarm.ioutil.listener import parse_address
 from pyswarm.ioutil.observe import log_event
+from pyswarm.ioutil.tls_server import TlsFiles, verifying_context
 from pyswarm.storage.files import SystemFiles, replace_file
 
 CONTROL = "control.sock"

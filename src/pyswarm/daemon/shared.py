@@ -19,12 +19,12 @@ import attrs
 import trio
 
 from pyswarm import sdk
-from pyswarm.daemon.control import ControlServer, MakeCluster
-from pyswarm.daemon.listener import Address, accept_all, listening
-from pyswarm.daemon.remote import Connection
+from pyswarm.control.client import Connection
+from pyswarm.control.server import ControlServer, MakeCluster
 from pyswarm.errors import AlreadyExists, InvalidArgument, Unavailable
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.listener import Address, accept_all, listening
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.private_paths import private
 from pyswarm.runtime.bootstrap import Prepared

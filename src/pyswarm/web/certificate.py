@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from pyswarm.daemon.tls import certificate_context
+from pyswarm.ioutil.tls_server import certificate_context
 
 LIFETIME = timedelta(days=90)
 """The lifetime of a self-signed certificate. A restart makes a new one."""

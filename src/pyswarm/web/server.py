@@ -24,8 +24,6 @@ from urllib.parse import parse_qs, unquote, urlsplit
 import attrs
 import trio
 
-from pyswarm.daemon.listener import Address, SocketStream, accept_all, listening
-from pyswarm.daemon.tls import TlsAcceptor
 from pyswarm.docker.api.errors import answer_to, failure
 from pyswarm.docker.api.messages import Response, Streamed
 from pyswarm.docker.api.rendering import document
@@ -34,7 +32,9 @@ from pyswarm.errors import InvalidArgument, SwarmError, Unimplemented
 from pyswarm.ioutil.addresses import Address as HostPort, advertise_address, split
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.httpserver import HttpServer, Streaming
+from pyswarm.ioutil.listener import Address, SocketStream, accept_all, listening
 from pyswarm.ioutil.paths import absolute_path
+from pyswarm.ioutil.tls_server import TlsAcceptor
 from pyswarm.sdk.dashboard import Dashboard as Dashboard
 from pyswarm.sdk.logs import TaskLine
 from pyswarm.web.certificate import server_context

@@ -18,7 +18,7 @@ import trio
 import pyswarm
 from documented import BLOCK, ROOT
 from pyswarm import Cluster, blocking
-from pyswarm.daemon.frames import Frames, Op
+from pyswarm.control.frames import Frames, Op
 from pyswarm.storage import DirectoryInUse, MemoryDirectory
 from swarms import WAIT_S, executor, free_ports, until
 

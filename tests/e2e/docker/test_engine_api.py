@@ -19,11 +19,11 @@ from docker.errors import APIError
 
 from pyswarm import sdk
 from pyswarm.daemon import Host, HostConfig, open_host
-from pyswarm.daemon.listener import parse_address
 from pyswarm.docker.api.host_operations import InitSwarm
 from pyswarm.docker.api.messages import Response
 from pyswarm.docker.server.server import Engine, serve
 from pyswarm.errors import AlreadyExists, InvalidArgument
+from pyswarm.ioutil.listener import parse_address
 from pyswarm.runtime import MemoryNetwork, TlsNetwork
 from swarms import executor, free_ports, until
 

@@ -21,12 +21,13 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from e2e.docker_cli import HAS_CLI, NEEDS_CLI
 from pyswarm import Caller, Cluster, InvalidArgument, PermissionDenied, sdk
 from pyswarm.cli.commands import pyswarm
-from pyswarm.daemon import HostConfig, open_host, tls
-from pyswarm.daemon.listener import parse_address
+from pyswarm.daemon import HostConfig, open_host
 from pyswarm.docker.api.host_operations import InitSwarm, JoinSwarm
 from pyswarm.docker.client import EngineAddress, EngineClient
 from pyswarm.docker.client.engine import EngineRefusal
 from pyswarm.docker.server import server
+from pyswarm.ioutil import tls_server as tls
+from pyswarm.ioutil.listener import parse_address
 from pyswarm.runtime import MemoryNetwork
 from swarms import executor, free_ports, until
 

@@ -10,7 +10,8 @@ import pytest
 import trio
 
 from pyswarm import AddService, Cluster, Daemon
-from pyswarm.daemon import HostConfig, control, frames, open_host
+from pyswarm.control import frames
+from pyswarm.daemon import HostConfig, control, open_host
 from pyswarm.docker.server.server import serve
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import (

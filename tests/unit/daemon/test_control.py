@@ -18,8 +18,9 @@ from click.testing import CliRunner
 from first_mistakes import check_first_mistakes
 from pyswarm import AddService, Cluster, Converged, Daemon, Drain, Scale, blocking, sdk
 from pyswarm.cli.commands import pyswarm
-from pyswarm.daemon import Host, HostConfig, control, open_host
-from pyswarm.daemon.frames import (
+from pyswarm.control import server
+from pyswarm.control.codec import Wire
+from pyswarm.control.frames import (
     ANSWER_BYTES_MAX,
     HEAD,
     MAGIC,
@@ -28,8 +29,8 @@ from pyswarm.daemon.frames import (
     Frames,
     Op,
 )
+from pyswarm.daemon import Host, HostConfig, control, open_host
 from pyswarm.daemon.process import notify
-from pyswarm.daemon.wire import Wire
 from pyswarm.docker.api import host_operations
 from pyswarm.errors import (
     AlreadyExists,
@@ -105,7 +106,7 @@ async def test_names_from_outside(tmp_path: Path) -> None:
 
 
 async def test_long_lists_go_in_slices(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(control, "ITEMS_MAX", 2)
+    monkeypatch.setattr(server, "ITEMS_MAX", 2)
     async with a_swarm(tmp_path) as cluster:
         for number in range(5):
             await cluster.services.create(f"web{number}", image="sleeper", replicas=0)
@@ -391,7 +392,7 @@ async def test_a_stream_begins_before_later_questions(
 
     watch = (Op.OPEN, 1, "cluster", "events", None, ["l", []], ["d", []])
     async with a_swarm(tmp_path):
-        monkeypatch.setattr(control._Client, "_call", call)
+        monkeypatch.setattr(server._Client, "_call", call)
         for _ in range(12):
             stream = await trio.open_unix_socket(str(tmp_path / "control.sock"))
             await stream.send_all(
@@ -424,7 +425,7 @@ async def test_calls_that_are_none(tmp_path: Path) -> None:
 
 
 async def test_calls_are_counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(control, "CALLS_MAX", 3)
+    monkeypatch.setattr(server, "CALLS_MAX", 3)
     async with a_swarm(tmp_path) as cluster:
         streams = [cluster.events() for _ in range(3)]
         with pytest.raises(ResourceExhausted):

@@ -10,10 +10,10 @@ from enum import Enum
 import attrs
 
 from pyswarm import Cluster, Daemon, LocalSwarm, Status, sdk
-from pyswarm.daemon.wire_classes import MODEL, NAMES
-from pyswarm.docker.swarm.methods import DockerMethods
+from pyswarm.control.wire_classes import MODEL, NAMES
 from pyswarm.document import Place
 from pyswarm.ioutil.operations import TARGETS, ApiObject, operation_of, remote_methods
+from pyswarm.sdk.backends.docker.methods import DockerMethods
 from pyswarm.store import Change
 
 LIFECYCLE = {"start", "aclose"}
@@ -75,4 +75,4 @@ def test_the_results_of_remote_methods_can_be_sent() -> None:
             classes_in(function.__annotations__["return"], function.__globals__, found)
     assert Status in found
     missing = [cls.__name__ for cls in found if cls not in NAMES and cls not in SENT_IN_PARTS]
-    assert not missing, "add them to pyswarm/daemon/wire_classes.py"
+    assert not missing, "add them to pyswarm/control/wire_classes.py"

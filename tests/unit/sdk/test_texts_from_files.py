@@ -12,7 +12,7 @@ from pyswarm.ca import JoinToken, RootCA
 from pyswarm.cli.commands import pyswarm
 from pyswarm.daemon import HostConfig, open_host
 from pyswarm.daemon.control import serving
-from pyswarm.daemon.listener import parse_address
+from pyswarm.ioutil.listener import parse_address
 from pyswarm.model import NetworkSpec, ServiceSpec, service_spec
 from swarms import executor
 

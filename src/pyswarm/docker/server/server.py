@@ -20,15 +20,6 @@ import trio
 
 from pyswarm import sdk
 from pyswarm.agent import Executor
-from pyswarm.daemon.listener import (
-    Address,
-    SocketStream,
-    accept_all,
-    listening,
-    names_loopback,
-    parse_address,
-)
-from pyswarm.daemon.tls import TlsAcceptor, TlsStream
 from pyswarm.docker.api import operations
 from pyswarm.docker.api.errors import answer_to, failure
 from pyswarm.docker.api.host_info import Described
@@ -47,6 +38,15 @@ from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.executors.api_socket import ApiSockets, offering
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.httpserver import CONNECTIONS_MAX, Headers, HttpServer, Respond, Streaming
+from pyswarm.ioutil.listener import (
+    Address,
+    SocketStream,
+    accept_all,
+    listening,
+    names_loopback,
+    parse_address,
+)
+from pyswarm.ioutil.tls_server import TlsAcceptor, TlsStream
 from pyswarm.model import NodeDescription, ServiceSpec
 from pyswarm.model.images import ImageReference
 from pyswarm.model.references import with_container

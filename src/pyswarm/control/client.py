@@ -22,7 +22,8 @@ import msgpack
 import trio
 
 from pyswarm import sdk
-from pyswarm.daemon.frames import (
+from pyswarm.control.codec import Wire, peer_format
+from pyswarm.control.frames import (
     ANSWER_BYTES_MAX,
     CALL_BYTES,
     HANDSHAKE_S,
@@ -32,7 +33,6 @@ from pyswarm.daemon.frames import (
     Frames,
     Op,
 )
-from pyswarm.daemon.wire import Wire, peer_format
 from pyswarm.errors import InvalidArgument, PermissionDenied, SwarmError, Unavailable, decode_error
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.errorgroups import beside

@@ -10,12 +10,12 @@ from collections.abc import Mapping
 from typing import Any, NoReturn
 
 from pyswarm import sdk
-from pyswarm.docker.swarm.member import DockerMember
 from pyswarm.errors import Unimplemented
 from pyswarm.ioutil.operations import reads, writes
 from pyswarm.model import Role, Swarm
 from pyswarm.model.requests import UpdateSwarm
 from pyswarm.sdk.autolock import change_swarm
+from pyswarm.sdk.backends.docker.member import DockerMember
 
 
 def _refuse(what: str, hint: str) -> NoReturn:

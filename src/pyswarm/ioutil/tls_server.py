@@ -16,9 +16,9 @@ from typing import Literal
 import attrs
 import trio
 
-from pyswarm.daemon.listener import CHUNK_BYTES, SocketStream
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil.channel import Channel
+from pyswarm.ioutil.listener import CHUNK_BYTES, SocketStream
 from pyswarm.machine import Caller
 from pyswarm.model.strings import printable
 

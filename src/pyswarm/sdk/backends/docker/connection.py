@@ -72,9 +72,9 @@ async def docker_swarm(cls: type[T], address: EngineAddress, *, write: bool) -> 
     manager, and ``Locked``.
     """
     from pyswarm.docker.api.client import EVERYTHING
-    from pyswarm.docker.swarm.engine import SwarmEngine
-    from pyswarm.docker.swarm.member import DockerMember, checked_state
-    from pyswarm.docker.swarm.methods import DockerMethods
+    from pyswarm.sdk.backends.docker.engine import SwarmEngine
+    from pyswarm.sdk.backends.docker.member import DockerMember, checked_state
+    from pyswarm.sdk.backends.docker.methods import DockerMethods
 
     engine = SwarmEngine(address)
     try:

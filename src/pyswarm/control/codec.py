@@ -53,7 +53,7 @@ class Wire:
     """
 
     def __init__(self, handle: Callable[[str, Any], Any], *, trusted: bool) -> None:
-        from pyswarm.daemon import wire_classes  # a node without a socket needs few of these
+        from pyswarm.control import wire_classes  # a node without a socket needs few of these
 
         self._handle = handle
         self._decode_model = model_wire.decode_trusted if trusted else model_wire.decode

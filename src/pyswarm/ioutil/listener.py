@@ -1,7 +1,7 @@
 """The daemon's listening sockets: unix sockets and TCP ports.
 
 A client that can reach the API controls the swarm. So a unix socket is restricted to its owner and
-group, and TCP to this host, unless clients must present a certificate (:mod:`pyswarm.daemon.tls`).
+group, and TCP to this host, unless clients must present a certificate (:mod:`.tls_server`).
 """
 
 from __future__ import annotations

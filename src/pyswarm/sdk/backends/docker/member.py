@@ -31,9 +31,6 @@ from pyswarm.docker.api.client import (
 from pyswarm.docker.api.client.refusals import LEADERLESS
 from pyswarm.docker.api.convert.payloads import payload_of, unsealed
 from pyswarm.docker.registry.resolver import ImageResolver
-from pyswarm.docker.swarm.adapters import PLUGINS, SINCE, EngineImageResolver, TaskLogs
-from pyswarm.docker.swarm.engine import SwarmEngine
-from pyswarm.docker.swarm.watch import ChangeWatcher
 from pyswarm.env import Rng, system_entropy
 from pyswarm.errors import (
     FailedPrecondition,
@@ -56,6 +53,9 @@ from pyswarm.node.stack_record import remember
 from pyswarm.runtime.log_broker import LogSource
 from pyswarm.scheduler import Constraint, Scheduler
 from pyswarm.scheduler.policy import MakeScheduler
+from pyswarm.sdk.backends.docker.adapters import PLUGINS, SINCE, EngineImageResolver, TaskLogs
+from pyswarm.sdk.backends.docker.engine import SwarmEngine
+from pyswarm.sdk.backends.docker.watch import ChangeWatcher
 from pyswarm.sdk.convergence import Blocked
 from pyswarm.sdk.handles import CHANGE_TRIES
 from pyswarm.sdk.member import MAY_WRITE, READ_ONLY, Member, with_timeout

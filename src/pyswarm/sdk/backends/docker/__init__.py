@@ -4,4 +4,7 @@
 writes, :mod:`.engine` queries the manager's engine, and :mod:`.watch` keeps the mirror up to date.
 """
 
-from pyswarm.docker.swarm.connection import docker_swarm as docker_swarm, engine_at as engine_at
+from pyswarm.sdk.backends.docker.connection import (
+    docker_swarm as docker_swarm,
+    engine_at as engine_at,
+)

@@ -1,0 +1,313 @@
+"""The server side of the control protocol: it calls methods of the public API for clients.
+
+Limits protect the node from its clients: on the calls and streams of each connection, and on the
+size and time of frames. A disconnected client's calls are cancelled.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Protocol
+
+import trio
+
+from pyswarm import sdk
+from pyswarm.control.codec import Wire, peer_format
+from pyswarm.control.frames import (
+    HANDSHAKE_S,
+    MAGIC,
+    QUESTION_BYTES_MAX,
+    VERSION,
+    BadFrame,
+    Frames,
+    Op,
+)
+from pyswarm.errors import Internal, InvalidArgument, ResourceExhausted, SwarmError, encode_error
+from pyswarm.ioutil.errorgroups import leaves
+from pyswarm.ioutil.listener import SocketStream
+from pyswarm.ioutil.observe import log_event
+from pyswarm.ioutil.operations import TARGETS, ApiObject, has_state, remote_methods
+from pyswarm.model import Node
+from pyswarm.model.formats import FORMAT
+from pyswarm.model.requests import RequestScope
+from pyswarm.runtime import callers
+from pyswarm.runtime.request_ids import repeatable
+from pyswarm.sdk.events import EVENT_KINDS
+from pyswarm.sdk.handles import Handle
+
+CALLS_MAX = 1024  # calls and streams on one connection; a web application has one per viewer
+# the total size of the calls in flight on one connection
+QUESTIONS_BYTES_MAX = 2 * QUESTION_BYTES_MAX
+ITEMS_MAX = 500
+"""The number of items that are encoded or sent before other tasks get a turn."""
+
+GONE = (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError)
+"""The errors by which a connection ends that the client did not close."""
+
+OTHER_VERSION = "the daemon and this client may have different versions"
+
+MakeCluster = Callable[[sdk.Member], Any]
+"""Creates a member's ``pyswarm.Cluster``. It is passed in: this package must not import it."""
+
+
+class NodeSource(Protocol):
+    """The owner of the node behind a socket: a daemon's host, or a process that shares its node."""
+
+    def node(self) -> sdk.Member | None:
+        """Return the running node, whatever its role, or None."""
+        ...
+
+    def member(self) -> sdk.Member:
+        """Return the node if it can answer for the swarm; else raise the reason."""
+        ...
+
+
+class ControlServer:
+    """Serves the connections to one node. ``host_methods`` are those of a daemon, if it is one."""
+
+    def __init__(
+        self, host: NodeSource, make_cluster: MakeCluster, host_methods: ApiObject | None = None
+    ) -> None:
+        self._host = host
+        self._host_methods = host_methods
+        self._make_cluster = make_cluster
+
+    async def serve(self, stream: SocketStream) -> None:
+        """Serve one connection to its end."""
+        callers.client.set(stream.caller("control-socket"))
+        frames = Frames(stream, bytes_max=QUESTION_BYTES_MAX)
+        try:
+            await _Client(self._host, self._make_cluster, self._host_methods, frames).run()
+        except* (BadFrame, *GONE) as problems:
+            reasons = [str(problem) or type(problem).__name__ for problem in leaves(problems)]
+            log_event("daemon", "control.ended", "debug", {"reason": "; ".join(reasons)})
+        finally:
+            await frames.aclose()
+
+
+class _Client:
+    """One connection."""
+
+    def __init__(
+        self,
+        host: NodeSource,
+        make_cluster: MakeCluster,
+        host_methods: ApiObject | None,
+        frames: Frames,
+    ) -> None:
+        self._host = host
+        self._host_methods = host_methods
+        self._client_id = ""  # of a client that repeats its calls on the next connection
+        self._make_cluster = make_cluster
+        self._frames = frames
+        self._writing = trio.Lock()
+        self._wire = Wire(self._handle, trusted=False)
+        self._calls: dict[int, trio.CancelScope] = {}
+        self._running = 0
+        self._bytes = 0
+        self._streams: dict[int, sdk.Stream[Any]] = {}
+        self._last_about: Any = None
+
+    async def run(self) -> None:
+        with trio.fail_after(HANDSHAKE_S):
+            handshake = await self._frames.read()
+        if handshake is None:
+            return
+        self._wire.peer_format = peer_format(handshake[2:])
+        self._client_id = str(handshake[3]) if len(handshake) > 3 else ""
+        await self._frames.write([MAGIC, VERSION, self._about(), FORMAT])
+        if handshake[:2] != [MAGIC, VERSION]:
+            raise BadFrame("the handshake is for a different protocol version")
+        async with trio.open_nursery() as nursery:
+            try:
+                while (frame := await self._frames.read()) is not None:
+                    self._take(nursery, frame)
+            finally:
+                nursery.cancel_scope.cancel()
+                for stream in self._streams.values():
+                    await stream.aclose()
+
+    def _take(self, nursery: trio.Nursery, frame: list[Any]) -> None:
+        if len(frame) < 2 or not isinstance(frame[1], int):
+            raise BadFrame("a call without a number")
+        op, number, *rest = frame
+        if op in (Op.CANCEL, Op.CLOSE):
+            if (given_up := self._calls.pop(number, None)) is not None:
+                given_up.cancel()
+            if op == Op.CLOSE and (stream := self._streams.pop(number, None)) is not None:
+                nursery.start_soon(stream.aclose)
+        elif op in (Op.CALL, Op.OPEN, Op.TAKE):
+            if number in self._calls:
+                raise BadFrame(f"call {number} is already in flight")
+            if self._running >= 2 * CALLS_MAX:
+                raise BadFrame("too many unanswered calls")
+            scope = self._calls[number] = trio.CancelScope()
+            self._running += 1
+            size = self._frames.size
+            self._bytes += size
+            job: Any = self._next if op == Op.TAKE else self._call
+            if op != Op.TAKE and not self._has_room():
+                job, rest = self._refuse, []
+            elif op == Op.OPEN:
+                job, rest = self._outcome_frame, [self._open(number, rest)]
+            nursery.start_soon(self._answer, scope, number, job, rest, size)
+        else:
+            raise BadFrame(f"an unknown operation: {op!r}")
+
+    def _has_room(self) -> bool:
+        """Whether another call is accepted; the one just read is counted."""
+        calls = self._running + len(self._streams.keys() - self._calls.keys())
+        return calls <= CALLS_MAX and self._bytes <= QUESTIONS_BYTES_MAX
+
+    async def _answer(
+        self, scope: trio.CancelScope, number: int, job: Any, rest: list[Any], size: int
+    ) -> None:
+        """Run the call and send its outcome, unless the caller cancelled it."""
+        answer: list[Any] = []
+        with scope:
+            await trio.lowlevel.checkpoint()  # a call cancelled meanwhile does not start
+            try:
+                answer = [Op.DONE, number, *await job(number, *rest)]
+            except SwarmError as error:
+                answer = [Op.FAIL, number, encode_error(error)]
+            except Exception as problem:  # a bug fails this call, not the daemon
+                log_event("daemon", "control.failed", "error", {"exc": problem})
+                internal = Internal(f"{type(problem).__name__}: {problem}")
+                answer = [Op.FAIL, number, encode_error(internal)]
+        self._running, self._bytes = self._running - 1, self._bytes - size
+        if self._calls.get(number) is scope:
+            del self._calls[number]
+        if answer:
+            async with self._writing:
+                await self._frames.write(answer)
+
+    # -- methods
+
+    async def _refuse(self, number: int, *rest: Any) -> list[Any]:
+        raise ResourceExhausted(
+            f"more than {CALLS_MAX} calls and streams, or {QUESTIONS_BYTES_MAX} bytes of "
+            "calls are in flight on one connection",
+            hint="wait for an answer, or open another connection",
+        )
+
+    async def _call(
+        self,
+        number: int,
+        target: Any,
+        verb: Any,
+        own: Any,
+        args: Any,
+        kwargs: Any,
+        scope: Any = None,
+    ) -> list[Any]:
+        wire = self._wire
+        if (scope := wire.decode(scope)) is not None:
+            if not isinstance(scope, RequestScope):
+                raise InvalidArgument("the scope of a call is malformed", hint=OTHER_VERSION)
+            wire = wire.with_handles(partial(self._handle, scope=scope))
+        thing, method = self._resolve(target, verb, own, scope)
+        with repeatable(self._client_id and f"{self._client_id}.{number}"):
+            value = await method(*wire.decode(args), **wire.decode(kwargs))
+        state = self._wire.encode(thing) if isinstance(thing, Handle) else None
+        return [await self._encoded(value), state, self._changed_about()]
+
+    def _open(self, number: int, question: list[Any]) -> Exception | None:
+        """Open a stream; return the error if that fails.
+
+        The stream opens before any later call of this client starts, since running calls overtake
+        each other.
+        """
+        try:
+            target, verb, own, args, kwargs = question
+            _, method = self._resolve(target, verb, own)
+            options = self._wire.decode(kwargs)
+            if verb == "events" and self._wire.peer_format < 3 and options.get("kinds") is None:
+                # An older client cannot decode a lock.
+                options["kinds"] = [kind for kind in EVENT_KINDS if kind != "lock"]
+            stream = method(*self._wire.decode(args), **options)
+            if not isinstance(stream, sdk.Stream):
+                raise InvalidArgument(f"{target}.{verb} gives no stream")
+        except Exception as problem:
+            return problem
+        self._streams[number] = stream
+        return None
+
+    async def _outcome_frame(self, number: int, problem: Exception | None) -> list[Any]:
+        if problem is not None:
+            raise problem
+        return [None, None, None]
+
+    async def _next(self, number: int) -> list[Any]:
+        stream = self._streams.get(number)
+        if stream is None:
+            return [None]
+        items = await stream.take(ITEMS_MAX)
+        if items is None:
+            self._streams.pop(number, None)
+            return [None]
+        return [[self._wire.encode(item) for item in items]]
+
+    def _resolve(
+        self, target: Any, name: Any, own: Any, scope: RequestScope | None = None
+    ) -> tuple[Any, Callable[..., Any]]:
+        """Return the object that a method is called on, and the method. Raises ``InvalidArgument``
+        if either is unknown, and the reason if this node cannot answer for the swarm."""
+        if (target, name) == ("cluster", "leave") and self._host_methods is not None:
+            target = "daemon"  # the host leaves, as it also wipes the disk
+        if target == "daemon" and self._host_methods is None:
+            raise InvalidArgument("this socket belongs to an application's node, not a daemon")
+        cls: Any = TARGETS.get(target)
+        if cls is None:
+            raise InvalidArgument(f"there is no {target!r} here", hint=OTHER_VERSION)
+        operation = remote_methods(cls).get(name)
+        if operation is None:
+            raise InvalidArgument(f"{target} has no method {name!r} here", hint=OTHER_VERSION)
+        if target == "daemon":
+            thing: Any = self._host_methods
+        elif has_state(cls):
+            thing = self._wire.with_handles(partial(self._handle, scope=scope)).decode(own)
+            if not isinstance(thing, cls):
+                raise InvalidArgument(f"a method of a {target} needs a handle of one")
+        else:
+            member = (self._host.node() if operation.on_workers else None) or self._host.member()
+            member = member if scope is None else member.scoped(scope)
+            thing = self._make_cluster(member) if target == "cluster" else cls(member)
+        return thing, getattr(thing, name)
+
+    def _handle(self, target: str, state: Any, scope: RequestScope | None = None) -> Any:
+        cls: Any = TARGETS[target]
+        if not has_state(cls):
+            raise InvalidArgument(f"{target} is not a kind of handle")
+        member = self._host.member()
+        return cls(member if scope is None else member.scoped(scope), state)
+
+    async def _encoded(self, value: Any) -> Any:
+        """Encode the value; a long list in slices, so that the node continues meanwhile."""
+        if not isinstance(value, list) or len(value) <= ITEMS_MAX:
+            return self._wire.encode(value)
+        pieces = []
+        for begin in range(0, len(value), ITEMS_MAX):
+            pieces.append(self._wire.packed(value[begin : begin + ITEMS_MAX]))
+            await trio.lowlevel.checkpoint()
+        return ["packed", pieces]
+
+    # -- what the client knows without asking
+
+    def _changed_about(self) -> Any:
+        about = self._about()
+        if about == self._last_about:
+            return None
+        self._last_about = about
+        return about
+
+    def _about(self) -> Any:
+        """Describe the node, for the attributes of the client's handle; None outside a swarm."""
+        member = self._host.node()
+        if member is None:
+            return None
+        own: Node = sdk.own_node(member).value
+        return [
+            *(member.node_id, member.addr, member.is_manager, member.is_leader),
+            self._wire.encode(own),
+        ]

@@ -1,0 +1,1 @@
+"""Internal: the ways in which a ``Cluster`` reaches a swarm."""
