@@ -10,10 +10,12 @@ import re
 import shlex
 from collections.abc import Iterator
 
+import attrs
 import click
 
 from pyswarm import Cluster, ProcessExecutor
 from pyswarm.cli.commands import pyswarm
+from pyswarm.control.wire_classes import VALUES
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.routes import TABLES, request_of, route
 from pyswarm.docker.api.versions import MIN_VERSION, version_text
@@ -143,6 +145,13 @@ def verbs() -> Iterator[str]:
         yield f"class {target}:"
         for name, operation in sorted(remote_methods(cls).items()):
             yield f"    {surface.function(name, operation.function)}"
+
+
+def socket_values() -> Iterator[str]:
+    """Yield each class that crosses the control socket, with its fields in order."""
+    for name, cls in sorted(VALUES.items()):
+        fields = attrs.fields(cls) if attrs.has(cls) else ()
+        yield " ".join([name, *(field.name for field in fields)])
 
 
 # -- tasks

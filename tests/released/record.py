@@ -1,10 +1,11 @@
 """Write down what a commit offers, so that later ones can be held to it.
 
-    git worktree add /tmp/released COMMIT
-    PYTHONPATH=/tmp/released/src python tests/released/record.py /tmp/released
+    mkdir /tmp/COMMIT && git archive COMMIT | tar -x -C /tmp/COMMIT
+    PYTHONPATH=/tmp/COMMIT/src python tests/released/record.py /tmp/COMMIT
 
-makes a folder beside this script, named after the commit. What counts as offered is said in
-``docs/contributing.md``.
+This creates a folder beside this script, named after the commit. ``docs/contributing.md`` defines
+what a release offers. Then add the archives of ``stored.py`` and ``sources.py`` to the folder, and
+list the commit in ``releases.py``.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from __future__ import annotations
 import ast
 import inspect
 import re
-import subprocess
+import shutil
 import sys
 from collections.abc import Iterable, Iterator
 from functools import reduce
@@ -29,7 +30,7 @@ HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent))
 
 # ruff: noqa: E402 - they are beside this script, which may run alone
-from documented import BLOCK
+from documented import BLOCK, OWN_TESTS
 from released import interfaces, surface
 
 Offered = dict[str, dict[str, Any]]
@@ -37,16 +38,17 @@ Offered = dict[str, dict[str, Any]]
 
 
 def main(commit: Path) -> None:
-    git = ["git", "-C", commit, "rev-parse", "--short", "HEAD"]
-    name = subprocess.run(git, capture_output=True, text=True, check=True).stdout.strip()
+    name = commit.name
     sources = [commit / "README.md", *commit.glob("docs/*.md"), *commit.glob("examples/*.py")]
     pages = [path.read_text(encoding="utf-8") for path in sources]
+    pages += [path.read_text(encoding="utf-8") for path in commit.glob("docs/api/*.rst")]
     lines = {
         "commands.txt": interfaces.command_lines(),
         "requests.txt": interfaces.requests(),
         "filters.txt": interfaces.filters(),
         "variables.txt": trio.run(interfaces.variables),
         "verbs.pyi": interfaces.verbs(),
+        "socket_values.txt": interfaces.socket_values(),
     }
     lines |= {str(path.relative_to(commit)): examples_of(path) for path in sources}
     found = stubs(offered(pages), "\n".join(pages))
@@ -56,12 +58,15 @@ def main(commit: Path) -> None:
     for file, each in lines.items():
         if text := "\n".join(each):
             (HERE / name / file).write_text(f"{text}\n", encoding="utf-8")
+    shutil.copy(commit / "tests" / "golden" / "field_numbers.json", HERE / name / "fields.json")
 
 
 def examples_of(path: Path) -> list[str]:
-    """Of a page what ``documented.py`` runs; of a program all."""
+    """Return the code blocks of a page; of a program, or a page with its own test, every line."""
     text = path.read_text(encoding="utf-8")
-    return [one[0] for one in BLOCK.finditer(text)] if path.suffix == ".md" else text.splitlines()
+    if path.suffix == ".md" and path.name not in OWN_TESTS:
+        return [one[0] for one in BLOCK.finditer(text)]
+    return text.splitlines()
 
 
 def stubs(found: Offered, pages: str) -> dict[str, list[str]]:
@@ -102,7 +107,8 @@ def offered(pages: list[str]) -> Offered:
     below = [one.name for one in walk_packages(house.__path__, "pyswarm.") if one.ispkg]
     for name in ("pyswarm", *below):
         package = import_module(name)
-        found[name] = {each: getattr(package, each) for each in package.__all__}
+        if hasattr(package, "__all__"):  # internal packages have none
+            found[name] = {each: getattr(package, each) for each in package.__all__}
     things = [thing for names in found.values() for thing in names.values()]
     modules = {thing.__name__ for thing in things if inspect.ismodule(thing)}
     for dotted in sorted(modules.union(*map(named_in, pages))):
@@ -115,18 +121,34 @@ def offered(pages: list[str]) -> Offered:
     for cls in given_by(found["pyswarm"].values()):
         if not any(cls in names.values() for names in found.values()):
             found.setdefault(cls.__module__, {})[cls.__name__] = cls
-    return found
+    # An internal package offers only what an example imports from it.
+    imported = {name for page in pages for name in imported_in(page)}
+    for module in filter(is_internal, found):
+        names = found[module].items()
+        found[module] = {name: one for name, one in names if f"{module}.{name}" in imported}
+    return {module: names for module, names in found.items() if names}
+
+
+def is_internal(module: str) -> bool:
+    """Return whether a module is in a package whose docstring says so."""
+    package = import_module(import_module(module).__package__ or module)
+    return (package.__doc__ or "").startswith("Internal")
 
 
 IMPORT = re.compile(r"^\s*from (pyswarm[\w.]*) import (?:\(([^)]*)\)|([\w, ]+))", re.M)
 
 
-def named_in(page: str) -> Iterator[str]:
-    """What code imports, and dotted names in prose and code."""
+def imported_in(page: str) -> Iterator[str]:
+    """Yield the dotted names that a page's code imports."""
     for module, *names in IMPORT.findall(page):
         yield from (
             f"{module}.{one.split()[0]}" for one in "".join(names).split(",") if one.strip()
         )
+
+
+def named_in(page: str) -> Iterator[str]:
+    """Yield what a page's code imports, and the dotted names in its prose and code."""
+    yield from imported_in(page)
     rest = re.sub(r"python -m \S+", "", IMPORT.sub("", page))  # a command, whatever is behind it
     yield from re.findall(r"\bpyswarm(?:\.[A-Za-z]\w*)+", rest)
 

@@ -1,7 +1,6 @@
 """A release's package as small as it gets: what a node of a swarm needs, without its prose.
 
-    git worktree add /tmp/release e0c1718
-    python tests/released/sources.py /tmp/release/src sources.tar.xz
+    python tests/released/sources.py /tmp/COMMIT/src sources.tar.xz
 
 ``test_mixed.py`` runs it beside today's package.
 """

@@ -1,7 +1,6 @@
 """What a release leaves on disks, made by that release: the source of its ``stored.tar.xz``.
 
-    git worktree add /tmp/release e0c1718
-    PYTHONPATH=/tmp/release/src python tests/released/stored.py stored.tar.xz
+    PYTHONPATH=/tmp/COMMIT/src:tests python tests/released/stored.py stored.tar.xz
 
 The archive belongs into the release's folder; ``test_stored.py`` opens it with today's package. The
 nodes end as in a power failure, with tasks that run. Their certificates last nineteen years.
@@ -15,7 +14,8 @@ import json
 import sys
 import tarfile
 import tempfile
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +23,7 @@ import trio
 
 from pyswarm import Cluster
 from pyswarm.agent import TaskContext
+from pyswarm.errors import SwarmError
 from pyswarm.model import Swarm, to_dict
 from pyswarm.runtime import TlsNetwork
 from pyswarm.runtime.daemon.memory import Addresses, Memory
@@ -31,10 +32,13 @@ from pyswarm.runtime.raftnode import RaftNode, run_raft
 from pyswarm.runtime import MemoryTransport
 from pyswarm.runtime.storage import FileDirectory, Identity
 from pyswarm.secretstore import Sealer, SecretStore
+from released.objects import SPECS, STATUS
 
 CERTIFICATE_S = 19 * 365 * 86_400.0
 MANAGER, WORKER, LOCKED = "127.22.12.1:2377", "127.22.12.2:2377", "127.22.12.3:2377"
 """Managers are at home where their log says. These addresses are used by nothing else."""
+FORMED = ["127.22.12.4:2377", "127.22.12.5:2377", "127.22.12.6:2377"]
+FORM_SECRET = "k3Jq8vN2xW7pL5tR9cY4hB6mZ1dF0gSaUeIoTn"
 MEMBERS = {1: "one", 2: "two", 3: "three"}
 WAIT_S = 60.0
 
@@ -156,8 +160,32 @@ async def fill_format_2(cluster: Cluster) -> None:
     await picky.wait_converged(timeout=WAIT_S)
 
 
+async def reconcile(*_: object) -> dict[str, Any]:
+    return STATUS
+
+
+async def fill_format_3(cluster: Cluster) -> None:
+    """Objects with statuses, and services with scheduling policies."""
+    for spec in SPECS:
+        objects = cluster.objects(type(spec))
+        await objects.create("one", spec, labels={"team": "a"})
+        async with cluster.controller(type(spec), reconcile):
+            while not (await objects.get("one")).status:
+                await trio.sleep(0.05)
+    policies = {"tolerations": ["spot"], "affinities": {"node.labels.zone==a": 50}}
+    gang = await cluster.services.create(
+        "gang", image="reader", replicas=2, gang=True, priority=7, **policies
+    )
+    sticky = await cluster.services.create(
+        "sticky", image="reader", sticky=True, env={"B": "2", "A": "1"}, **policies
+    )
+    for service in (gang, sticky):
+        await service.wait_converged(timeout=WAIT_S)
+
+
 async def swarm(directory: Path) -> dict[str, Any]:
-    """A manager with a log, a snapshot and a worker; and a backup of it."""
+    """A manager with a log, a snapshot, a worker and a held lock; and a backup of it."""
+    known: dict[str, Any] = {}
     async with AsyncExitStack() as nodes:
         founding = Cluster.init(
             state_dir=directory / "manager",
@@ -177,11 +205,51 @@ async def swarm(directory: Path) -> dict[str, Any]:
         await fill(manager)
         if hasattr(Swarm, "format"):
             await fill_format_2(manager)
+        if hasattr(Cluster, "objects"):
+            await fill_format_3(manager)
         await manager.backup(directory / "backup")
-        known = await facts(manager)
-        await worker.crash()
-        await manager.crash()
+        known["swarm"] = await facts(manager)
+        with suppress(SwarmError):  # the lock cannot be released after the crash
+            async with AsyncExitStack() as held:
+                if hasattr(Cluster, "lock"):
+                    lease = await held.enter_async_context(manager.lock("migrate", ttl=1))
+                    known["token"] = lease.token
+                await worker.crash()
+                await manager.crash()
     return known
+
+
+@asynccontextmanager
+async def formed(directory: Path, addresses: list[str]) -> AsyncIterator[list[Cluster]]:
+    """Run a replica of ``Cluster.form`` at each address."""
+    replicas: list[Cluster] = []
+    done = trio.Event()
+
+    async def run(number: int, addr: str) -> None:
+        state, given = directory / f"formed-{number}", options(addr, f"formed-{number}")
+        async with Cluster.form(state, peers=FORMED, secret=FORM_SECRET, **given) as replica:
+            replicas.append(replica)
+            await done.wait()
+
+    async with trio.open_nursery() as nursery:
+        for number, addr in enumerate(addresses):
+            nursery.start_soon(run, number, addr)
+        with trio.fail_after(WAIT_S):
+            while len(replicas) < len(addresses):
+                await trio.sleep(0.05)
+        yield replicas
+        done.set()
+
+
+async def formed_swarm(directory: Path) -> str:
+    """Three replicas that found each other by a shared secret. Return the swarm's ID."""
+    async with formed(directory, FORMED) as replicas:
+        await last_long(replicas[0])
+        await replicas[0].configs.create("motto", b"festina lente")
+        swarm_id = (await replicas[0].swarm()).id
+        for replica in replicas:
+            await replica.crash()
+    return swarm_id
 
 
 async def last_long(manager: Cluster) -> None:
@@ -264,10 +332,12 @@ async def main(target: str) -> None:
     with tempfile.TemporaryDirectory() as made:
         directory = Path(made)
         known = {
-            "swarm": await swarm(directory),
+            **await swarm(directory),
             "locked": await locked(directory),
             "words": await group(directory),
         }
+        if hasattr(Cluster, "form"):
+            known["formed"] = await formed_swarm(directory)
         await processes(directory)
         secret_store(directory)
         (directory / "facts.json").write_text(json.dumps(known, indent=1))

@@ -23,6 +23,7 @@ from pyswarm.model.formats import FORMAT
 from pyswarm.raftnode import RaftNode, run_raft
 from pyswarm.raftnode import TcpTransport
 from pyswarm.storage import FileDirectory, Identity
+from released.releases import COMMITS, FORMATS
 from released.stored import options
 from swarms import WAIT_S, free_ports, until
 
@@ -33,15 +34,7 @@ T = TypeVar("T")
 EXAMPLE = HERE.parents[1] / "examples" / "replicated_dict.py"
 
 
-FORMATS = {"e0c1718": 1, "b048750f": 2}
-"""The format of each release. Other files run all but the newest in the ``long`` set."""
-
-*OLDER, NEWEST = FORMATS
-
-
-@pytest.fixture(
-    scope="module", params=[NEWEST, *(pytest.param(one, marks=pytest.mark.long) for one in OLDER)]
-)
+@pytest.fixture(scope="module", params=COMMITS)
 def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Where the released package is imported from."""
     directory = tmp_path_factory.mktemp("release") / request.param

@@ -10,6 +10,7 @@ import trio
 
 from released import interfaces
 from released.promise import broken, differences, tree
+from released.releases import COMMITS
 
 HERE = Path(__file__).parent
 
@@ -49,8 +50,7 @@ COMPARISONS = {
 
 
 @pytest.mark.parametrize("kind", COMPARISONS)
-@pytest.mark.parametrize(
-    "commit", [path.parent for path in HERE.glob("*/names")], ids=lambda path: path.name
-)
-def test_what_was_released_is_there(commit: Path, kind: str) -> None:
-    assert sorted(COMPARISONS[kind](commit)) == [], "nothing that was released may be dropped"
+@pytest.mark.parametrize("commit", COMMITS)
+def test_what_was_released_is_there(commit: str, kind: str) -> None:
+    missing = sorted(COMPARISONS[kind](HERE / commit))
+    assert missing == [], "nothing that was released may be dropped"

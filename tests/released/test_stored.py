@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import tarfile
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +14,7 @@ import trio
 
 from pyswarm import Cluster, Locked
 from pyswarm.errors import AlreadyExists, InvalidArgument
+from pyswarm.model.policies import Policy, policy_of
 from pyswarm.node.explain import service_note
 from pyswarm.secretstore import Sealer, SecretStore
 from pyswarm.runtime.backup import verify
@@ -23,16 +24,20 @@ from pyswarm.sdk.backup import restore
 from pyswarm.raftnode import RaftNode, run_raft
 from pyswarm.raftnode import MemoryTransport
 from pyswarm.storage import FileDirectory, Identity
-from released.stored import LOCKED, MANAGER, MEMBERS, WORKER, Words, facts, options
+from released.objects import SPECS, STATUS
+from released.releases import COMMITS, FORMATS
+from released.stored import FORMED, LOCKED, MANAGER, MEMBERS, WORKER, Words, facts, formed, options
 from swarms import WAIT_S, until
 
 
-RELEASES = sorted(Path(__file__).parent.glob("*/stored.tar.xz"))
+@pytest.fixture(params=COMMITS)
+def commit(request: pytest.FixtureRequest) -> str:
+    return request.param
 
 
-@pytest.fixture(params=RELEASES, ids=lambda path: path.parent.name)
-def stored(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    with tarfile.open(request.param) as archive:
+@pytest.fixture
+def stored(commit: str, tmp_path: Path) -> Path:
+    with tarfile.open(Path(__file__).parent / commit / "stored.tar.xz") as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # from 3.11.4 on
         archive.extractall(tmp_path)
     return tmp_path
@@ -108,12 +113,50 @@ async def test_stacks_schedules_and_constraints(stored: Path) -> None:
         assert await manager.check() == []
 
 
-def test_a_secret_store(stored: Path) -> None:
+async def test_objects_locks_and_policies(stored: Path) -> None:
+    if "gang" not in known(stored, "swarm")["services"]:
+        pytest.skip("this release had none of them")
+    async with opened(stored / "manager", MANAGER) as manager:
+        for spec in SPECS:
+            handle = await manager.objects(type(spec)).get("one")
+            assert (handle.spec, handle.status, handle.labels) == (spec, STATUS, {"team": "a"})
+            generation = handle.generation
+            handle = await manager.objects(type(spec)).apply("one", spec, labels={"team": "a"})
+            assert (handle.spec, handle.generation) == (spec, generation), "nothing has changed"
+
+        # The holder crashed with the manager, so the lock is free when its lease has expired.
+        async with manager.lock("migrate", timeout=WAIT_S) as lease:
+            assert lease.token > known(stored, "token")
+
+        async with opened(stored / "worker", WORKER) as worker:
+            gang = await manager.services.get("gang")
+            assert policy_of(gang.spec) == Policy(
+                7, True, 2, False, ("spot",), (("node.labels.zone==a", 50),)
+            )
+            sticky = await manager.services.get("sticky")
+            assert sticky.value.slot_nodes == (worker.node_id,)
+            outcome = await sticky.wait_converged(timeout=WAIT_S)
+            assert [task.node_id for task in outcome.tasks] == [worker.node_id]
+
+
+async def test_a_formed_swarm(stored: Path) -> None:
+    """The replicas find each other again, and do not found a new swarm."""
+    if not (stored / "formed-0").exists():
+        pytest.skip("this release could not form swarms")
+    async with formed(stored, FORMED) as replicas:
+        for replica in replicas:
+            assert (await replica.swarm()).id == known(stored, "formed")
+            assert await (await replica.configs.get("motto")).data() == b"festina lente"
+
+
+def test_a_secret_store(stored: Path, commit: str) -> None:
     if not (dump := stored / "secrets.dump").exists():
         pytest.skip("not recorded for this release")
     store = SecretStore.load(dump.read_bytes(), Sealer(entropy=bytes))
     assert store.open("password", "web") == b"hunter4"
-    with pytest.raises(InvalidArgument, match="not authenticated"):
+    is_authenticated = FORMATS[commit] >= 3
+    refused = pytest.raises(InvalidArgument, match="not authenticated")
+    with nullcontext() if is_authenticated else refused:
         SecretStore.load(dump.read_bytes(), store.sealer, require_authenticated=True)
 
 

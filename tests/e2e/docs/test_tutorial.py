@@ -18,7 +18,14 @@ pytestmark = [
 ]
 
 
-@pytest.mark.parametrize("page", versions("docs/tutorial.md"), ids=lambda page: page.parts[-3])
+TODAYS, *RELEASED = versions("docs/tutorial.md")
+
+
+@pytest.mark.parametrize(
+    "page",
+    [TODAYS, *(pytest.param(one, marks=pytest.mark.long) for one in RELEASED)],
+    ids=lambda page: page.parts[-3],
+)
 def test_it_prints_what_it_shows(page: Path, tmp_path: Path) -> None:
     text = page.read_text(encoding="utf-8").replace("8080", str(free_ports(1)[0]))
     typed = "\n".join(BLOCK.findall(text)) + "\n"

@@ -1,0 +1,1 @@
+from pyswarm import Reason as Reason
