@@ -15,7 +15,9 @@ The swarm sets these variables in the environment of each task:
 ``PYSWARM_TASK_PORTS``    published ports as ``published:target/protocol@mode``, with commas between
 ``PYSWARM_PORT_80_TCP``   the published port of target port 80/tcp; one variable for each port
                           (replaced by a free port where ``TaskContext.host_env`` names one)
-``DOCKER_RESOURCE_GPU``   the task's share of the generic resource ``gpu``: names or a number
+``DOCKER_RESOURCE_GPU``   the task's units of the generic resource ``gpu``: names or a number;
+                          for a share, the name of its unit
+``PYSWARM_SHARE_GPU``     the task's share of that unit, such as ``0.25``; not set for whole units
 ======================== ==========================================================================
 
 A variable of the same name in the service's spec takes precedence.
@@ -28,6 +30,7 @@ from collections.abc import Iterable, Mapping
 from pyswarm.agent.executor import TaskContext, TaskFile, TaskRejected
 from pyswarm.model.objects import Task
 from pyswarm.model.resources import Platform
+from pyswarm.model.shares import show_amount
 
 
 def swarm_environment(task: Task, node_id: str, hostname: str) -> dict[str, str]:
@@ -43,6 +46,8 @@ def swarm_environment(task: Task, node_id: str, hostname: str) -> dict[str, str]
     }
     for one in task.assigned_generic:
         env[f"DOCKER_RESOURCE_{one.kind}".upper()] = ",".join(one.names) or str(one.count)
+        if one.thousandths:
+            env[f"PYSWARM_SHARE_{one.kind}".upper()] = show_amount(one.thousandths)
     addresses = [address for network in task.networks for address in network.addresses]
     if addresses:
         plain = [address.partition("/")[0] for address in addresses]

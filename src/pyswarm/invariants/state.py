@@ -17,6 +17,7 @@ from pyswarm.exports import exported_by
 from pyswarm.ipam.cidr import parse_address
 from pyswarm.machine import Effect
 from pyswarm.model import Availability, Global, NodeState, Replicated, Service, Task, TaskState
+from pyswarm.model.resources import UNIT
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.states import PublishMode
 from pyswarm.node import Observed, Published
@@ -136,7 +137,13 @@ class ForwardOnly:
 
 def check_view(view: Reader) -> list[Violation]:
     """Check the invariants of every committed store."""
-    return [*_addresses(view), *_ports(view), *_references(view), *_reservations(view)]
+    return [
+        *_addresses(view),
+        *_ports(view),
+        *_references(view),
+        *_reservations(view),
+        *_units(view),
+    ]
 
 
 def check_settled(view: Reader) -> list[Violation]:
@@ -209,6 +216,19 @@ def _reservations(view: Reader) -> Iterator[Violation]:
             continue
         if nano_cpus > has.nano_cpus > 0 or memory_bytes > has.memory_bytes > 0:
             yield Violation("reservations", f"node {node_id} is over-committed")
+
+
+def _units(view: Reader) -> Iterator[Violation]:
+    """Check that the tasks that hold a unit of a generic resource hold at most all of it."""
+    promised: dict[tuple[str, str, str], int] = {}
+    for task in view.tasks():
+        for held in task.assigned_generic if _alive(task) else ():
+            for name in held.names or held.numbered:
+                key = (task.node_id, held.kind, name)
+                promised[key] = promised.get(key, 0) + (held.thousandths or UNIT)
+    for (node_id, kind, name), thousandths in promised.items():
+        if thousandths > UNIT:
+            yield Violation("reservations", f"{kind} {name} of node {node_id} is over-committed")
 
 
 def _slots(view: Reader) -> Iterator[Violation]:

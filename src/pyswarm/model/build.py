@@ -56,6 +56,7 @@ from pyswarm.model.parse import (
     parse_preference,
 )
 from pyswarm.model.resources import GenericResource, Platform
+from pyswarm.model.shares import shares_from_labels
 from pyswarm.model.spec_paths import Path, with_values
 from pyswarm.model.specs import (
     ConfigReference,
@@ -219,10 +220,11 @@ class ServiceOptions(TypedDict, total=False):
     reserve_memory: Annotated[Size, in_resources("memory_bytes", parse_bytes, "reservations")]
     """The memory that a node must have free for each task."""
     generic: Annotated[
-        Mapping[str, int] | Sequence[GenericResource],
+        Mapping[str, float] | Sequence[GenericResource],
         in_resources("generic", generic_resources, "reservations"),
     ]
-    """Other resources that each task reserves, such as ``{"gpu": 1}``."""
+    """Other resources that each task reserves, such as ``{"gpu": 1}``. An amount below 1 is a
+    share of one unit, in steps of 0.001. Shares are accounted for, but not isolated."""
     limit_cpu: Annotated[float | str, in_resources("nano_cpus", parse_cpus, "limits")]
     """The largest number of CPUs that a task may use."""
     limit_memory: Annotated[Size, in_resources("memory_bytes", parse_bytes, "limits")]
@@ -323,7 +325,7 @@ def with_options(spec: ServiceSpec, options: Options) -> ServiceSpec:
     for key in sorted(options, key=_POSITIONS.__getitem__):
         rule = KEYWORDS[key]
         values |= dict.fromkeys(rule.paths, rule.compute(spec, options, key))
-    return with_values(spec, values)
+    return shares_from_labels(with_values(spec, values))
 
 
 KEYWORDS: dict[str, Rule] = {

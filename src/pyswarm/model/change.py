@@ -36,6 +36,7 @@ from pyswarm.model.keyword_rules import config, environment, network, reference,
 from pyswarm.model.parse import check_port_count, parse_mount, parse_ports, parse_preference
 from pyswarm.model.references import named, renamed
 from pyswarm.model.resources import GenericResource
+from pyswarm.model.shares import parse_reservation
 from pyswarm.model.spec_paths import Path, value_at, with_values
 from pyswarm.model.specs import (
     ConfigReference,
@@ -165,10 +166,10 @@ class ChangeForms(TypedDict, total=False):
     ulimit_rm: Names
     """Names of resource limits to remove."""
     generic_resource_add: Annotated[
-        Mapping[str, int] | Sequence[str | GenericResource] | str,
+        Mapping[str, float] | Sequence[str | GenericResource] | str,
         ListOption("generic resource", "generic", _generic, attrgetter("kind")),
     ]
-    """Generic resources to reserve, such as ``"gpu=2"``."""
+    """Generic resources to reserve, such as ``"gpu=2"``, or ``"gpu=0.25"`` for a share."""
     generic_resource_rm: Names
     """Kinds of generic resources to stop reserving."""
 
@@ -294,10 +295,10 @@ def _generic(item: Any) -> tuple[GenericResource]:
         return (item,)
     kind, count = item if isinstance(item, tuple) else str(item).partition("=")[::2]
     try:
-        return (GenericResource(kind, int(count)),)
-    except (TypeError, ValueError):
+        return (parse_reservation(kind, count),)
+    except InvalidArgument:
         raise InvalidArgument(
-            f"invalid generic resource: {item!r}", hint='write it like "gpu=2"'
+            f"invalid generic resource: {item!r}", hint='write it like "gpu=2" or "gpu=0.25"'
         ) from None
 
 

@@ -21,6 +21,7 @@ from pyswarm.model.objects import Config, Network, Secret
 from pyswarm.model.parse import check_port_count, parse_duration, parse_ports, parse_reference
 from pyswarm.model.probes import parse_ready
 from pyswarm.model.resources import GenericResource
+from pyswarm.model.shares import parse_reservation
 from pyswarm.model.spec_paths import Path, value_at
 from pyswarm.model.specs import (
     MODE_WORDS,
@@ -121,9 +122,14 @@ def environment(env: Mapping[str, object] | Iterable[str]) -> tuple[str, ...]:
 
 
 def generic_resources(generic: object) -> object:
-    """Convert ``{"gpu": 2}`` to resources in the order of their kinds."""
+    """Convert ``{"gpu": 2}`` or ``{"gpu": 0.25}`` to resources in the order of their kinds."""
     if isinstance(generic, Mapping):
-        return tuple(GenericResource(kind, generic[kind]) for kind in sorted(generic))
+        return tuple(
+            parse_reservation(kind, amount)
+            if isinstance(amount, float)
+            else GenericResource(kind, amount)
+            for kind, amount in sorted(generic.items())
+        )
     return generic
 
 

@@ -4,18 +4,29 @@ from __future__ import annotations
 
 import attrs
 
-from pyswarm.model.value import Spec
+from pyswarm.model.value import Spec, since
 
 NANO = 1_000_000_000  # Nano-CPUs in one CPU
+UNIT = 1000  # Thousandths in one unit of a generic resource
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class GenericResource(Spec):
-    """A number of units of a kind (``count``), or named units of it (``names``)."""
+    """A number of units of a kind (``count``), named units of it (``names``), or a share of one
+    unit (``thousandths``). A share that is assigned to a task has its unit in ``names``."""
 
     kind: str
     count: int = 0
     names: tuple[str, ...] = ()
+    thousandths: int = attrs.field(default=0, metadata=since(4))
+    numbered: tuple[str, ...] = attrs.field(default=(), eq=False, metadata=since(4))
+    """Which of a node's counted units ("0", "1" and so on) a task's ``count`` stands for. Counted
+    units are interchangeable, so comparisons ignore this."""
+
+    @property
+    def amount(self) -> int:
+        """The whole amount, in thousandths of a unit."""
+        return self.thousandths or UNIT * (self.count or len(self.names))
 
 
 @attrs.frozen(weakref_slot=False, repr=False)

@@ -21,6 +21,7 @@ from pyswarm.model.label_settings import check_settings
 from pyswarm.model.probes import check_probe, is_probe
 from pyswarm.model.references import check_account, check_files
 from pyswarm.model.resources import NANO, ResourceRequirements
+from pyswarm.model.shares import check_shares
 from pyswarm.model.specs import (
     ContainerSpec,
     EndpointSpec,
@@ -209,6 +210,7 @@ def _check_resources(wanted: ResourceRequirements) -> None:
             raise InvalidArgument(
                 f"invalid memory value {part.memory_bytes}: Must be at least 4MiB"
             )
+    check_shares(wanted.reservations.generic)
 
 
 def _short(number: float) -> str:

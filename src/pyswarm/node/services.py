@@ -37,6 +37,7 @@ from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.limits import check_spec
 from pyswarm.model.references import names_in, with_names
 from pyswarm.model.requests import CreateService, RemoveService, RemoveTask, UpdateService
+from pyswarm.model.shares import shares_from_labels
 from pyswarm.model.specs import NetworkAttachmentConfig, TaskSpec
 from pyswarm.model.states import EndpointMode, PublishMode
 from pyswarm.model.validate import check_name_servers, validate_service_spec
@@ -342,6 +343,8 @@ def remove_task(tx: Transaction, request: RemoveTask, context: Context) -> None:
 
 def _checked(tx: Transaction, spec: ServiceSpec, context: Context) -> ServiceSpec:
     """Return ``spec`` as it will be stored, or raise the error of the first rule that it breaks."""
+    if (converted := shares_from_labels(spec)) is not spec:
+        check_within(spec := converted, tx.swarm.format)
     validate_service_spec(
         spec, check_constraints=lambda _: check_constraints(tx, spec), expand=check_container
     )

@@ -18,7 +18,7 @@ from pyswarm.model.replace import replace
 from pyswarm.model.states import Availability, TaskState
 from pyswarm.orchestrator.fit import meets
 from pyswarm.orchestrator.reasons import because
-from pyswarm.scheduler.node import Free, offered_resources
+from pyswarm.scheduler.units import Units, units_of
 from pyswarm.store import Change, Changes, Reader, Transaction
 
 MESSAGE = "task rejected by constraint enforcer"
@@ -128,12 +128,12 @@ class _FreeResources:
 
     def __init__(self, node: Node) -> None:
         self.nano_cpus = self.memory_bytes = 0
-        self.generic: dict[str, Free] = {}
+        self.generic: dict[str, Units] = {}
         if node.description is not None:
             resources = node.description.resources
             self.nano_cpus = resources.nano_cpus
             self.memory_bytes = resources.memory_bytes
-            self.generic = offered_resources(resources)
+            self.generic = units_of(resources)
 
     def take(self, task: Task) -> bool:
         """Subtract what the task holds; False, with nothing subtracted, if it does not fit."""
@@ -148,16 +148,9 @@ class _FreeResources:
 
     def _take_generic(self, task: Task) -> bool:
         """Subtract the task's generic resources; False if the node no longer has them."""
-        after = dict(self.generic)
-        for held in task.assigned_generic:
-            have = after.get(held.kind, 0)
-            if isinstance(have, tuple):
-                if not held.names or any(name not in have for name in held.names):
-                    return False
-                after[held.kind] = tuple(name for name in have if name not in held.names)
-            elif held.names or held.count > have:
-                return False
-            else:
-                after[held.kind] = have - held.count
-        self.generic = after
+        units, assigned = self.generic, task.assigned_generic
+        if not all(one.kind in units and units[one.kind].can_hold(one) for one in assigned):
+            return False
+        for one in assigned:
+            units[one.kind].hold(one, 1)
         return True

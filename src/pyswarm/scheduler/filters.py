@@ -15,7 +15,8 @@ from typing import Protocol, cast
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.policies import untolerated
-from pyswarm.model.resources import NANO
+from pyswarm.model.resources import NANO, GenericResource
+from pyswarm.model.shares import show_amount
 from pyswarm.model.states import Availability
 from pyswarm.scheduler.group import TaskGroup
 from pyswarm.scheduler.node import NodeInfo, is_up
@@ -131,10 +132,20 @@ class ResourceFilter(ShapeFilter):
             if need.names:
                 lacks.append(f"{need.kind}: task should only hold Discrete type")
             elif not node.has((need,)):
-                have = node.free(need.kind)
-                count = have if isinstance(have, int) else len(have)
-                lacks.append(f"needs {need.count} {need.kind}, {node.name} has {count} free")
+                lacks.append(_lack_of_units(node, need))
         return "; ".join(lacks)
+
+
+def _lack_of_units(node: NodeInfo, need: GenericResource) -> str:
+    units = node.units.get(need.kind)
+    if need.thousandths:
+        largest = show_amount(units.largest_share if units else 0)
+        wanted = f"{show_amount(need.thousandths)} of one {need.kind}"
+        return f"needs {wanted}, {node.name} has at most {largest} of one free"
+    text = f"needs {need.count} {need.kind}, {node.name} has {units.whole if units else 0} free"
+    if units and units.remainders:
+        text += f" and {len(units.remainders)} partly used"
+    return text
 
 
 class PluginFilter(ShapeFilter):

@@ -13,13 +13,14 @@ class.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from pyswarm.model.objects import Node, Task
-from pyswarm.model.resources import NANO, GenericResource, Resources
+from pyswarm.model.resources import NANO, UNIT, GenericResource, Resources
 from pyswarm.model.session import TUNNEL_LABEL
 from pyswarm.model.states import Availability, NodeState, PublishMode, TaskState
 from pyswarm.scheduler.constraint import IPAddress, parse_ip
+from pyswarm.scheduler.units import Free, Units, units_of
 
 Port = tuple[str, int]  # a host port: protocol and number
 
@@ -27,8 +28,8 @@ RECONNECTING = 'Node moved to "unknown" state due to leadership change in cluste
 """The message of a node that a new leader has not heard from yet, and expects to reconnect."""
 
 ClassKey = tuple[object, ...]
-Free = int | tuple[str, ...]
-"""What is free of a generic resource: a number, or the free named values in order."""
+
+NO_UNITS: Mapping[str, Units] = {}
 
 
 def host_ports(task: Task) -> tuple[Port, ...]:
@@ -78,32 +79,6 @@ def class_key(node: Node) -> ClassKey:
     )
 
 
-def offered_resources(resources: Resources) -> dict[str, Free]:
-    """Return a node's generic resources by kind."""
-    free: dict[str, Free] = {}
-    for resource in resources.generic:
-        have = free.get(resource.kind)
-        if resource.names:
-            names = have if isinstance(have, tuple) else ()
-            free[resource.kind] = names + resource.names
-        elif not isinstance(have, tuple):
-            free[resource.kind] = (have or 0) + resource.count
-    return free
-
-
-def left_of(resources: Resources, tasks: Iterable[Task]) -> dict[str, Free]:
-    """Return the generic resources of a node that ``tasks`` leave free."""
-    free = offered_resources(resources)
-    for task in tasks:
-        for held in task.assigned_generic:
-            have = free.get(held.kind)
-            if isinstance(have, tuple):
-                free[held.kind] = tuple(name for name in have if name not in held.names)
-            elif have is not None:
-                free[held.kind] = have - (held.count or len(held.names))
-    return free
-
-
 class NodeInfo:
     """One node with its tasks. Strategies and filters may read everything, but change nothing."""
 
@@ -116,7 +91,7 @@ class NodeInfo:
         "active_tasks",
         "nano_cpus",
         "memory_bytes",
-        "generic",
+        "units",
         "ports",
         "tasks",
     )
@@ -142,13 +117,12 @@ class NodeInfo:
         offer = self.offer
         self.nano_cpus: int = offer.nano_cpus
         self.memory_bytes: int = offer.memory_bytes
+        self.units: Mapping[str, Units] = units_of(offer) if offer.generic else NO_UNITS
         for task in self.tasks.values():
             reserved = task.spec.resources.reservations
             self.nano_cpus -= reserved.nano_cpus
             self.memory_bytes -= reserved.memory_bytes
-        self.generic: dict[str, Free] | None = None
-        if offer.generic:
-            self.generic = left_of(offer, self.tasks.values())
+            self._hold_units(task, 1)
 
     @property
     def id(self) -> str:
@@ -169,28 +143,32 @@ class NodeInfo:
         """The node's total resources; none until it has described itself."""
         return self.node.description.resources if self.node.description else Resources()
 
+    @property
+    def generic(self) -> dict[str, Free] | None:
+        """The units that no task uses, by kind; None if the node has no generic resources."""
+        return {kind: units.free for kind, units in self.units.items()} or None
+
     def free(self, kind: str) -> Free:
-        """Return the free part of a generic resource: a number, or named values."""
-        return self.generic.get(kind, 0) if self.generic else 0
+        """Return the units of a generic resource that no task uses: a number, or their names."""
+        return self.units[kind].free if kind in self.units else 0
+
+    def free_shares(self, kind: str) -> tuple[float, ...]:
+        """Return what is free of each partly used unit of a generic resource, smallest first."""
+        remainders = self.units[kind].remainders if kind in self.units else ()
+        return tuple(thousandths / UNIT for thousandths in remainders)
 
     def has(self, needs: Sequence[GenericResource]) -> bool:
         """Return whether enough of each generic resource is free."""
         for need in needs:
-            free = self.free(need.kind)
-            if need.count > (free if isinstance(free, int) else len(free)):
+            units = self.units.get(need.kind)
+            if not (units.has(need) if units else need.count <= 0 and not need.thousandths):
                 return False
         return True
 
     def claim(self, needs: Sequence[GenericResource]) -> tuple[GenericResource, ...]:
-        """Choose the resources for a task with these needs: a number, or the first free values."""
-        claimed = []
-        for need in needs:
-            free = self.free(need.kind)
-            if isinstance(free, int):
-                claimed.append(GenericResource(need.kind, need.count))
-            else:
-                claimed.append(GenericResource(need.kind, names=free[: need.count]))
-        return tuple(claimed)
+        """Choose the units for a task with these needs, which the node must have."""
+        units = self.units
+        return tuple([units[one.kind].claim(one) if one.kind in units else one for one in needs])
 
     def add(self, task: Task) -> bool:
         """Add a task; returns whether it holds resources or host ports."""
@@ -213,7 +191,7 @@ class NodeInfo:
             self.nano_cpus -= sign * reserved.nano_cpus
             self.memory_bytes -= sign * reserved.memory_bytes
         if task.assigned_generic:
-            self.generic = left_of(self.offer, self.tasks.values())
+            self._hold_units(task, sign)
             holds = True
         if task.endpoint is not None:
             for port in host_ports(task):
@@ -223,6 +201,11 @@ class NodeInfo:
                     del ports[port]
                 holds = True
         return holds
+
+    def _hold_units(self, task: Task, sign: int) -> None:
+        for held in task.assigned_generic:
+            if held.kind in self.units:
+                self.units[held.kind].hold(held, sign)
 
     def __repr__(self) -> str:
         cpus = self.nano_cpus / NANO

@@ -17,6 +17,7 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import Endpoint, Network, NetworkAttachment, Node, Service, Task
 from pyswarm.model.policies import policy_of, untolerated, with_slot_nodes
 from pyswarm.model.replace import replace
+from pyswarm.model.shares import shares_from_labels
 from pyswarm.model.specs import Global, GlobalJob, Replicated, ReplicatedJob, ServiceSpec
 from pyswarm.model.states import Availability, NodeState, TaskState
 from pyswarm.model.strings import printable_lines
@@ -44,6 +45,13 @@ class Assignment:
     slot: int
     node: str
     task: Task = attrs.field(repr=False)
+
+    @property
+    def units(self) -> dict[str, tuple[str, ...]]:
+        """The names of the units that the task holds, wholly or in part, by kind of generic
+        resource. Counted units are named "0", "1" and so on, unless a node has more than 256."""
+        held = self.task.assigned_generic
+        return {one.kind: names for one in held if (names := one.names or one.numbered)}
 
 
 class GroupRejections:
@@ -310,13 +318,15 @@ def plan(
         if task.state is TaskState.PENDING:
             tasks[task.id] = task
     names: dict[str, str] = {}
+    taken: set[str] = set()
     for order, service in enumerate(_as_services(services)):
-        if service.id in names or service.spec.name in names.values():
+        if service.id in names or service.spec.name in taken:
             raise InvalidArgument(f"service {service.spec.name} is defined twice")
         check_policy(service.spec)
         for text in service.spec.task.placement.constraints:
             Constraint.parse(text)
         names[service.id] = service.spec.name
+        taken.add(service.spec.name)
         scheduler.upsert_service(
             _with_slot_nodes(service, [*lost, *by_service.get(service.id, [])])
         )
@@ -363,10 +373,10 @@ def _is_idle(scheduler: Scheduler, task: Task) -> bool:
 
 def _as_services(services: Iterable[Service | ServiceSpec]) -> Iterator[Service]:
     for service in services:
-        if isinstance(service, Service):
-            yield service
-        else:
-            yield Service(service.name, service, spec_version=1)
+        if not isinstance(service, Service):
+            service = Service(service.name, service, spec_version=1)
+        spec = shares_from_labels(service.spec)
+        yield service if spec is service.spec else replace(service, spec=spec)
 
 
 def _is_alive(task: Task) -> bool:

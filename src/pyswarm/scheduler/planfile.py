@@ -18,14 +18,16 @@ names are optional::
      "strategy": "spread"}
 
 A node offers only what the file lists: without ``cpus``, no task that reserves CPUs fits on it. A
-generic resource of a node is a number or a list of names. An existing task has the reservations and
-ports of its service, unless its entry states others.
+generic resource of a node is a number or a list of names, and that of a task is a number of units
+or a share of one unit, such as 0.25. An existing task has the reservations and ports of its
+service, unless its entry states others.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
+from functools import partial
 from typing import Any, TypeVar
 
 import attrs
@@ -44,6 +46,7 @@ from pyswarm.model.parse import (
 from pyswarm.model.policies import TAINT_PREFIX, taint_name
 from pyswarm.model.resources import GenericResource, Platform, Resources
 from pyswarm.model.serializable import Json, to_json
+from pyswarm.model.shares import parse_reservation
 from pyswarm.model.specs import (
     MODE_WORDS,
     Mount,
@@ -129,13 +132,18 @@ def _offer(place: Place) -> tuple[GenericResource, ...]:
     return tuple(found)
 
 
-def _reservation(place: Place) -> dict[str, int]:
-    """Return the generic resources that a task reserves: numbers only."""
-    found = {kind: _count(amount) for kind, amount in place.pairs().items()}
-    for kind, amount in place.pairs().items():
-        if not found[kind]:
-            raise amount.wrong("a number from 1 on")
-    return found
+def _reservation(place: Place) -> tuple[GenericResource, ...]:
+    """Return the generic resources that a task reserves: whole units, or a share of one."""
+    found = []
+    for kind, amount in sorted(place.pairs().items()):
+        if isinstance(amount.plain, float | str) and "." in str(amount.plain):
+            need = amount.parse(partial(parse_reservation, kind))
+        else:
+            need = GenericResource(kind, _count(amount))
+        if not need.thousandths and not 0 < need.count <= COUNT_MAX:
+            raise amount.wrong("a number of units from 1 on, or a share such as 0.25")
+        found.append(need)
+    return tuple(found)
 
 
 def _constraint(place: Place) -> str:

@@ -12,6 +12,7 @@ from functools import partial
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.policies import parse_policy
+from pyswarm.model.shares import check_shares
 from pyswarm.model.specs import ServiceSpec
 from pyswarm.scheduler.constraint import Constraint
 from pyswarm.scheduler.filters import Filter, FilterFunction, as_filter
@@ -35,7 +36,8 @@ def scheduler_maker(
 
 
 def check_policy(spec: ServiceSpec) -> None:
-    """Raise ``InvalidArgument`` if a service's scheduling labels are malformed."""
+    """Raise ``InvalidArgument`` if a service's scheduling labels or shares are malformed."""
+    check_shares(spec.task.resources.reservations.generic)
     for text, _ in parse_policy(spec).affinities:
         Constraint.parse(text)
         if on_neighbours((text,)):

@@ -19,7 +19,7 @@ from pyswarm.model.resources import GenericResource, Platform
 from pyswarm.model.session import OVERLAY_LABEL, TUNNEL_LABEL
 from pyswarm.model.specs import Preference, TaskSpec
 from pyswarm.model.states import MountType
-from pyswarm.model.value import since
+from pyswarm.model.value import INT_MAX, since
 from pyswarm.scheduler.constraint import NODE_KEYS, Constraint, fold, parse_all, parse_ip
 from pyswarm.scheduler.neighbours import ConstrainedService
 from pyswarm.scheduler.node import NodeInfo, Port, host_ports
@@ -109,11 +109,27 @@ def needs_of(task: Task, drivers: Mapping[str, tuple[PluginNeed, ...]]) -> Needs
         _plugins_of(task, drivers),
         reserved.nano_cpus,
         reserved.memory_bytes,
-        # Docker accepts negative requests; they must not add to the node's resources.
-        tuple(need for need in reserved.generic if need.count > 0 or need.names),
+        generic_needs(reserved.generic) if reserved.generic else (),
         host_ports(task),
     )
     return NO_NEEDS if needs == NO_NEEDS else needs
+
+
+def generic_needs(reserved: tuple[GenericResource, ...]) -> tuple[GenericResource, ...]:
+    """Return what a task needs of generic resources, with one number for each kind.
+
+    Docker accepts negative numbers, which must not add to a node's resources, and a kind that is
+    listed twice, which must not get the same units twice.
+    """
+    needs: dict[object, GenericResource] = {}
+    for need in reserved:
+        if need.names or need.thousandths:
+            needs[need] = need
+        elif need.count > 0:
+            if (same := needs.get(need.kind)) is not None:
+                need = GenericResource(need.kind, min(same.count + need.count, INT_MAX))
+            needs[need.kind] = need
+    return tuple(needs.values())
 
 
 def _plugins_of(

@@ -25,6 +25,7 @@ from pyswarm.scheduler.neighbours import ConstrainedService, may_mean, on_neighb
 from pyswarm.scheduler.node import ClassKey, NodeInfo, class_key
 from pyswarm.scheduler.shape import NO_NEEDS, Needs, PluginNeed, Shape, needs_of, network_needs
 from pyswarm.scheduler.tree import Tree
+from pyswarm.scheduler.units import same_units
 from pyswarm.scheduler.view import ClusterView
 
 ASSIGNED, RUNNING, COMPLETE = TaskState.ASSIGNED, TaskState.RUNNING, TaskState.COMPLETE
@@ -302,7 +303,7 @@ class ClusterState:
             and old.node_id == new.node_id
             and (
                 old.assigned_generic is new.assigned_generic
-                or old.assigned_generic == new.assigned_generic
+                or same_units(old.assigned_generic, new.assigned_generic)
             )
             and (old.endpoint is new.endpoint or old.endpoint == new.endpoint)
             and (old.spec is new.spec or old.spec == new.spec)

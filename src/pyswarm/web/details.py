@@ -7,6 +7,7 @@ from typing import Any
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Limits, Node, NodeState, Resources, Service, Task, TaskState
+from pyswarm.model.shares import show_amount
 from pyswarm.model.specs import MODE_WORDS
 from pyswarm.node.whatif import Drain, Hypothesis, Lose, Scale
 from pyswarm.orchestrator.diagnosis import FAILED, is_trouble, latest, place_of, specific_reason
@@ -98,7 +99,7 @@ def _settings(service: Service) -> list[tuple[str, list[str]]]:
         for one in (endpoint.ports if endpoint is not None else ())
     ]
     processes = [f"{limits.pids} processes"] if limits.pids else []
-    generic = [f"{one.count} {one.kind}" for one in reserved.generic]
+    generic = [f"{show_amount(one.amount)} {one.kind}" for one in reserved.generic]
     return [
         ("Image", [task.container.image] if task.container is not None else []),
         ("Mode", [MODE_WORDS[type(spec.mode)]]),

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from pyswarm.model import Node, NodeState, Resources, Service, Task, TaskState, UpdateState
 from pyswarm.model.labels import NAMESPACE
+from pyswarm.model.resources import UNIT
 from pyswarm.model.specs import MODE_WORDS
 from pyswarm.node.explain import service_note
 from pyswarm.orchestrator.diagnosis import ServiceSummary, summarize
@@ -152,10 +153,16 @@ def node_row(node: Node) -> Row:
     }
 
 
-def amounts(resources: Resources) -> list[tuple[str, int]]:
+def amounts(resources: Resources) -> list[tuple[str, float]]:
     """Return the resources that are not zero: nano-CPUs, bytes, and units of generic resources."""
-    found = [("cpu", resources.nano_cpus), ("memory", resources.memory_bytes)]
-    found += [(f"generic:{one.kind}", one.count + len(one.names)) for one in resources.generic]
+    found: list[tuple[str, float]] = [
+        ("cpu", resources.nano_cpus),
+        ("memory", resources.memory_bytes),
+    ]
+    found += [
+        (f"generic:{one.kind}", one.thousandths / UNIT or one.amount // UNIT)
+        for one in resources.generic
+    ]
     return [(kind, amount) for kind, amount in found if amount]
 
 

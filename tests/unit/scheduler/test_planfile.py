@@ -143,7 +143,7 @@ NODES = [{"name": "a", "cpus": 4, "generic": {"gpu": 1}}]
         ),
         (
             {"services": [{"name": "s", "generic": {"gpu": 0}}]},
-            "f: services[0].generic.gpu: 0 is not a number from 1 on",
+            "f: services[0].generic.gpu: 0 is not a number of units from 1 on",
         ),
         ({"services": [{"name": "s"}] * 2}, "f: services[1]: service 's' is defined twice"),
         (

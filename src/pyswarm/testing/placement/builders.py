@@ -49,7 +49,7 @@ class ServiceKeys(TypedDict, total=False):
     network_drivers: Sequence[str]
     reserve_cpu: float | str
     reserve_memory: int | str
-    generic: Mapping[str, int]
+    generic: Mapping[str, float]
     ports: Sequence[int | str]
     labels: Mapping[str, LabelValue]
     priority: int

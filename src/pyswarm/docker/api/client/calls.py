@@ -32,6 +32,7 @@ from pyswarm.model import Config, Secret, ServiceSpec, requests
 from pyswarm.model.auth import sealed_auth
 from pyswarm.model.label_settings import own_settings
 from pyswarm.model.labels import NAMESPACE, Labels, no_labels
+from pyswarm.model.shares import SHARE_PREFIX, shares_as_labels
 
 AUTH_HEADER = "X-Registry-Auth"
 
@@ -98,7 +99,7 @@ def _update_service(request: requests.UpdateService, mirror: Mirror) -> Call:
         raise FailedPrecondition(
             f"the update of {service.spec.name} is {update.state}, and scaling would begin another"
         )
-    _check_settings(request.spec, service.spec.labels)
+    _check_settings(request.spec, shares_as_labels(service.spec).labels)
     old, new = show_service_spec(service.spec), show_service_spec(request.spec)
     return Call(
         *("POST", path, "service", request.service_id),
@@ -113,6 +114,12 @@ def _check_settings(spec: ServiceSpec, known: Labels = no_labels) -> None:
     for name, text in own_settings(spec.labels).items():
         if known.get(name) != text:
             raise Unimplemented(f"a Docker swarm does not have the setting {name}")
+    for name, text in shares_as_labels(spec).labels.items():
+        if name.startswith(SHARE_PREFIX) and known.get(name) != text:
+            raise Unimplemented(
+                "a Docker swarm cannot reserve a share of a generic resource",
+                hint="reserve whole units",
+            )
 
 
 def _auth(spec: ServiceSpec) -> dict[str, str]:

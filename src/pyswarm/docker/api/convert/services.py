@@ -54,6 +54,7 @@ from pyswarm.model import (
     UpdateStatus,
 )
 from pyswarm.model.defaults import RESTART, ROLLBACK, STOP_GRACE_PERIOD, UPDATE
+from pyswarm.model.shares import shares_as_labels, shares_from_labels
 from pyswarm.model.specs import PLACEMENT, RESOURCES
 
 
@@ -66,7 +67,7 @@ def service_spec_of(data: GoStruct) -> ServiceSpec:
     is_plugin = template.text("Runtime") == PLUGIN and template.pointer("PluginSpec") is not None
     if is_plugin and data.struct("Mode").pointer("Replicated") is not None:
         raise InvalidArgument("plugins must not use replicated mode")
-    return ServiceSpec(
+    spec = ServiceSpec(
         name=data.text("Name"),
         task=task_spec_of(template, data.each("Networks")),
         update=_update_of(data.pointer("UpdateConfig")),
@@ -75,9 +76,11 @@ def service_spec_of(data: GoStruct) -> ServiceSpec:
         mode=Global() if is_plugin else _mode_of(data.struct("Mode")),
         labels=data.map("Labels"),
     )
+    return shares_from_labels(spec)
 
 
 def show_service_spec(spec: ServiceSpec) -> dict[str, Any]:
+    spec = shares_as_labels(spec)
     return {
         **name_and_labels(spec.name, spec.labels),
         "TaskTemplate": show_task_spec(spec.task),

@@ -250,7 +250,7 @@ def show_generic(resources: tuple[GenericResource, ...]) -> list[dict[str, Any]]
             shown += [
                 {"NamedResourceSpec": omitempty(Kind=one.kind, Value=name)} for name in one.names
             ]
-        else:
+        elif not one.thousandths:  # Docker has no shares: they are shown as labels of the service
             shown.append({"DiscreteResourceSpec": omitempty(Kind=one.kind, Value=one.count)})
     return shown
 
