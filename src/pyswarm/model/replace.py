@@ -1,7 +1,7 @@
 """Changed copies of immutable values, fast for frequent classes.
 
 A frozen class forbids assignment, so a changed copy usually runs the whole constructor (about 6 µs
-for a task). Here the copy is built on the class's mutable twin (see :mod:`pyswarm.model.fastcopy`),
+for a task). Here the copy is built on the class's mutable twin (see :mod:`pyswarm.model.codegen`),
 in half a microsecond.
 
 For the hot classes (tasks, nodes, services, locks) nothing is validated or converted: the caller
@@ -15,7 +15,7 @@ from typing import Any, TypeVar, cast
 
 import attrs
 
-from pyswarm.model.fastcopy import copier_of
+from pyswarm.model.codegen import compile_function, copier_of, set_class
 from pyswarm.model.objects import Lock, Node, Service, Task, TaskStatus
 
 T = TypeVar("T")
@@ -31,7 +31,7 @@ def stamped(value: T, version: int, created_at: float, updated_at: float) -> T:
     new.version = version
     new.created_at = created_at
     new.updated_at = updated_at
-    new.__class__ = cls
+    set_class(new, cls)
     made: T = new
     return made
 
@@ -48,7 +48,7 @@ def replace(value: T, **changes: object) -> T:
     new = copier_of(cls)(value)
     for name, field in changes.items():
         setattr(new, name, field)
-    new.__class__ = cls
+    set_class(new, cls)
     made: T = new
     return made
 
@@ -62,9 +62,8 @@ def _comparer_of(cls: type) -> Callable[[Any, Any], bool]:
     names = [f.name for f in attrs.fields(cls) if f.name not in _bookkeeping]
     names.sort(key=lambda name: name not in _volatile)  # fields that change often come first
     tests = [f"(a.{name} is b.{name} or a.{name} == b.{name})" for name in names]
-    scope: dict[str, Any] = {}
-    exec("def same(a, b):\n    return (" + "\n        and ".join(tests) + ")", scope)
-    comparer = _comparers[cls] = cast("Callable[[Any, Any], bool]", scope["same"])
+    body = [f"return {' and '.join(tests)}"]
+    comparer = _comparers[cls] = compile_function(cls, "same", ["a", "b"], body, {})
     return comparer
 
 

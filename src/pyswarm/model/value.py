@@ -10,7 +10,7 @@ The checks follow from the annotations of the fields. A constructor
 Specs are plain attrs classes that derive from :class:`Spec`. Objects, requests and messages are
 created for every task and every heartbeat, so ``@value`` (above ``@attrs.frozen``) replaces their
 constructor by a generated one: a check is one comparison of classes, and the fields are set on the
-mutable twin (see :mod:`pyswarm.model.fastcopy`). ``@trusted_value`` omits the checks, but still
+mutable twin (see :mod:`pyswarm.model.codegen`). ``@trusted_value`` omits the checks, but still
 freezes mappings.
 
 A field can have further rules as metadata: ``at_least(0, "Docker's message")``. Rules for several
@@ -31,7 +31,7 @@ from typing import Any, TypeVar
 import attrs
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.fastcopy import twin_of
+from pyswarm.model.codegen import compile_function, set_class, twin_of
 from pyswarm.model.labels import FrozenDict, no_labels
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.states import UNKNOWN_WORDS
@@ -42,7 +42,6 @@ Convert = Callable[[Any], Any]
 INT_MAX = 2**63 - 1  # integers have 64 bits in the log and in messages
 SHOWN_CHARACTERS_MAX = 200  # the part of a wrong value that an error shows
 NAMED_CLASSES_MAX = 5  # the most accepted classes that an error lists
-_become = object.__setattr__
 
 
 class Spec(Serializable):
@@ -55,7 +54,7 @@ class Spec(Serializable):
         for name, default, exact, convert in _field_checks(cls):
             given = getattr(self, name)
             if given is not default and given.__class__ is not exact:
-                _become(self, name, convert(given))
+                object.__setattr__(self, name, convert(given))
 
     def __repr__(self) -> str:
         return value_repr(self)
@@ -145,12 +144,11 @@ def _equality(cls: Any) -> Callable[[Any, Any], Any]:
         for one in attrs.fields(cls)
         if one.eq
     ]
-    lines = ["def __eq__(a, b):", "    if b.__class__ is not a.__class__: return NotImplemented"]
-    lines.append(f"    return a is b or ({' and '.join(tests) or 'True'})")
-    scope: dict[str, Any] = {}
-    exec("\n".join(lines), scope)
-    eq: Callable[[Any, Any], Any] = scope["__eq__"]
-    return eq
+    body = [
+        "if b.__class__ is not a.__class__: return NotImplemented",
+        f"return a is b or ({' and '.join(tests) or 'True'})",
+    ]
+    return compile_function(cls, "__eq__", ["a", "b"], body, {})
 
 
 # -- the generated constructor
@@ -162,7 +160,7 @@ _BEYOND = {int: f" or not {-INT_MAX} <= {{0}} <= {INT_MAX}", float: " or {0} - {
 
 def _constructor(cls: Any, checked: bool) -> Callable[..., None]:
     fields = attrs.fields(cls)
-    scope: dict[str, Any] = {"Class": cls, "Twin": twin_of(cls), "become": _become}
+    scope: dict[str, Any] = {"Class": cls, "Twin": twin_of(cls), "set_class": set_class}
     hints = typing.get_type_hints(cls)
     parameters, checks = [], []
     for field in fields:
@@ -174,13 +172,9 @@ def _constructor(cls: Any, checked: bool) -> Callable[..., None]:
             parameters.append(f"{name}=default_{name}")
         if checked or _is_mapping(hints[name]):  # mappings are shared, so they are always frozen
             checks.append(_check_line(cls, field, hints[name], scope))
-    lines = [f"def __init__({', '.join(['self', *parameters])}):", *checks]
-    lines += ["    become(self, '__class__', Twin)"]
-    lines += [f"    self.{field.name} = {field.name}" for field in fields]
-    lines += ["    self.__class__ = Class"]
-    exec("\n".join(lines), scope)
-    init: Callable[..., None] = scope["__init__"]
-    return init
+    assignments = [f"self.{field.name} = {field.name}" for field in fields]
+    body = [*checks, "set_class(self, Twin)", *assignments, "set_class(self, Class)"]
+    return compile_function(cls, "__init__", ["self", *parameters], body, scope)
 
 
 def _is_mapping(hint: Any) -> bool:
@@ -198,13 +192,13 @@ def _check_line(cls: type, field: Any, hint: Any, scope: dict[str, Any]) -> str:
     is_plain = "at_least" not in field.metadata
     if hint in _QUICK and is_plain:
         test = f"{name}.__class__ is not {_QUICK[hint]}"
-        return f"    if {test}{_BEYOND.get(hint, '').format(name)}: {call}"
+        return f"if {test}{_BEYOND.get(hint, '').format(name)}: {call}"
     tests = [] if field.default is attrs.NOTHING else [f"{name} is not default_{name}"]
     exact = _exact_class(hint) if is_plain else None
     if exact is not None:
         scope[f"exact_{name}"] = exact
         tests.append(f"{name}.__class__ is not exact_{name}")
-    return f"    if {' and '.join(tests)}: {call}" if tests else f"    {call}"
+    return f"if {' and '.join(tests)}: {call}" if tests else call
 
 
 def _exact_class(hint: Any) -> type | None:

@@ -31,7 +31,7 @@ import attrs
 import msgpack
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.fastcopy import copier_of, twin_of
+from pyswarm.model.codegen import compile_function, copier_of, set_class, twin_of
 from pyswarm.model.labels import FrozenDict, no_labels
 
 T = TypeVar("T")
@@ -135,22 +135,23 @@ def decoder_of(cls: type, *, trusted: bool, apart: Names = ()) -> Function:
 
 def _make_encoder(cls: Any, apart: Names) -> Function:
     scope: dict[str, Any] = {}
-    lines = ["def encode(o):", "    out = {}"]
+    lines = ["out = {}"]
     for number, field, hint in _numbered(cls):
         if field.name in apart:
             continue
         put = f"out[{number}] = {_encoded(scope, f'e{number}', hint)}"
         read, default = f"o.{field.name}", field.default
         if default is attrs.NOTHING:
-            lines.append(f"    v = {read}; {put}")
+            lines.append(f"v = {read}; {put}")
         elif default is None:
-            lines.append(f"    if {read} is not None: v = {read}; {put}")
+            lines.append(f"if {read} is not None: v = {read}; {put}")
         elif _has_one_empty_value(hint) and not default:
-            lines.append(f"    if {read}: v = {read}; {put}")
+            lines.append(f"if {read}: v = {read}; {put}")
         else:
             scope[f"d{number}"] = default
-            lines.append(f"    if not ({read} is d{number} or (v := {read}) == d{number}): {put}")
-    function = _encoders[cls, apart] = _compile([*lines, "    return out"], scope, "encode")
+            lines.append(f"if not ({read} is d{number} or (v := {read}) == d{number}): {put}")
+    lines.append("return out")
+    function = _encoders[cls, apart] = compile_function(cls, "encode", ["o"], lines, scope)
     return function
 
 
@@ -161,15 +162,16 @@ def _has_one_empty_value(hint: Any) -> bool:
 
 def _make_differ(cls: Any, apart: Names) -> Function:
     scope: dict[str, Any] = {}
-    lines = ["def differ(old, new):", "    out = {}"]
+    lines = ["out = {}"]
     for number, field, hint in _numbered(cls):
         name = field.name
         if name in apart:
             continue
         put = f"out[{number}] = {_encoded(scope, f'e{number}', hint)}"
         is_same = f"new.{name} is old.{name} or (v := new.{name}) == old.{name}"
-        lines.append(f"    if not ({is_same}): {put}")
-    function = _differs[cls, apart] = _compile([*lines, "    return out"], scope, "differ")
+        lines.append(f"if not ({is_same}): {put}")
+    lines.append("return out")
+    function = _differs[cls, apart] = compile_function(cls, "differ", ["old", "new"], lines, scope)
     return function
 
 
@@ -177,24 +179,25 @@ def _make_decoder(cls: Any, trusted: bool, apart: Names) -> Function:
     numbered = _numbered(cls)
     by_twin = trusted and "__weakref__" not in cls.__slots__
     scope: dict[str, Any] = {"Class": cls, "known": frozenset(n for n, _, _ in numbered)}
-    scope |= {"Twin": twin_of(cls) if by_twin else None, "refuse": _refuse_field}
-    lines = ["def decode(d):", "    if not d.keys() <= known: refuse(Class, d)"]
-    lines += ["    o = Twin()"] if by_twin else []
+    scope |= {"Twin": twin_of(cls) if by_twin else None, "set_class": set_class}
+    scope |= {"refuse": _refuse_field}
+    lines = ["if not d.keys() <= known: refuse(Class, d)"]
+    lines += ["o = Twin()"] if by_twin else []
     for number, field, hint in numbered:
         name = field.name
         decoder = None if name in apart else _decode_content(hint, name, trusted)
         content = _call(scope, f"e{number}", decoder, f"d[{number}]")
         target = f"o.{name}" if by_twin else f"v{number}"
         if field.default is attrs.NOTHING:
-            lines.append(f"    {target} = {content}")
+            lines.append(f"{target} = {content}")
         else:
             scope[f"d{number}"] = field.default
-            lines.append(f"    {target} = {content} if {number} in d else d{number}")
+            lines.append(f"{target} = {content} if {number} in d else d{number}")
     if by_twin:
-        lines += ["    o.__class__ = Class", "    return o"]
+        lines += ["set_class(o, Class)", "return o"]
     else:
-        lines.append(f"    return Class({', '.join(f'v{n}' for n, _, _ in numbered)})")
-    function = _decoders[cls, trusted, apart] = _compile(lines, scope, "decode")
+        lines.append(f"return Class({', '.join(f'v{n}' for n, _, _ in numbered)})")
+    function = _decoders[cls, trusted, apart] = compile_function(cls, "decode", ["d"], lines, scope)
     return function
 
 
@@ -220,12 +223,6 @@ def _counted(cls: type) -> Iterator[tuple[int, Any]]:
     for field in attrs.fields(cls):
         number = field.metadata.get("number", number + 1)
         yield number, field
-
-
-def _compile(lines: list[str], scope: dict[str, Any], name: str) -> Function:
-    exec("\n".join(lines), scope)
-    function: Function = scope[name]
-    return function
 
 
 def _call(scope: dict[str, Any], name: str, function: Function | None, content: str = "v") -> str:

@@ -15,7 +15,7 @@ from heapq import heappop, heappush
 from itertools import islice
 from typing import Any, NamedTuple, cast
 
-from pyswarm.model.fastcopy import copier_of
+from pyswarm.model.codegen import copier_of, set_class
 from pyswarm.model.objects import Task
 from pyswarm.model.states import TaskState
 from pyswarm.scheduler.changelog import ChangeLog
@@ -312,7 +312,7 @@ class GroupPlacement(Rankings):
         generic = shape.needs.generic
         if generic:
             new.assigned_generic = info.claim(generic)
-        new.__class__ = Task
+        set_class(new, Task)
         return cast("Task", new)
 
     def _leave_for_node(self, task_id: str) -> None:

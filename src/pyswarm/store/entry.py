@@ -23,6 +23,7 @@ import msgpack
 
 from pyswarm.errors import Internal, InvalidArgument, SwarmError
 from pyswarm.machine import Caller, Reason
+from pyswarm.model.codegen import set_class
 from pyswarm.model.objects import KINDS
 from pyswarm.model.replace import stamped
 from pyswarm.model.wire import decoder_of, pack, patch
@@ -221,5 +222,5 @@ class _EntryReader:
         new = self._tasks.changed(old, data) if kind == "task" else patch(old, data)
         new.version = self._version
         new.updated_at = self._stamp
-        new.__class__ = old.__class__
+        set_class(new, old.__class__)
         return interned_service(new, old) if kind == "service" else new

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 
 from pyswarm.errors import AlreadyExists, NotFound, OutOfSequence
 from pyswarm.machine import Caller, Reason
-from pyswarm.model.fastcopy import copier_of
+from pyswarm.model.codegen import copier_of, set_class
 from pyswarm.model.formats import FORMAT, within
 from pyswarm.model.objects import KINDS, RequestRecord, Task
 from pyswarm.model.replace import stamped, unchanged
@@ -230,7 +230,7 @@ class Transaction(Reader):
             setattr(new, name, content)
         new.version = self.version
         new.updated_at = self.now
-        new.__class__ = cls
+        set_class(new, cls)
         changed: T = new
         return self.update(changed, because)
 
