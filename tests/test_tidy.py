@@ -302,8 +302,7 @@ def test_constraints_hold_a_version_of_all_that_the_checks_install() -> None:
     ("missing", "arguments", "packages"),
     [
         (["click"], ["demo"], "click"),
-        (["click", "yaml", "h11"], ["demo"], "click pyyaml"),
-        (["h11"], ["daemon", "--state-dir", "state", "-H", "unix:///nowhere/x.sock"], "h11"),
+        (["click", "yaml"], ["demo"], "click pyyaml"),
     ],
 )
 def test_a_command_names_its_missing_packages_in_one_line(

@@ -1,13 +1,8 @@
-"""The version of pyswarm."""
+"""The version of pyswarm. The build reads it from here (see ``pyproject.toml``)."""
 
-from __future__ import annotations
-
-import functools
+__version__ = "0.4.0"
 
 
-@functools.cache
 def version() -> str:
-    """Return the version of the installed package."""
-    from importlib import metadata
-
-    return metadata.version("pyswarm-orchestrator")
+    """Return the version of pyswarm."""
+    return __version__

@@ -120,7 +120,7 @@ def beyond_griffe(then: Any, now: Any) -> Iterator[str]:
 def is_kept(then: Any, now: Any) -> bool:
     """Whether a constant is what a program takes it for: a word, a list of words, a member of an
     enumeration. Another number may be the better one."""
-    if str(then.value) == str(now.value):
+    if str(then.value) == str(now.value) or then.name == "__version__":
         return True
     old, new = (ast.literal_eval(str(one.value)) for one in (then, now))
     if isinstance(old, tuple) and all(isinstance(one, str) for one in old):

@@ -115,6 +115,7 @@ STDLIB_EXCEPTIONS = {
     ("scheduler", "inspect"): "whether a plug-in is a coroutine function",
     ("scheduler", "numbers.Real"): "whether a score is a number",
     ("keywords", "inspect"): "the signatures of functions",
+    ("model", "linecache"): "the source of generated functions, for tracebacks",
     ("model", "os.PathLike"): "a path is accepted in place of a string",
     ("env", "os"): "system_entropy, for parts used alone",
     ("env", "random.Random"): "the generator that Rng wraps",
@@ -131,9 +132,9 @@ BANNED_CALLS = {"open", "print", "input", "breakpoint", "eval", "hash", "__impor
 BANNED_MEMBERS = {"datetime": CLOCKS, "date": CLOCKS, "math": INEXACT, "posixpath": DISK}
 
 # Installed by extras. Only the feature that an extra is for may import them.
-OPTIONAL = {"click", "rich", "yaml", "h11", "pytest", "pyroute2"}
+OPTIONAL = {"click", "rich", "yaml", "pytest", "pyroute2"}
 OPTIONAL |= {"hypothesis", "sphinx"}
-HEAVY = {"trio", "cryptography", "jinja2", "dnslib"}
+HEAVY = {"trio", "cryptography", "jinja2", "dnslib", "h11"}
 MAY_LOAD = {  # on import, in a fresh process
     "ca": {"cryptography"},
     "secretstore": {"cryptography"},

@@ -50,8 +50,8 @@ def test_pickles_name_the_public_module_and_older_ones_still_load() -> None:
     assert pickle.loads(data) == pickle.loads(released) == position
 
 
-def test_the_names_of_pyswarm_need_no_extra_except_for_containers() -> None:
+def test_the_names_of_pyswarm_need_no_extra() -> None:
     code = f"import sys; sys.modules.update(dict.fromkeys({sorted(import_rules.OPTIONAL)}))\n"
-    code += f"from pyswarm import {', '.join({*pyswarm.__all__} - {'ContainerExecutor'})}"
+    code += "from pyswarm import *; import pydoc; pydoc.render_doc('pyswarm')"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr

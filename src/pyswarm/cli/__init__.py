@@ -1,8 +1,7 @@
 """Internal: ``pyswarm`` in a terminal: thin commands over the packages that do the work.
 
-The commands need the ``cli`` extra; a daemon that serves the Docker Engine API needs ``daemon``.
-The base install has the entry point too, so that ``pyswarm`` without the extra prints one line that
-names the missing packages.
+The commands need the ``cli`` extra. The base install has the entry point too, so that ``pyswarm``
+without the extra prints one line that names the missing packages.
 """
 
 from __future__ import annotations
@@ -15,7 +14,6 @@ from importlib.util import find_spec
 
 # The optional modules that commands import, and the packages that provide them.
 PACKAGES = {"click": "click", "rich": "rich", "yaml": "pyyaml"}
-DAEMON_PACKAGES = {**PACKAGES, "h11": "h11"}
 EXIT_USAGE = 2
 EXIT_TERMINATED = 128 + signal.SIGTERM  # a shell's status for a process that the signal ended
 
@@ -31,9 +29,8 @@ def main() -> None:
 
         pyswarm(prog_name="pyswarm")
     except ModuleNotFoundError as error:
-        if error.name not in DAEMON_PACKAGES:
+        if error.name not in PACKAGES:
             raise
-        needed = PACKAGES if error.name in PACKAGES else DAEMON_PACKAGES
-        missing = " ".join(package for module, package in needed.items() if not find_spec(module))
+        missing = " ".join(package for module, package in PACKAGES.items() if not find_spec(module))
         print(f"pyswarm: this command needs more packages: pip install {missing}", file=sys.stderr)
         raise SystemExit(EXIT_USAGE) from None

@@ -1,6 +1,6 @@
 """Internal: image registries. ``resolver`` turns tags into digests before a request is made, and
 ``dockerconfig`` reads the docker CLI's credentials. ``client``, on top of ``http``, queries a
-registry and needs the extra ``registry``.
+registry.
 """
 
 from __future__ import annotations

@@ -31,7 +31,6 @@ from pyswarm.docker.registry.certificates import registry_context
 from pyswarm.docker.registry.http import RegistryResponse, fetch
 from pyswarm.docker.registry.resolver import ResolvedImage
 from pyswarm.errors import (
-    FailedPrecondition,
     InvalidArgument,
     NotFound,
     PermissionDenied,
@@ -119,12 +118,6 @@ class RegistryClient:
         tls: ssl.SSLContext | None = None,
         timeout_s: float = TIMEOUT_S,
     ) -> None:
-        try:
-            import h11  # noqa: F401
-        except ImportError:
-            raise FailedPrecondition(
-                "querying a registry needs the package h11", hint="pip install h11"
-            ) from None
         self._insecure = tuple(insecure)
         self._tls = tls
         self._timeout_s = timeout_s

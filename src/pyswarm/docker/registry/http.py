@@ -1,7 +1,6 @@
 """Fetches a URL from a registry, with redirects and through the environment's proxy, within limits.
 
-:mod:`pyswarm.ioutil.httpclient` is the client. Its h11 comes with the ``registry`` extra, so it is
-loaded with the first request.
+:mod:`pyswarm.ioutil.httpclient` is the client, and is loaded with the first request.
 """
 
 from __future__ import annotations

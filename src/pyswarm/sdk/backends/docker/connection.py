@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 
-from pyswarm.errors import FailedPrecondition
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.model.strings import trimmed
 
@@ -43,13 +42,8 @@ async def engine_at(
         if not await _speaks_http(path):
             return None
         text = f"{UNIX}{path}"
-    try:
-        from pyswarm.docker.client.addresses import EngineAddress, find_engine
-    except ModuleNotFoundError:
-        raise FailedPrecondition(
-            "connecting to a Docker engine needs the package h11",
-            hint="pip install h11",
-        ) from None
+    from pyswarm.docker.client.addresses import EngineAddress, find_engine
+
     return find_engine(text) if certificates is None else EngineAddress(text, Path(certificates))
 
 
