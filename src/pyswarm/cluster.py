@@ -12,9 +12,19 @@ swarm until ``await cluster.leave()``. Without a block, use ``await Cluster.init
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Iterator,
+    Mapping,
+    Sequence,
+)
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, overload
+
+import trio
 
 from pyswarm.exports import LazyModule, exported_by
 from pyswarm.ioutil.operations import ApiObject, local, reads, streams, writes
@@ -52,6 +62,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
     def __init__(self, member: sdk.Member) -> None:
         self._member = member
+        self._closed = trio.Event()  # set at the end of the cluster's block
         self.services: sdk.Services = sdk.Services(member)
         self.tasks: sdk.Tasks = sdk.Tasks(member)
         self.nodes: sdk.Nodes = sdk.Nodes(member)
@@ -392,7 +403,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         Nothing is sent if the block raises. An update or removal fails the transaction with
         ``OutOfSequence`` if another writer has changed the object since its handle read it.
         """
-        return Startable("Transaction", sdk.transaction(self._member), self._member.loop)
+        block, error = sdk.transaction(self._member), sdk.ClusterTransaction._closed_error
+        loop = self._member.loop
+        return Startable("Transaction", block, loop, if_closed=error, cancels_body=False)
 
     @checks_keywords
     def web(
@@ -454,7 +467,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         through ``lease.cluster`` are refused once the lock is lost. See docs/locks.md.
         """
         block = sdk.locks.held(self, name, sdk.locks.checked_ttl(self, name, ttl), timeout)
-        return Startable("Lease", block, self._member.loop)
+        return Startable("Lease", block, self._member.loop, if_closed=sdk.Lease._lost_error)
 
     @checks_keywords
     def singleton(
@@ -662,7 +675,17 @@ async def _as_cluster(
     cls: type[Cluster], block: AbstractAsyncContextManager[sdk.Member]
 ) -> AsyncIterator[Cluster]:
     async with block as member:
-        yield cls(member)
+        with _closing(cls(member)) as cluster:
+            yield cluster
+
+
+@contextmanager
+def _closing(cluster: Cluster) -> Iterator[Cluster]:
+    """End the cluster's leases at the end of this block, before its node stops."""
+    try:
+        yield cluster
+    finally:
+        cluster._closed.set()
 
 
 @asynccontextmanager
@@ -685,7 +708,8 @@ async def _connect(
         cluster = cls(connection.as_member())
         if not connection.is_in_swarm:
             await cluster.status()  # raises why
-        yield cluster
+        with _closing(cluster):
+            yield cluster
 
 
 @asynccontextmanager

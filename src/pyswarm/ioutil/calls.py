@@ -14,6 +14,7 @@ from typing import Any
 import trio
 
 from pyswarm.errors import Cancelled
+from pyswarm.ioutil.errorgroups import is_cancellation
 
 STOPPED = "the node has stopped"
 
@@ -121,12 +122,11 @@ class Workers:
     async def _run(self, call: Call, scope: trio.CancelScope) -> None:
         try:
             call.value = await call.function(*call.args)
-        except trio.Cancelled:
-            if not scope.cancel_called:
-                call.error = Cancelled(STOPPED)
-            raise
         except BaseException as error:  # trio would treat it as an internal error
-            call.error = error
+            if not is_cancellation(error):
+                call.error = error
+            elif not scope.cancel_called:
+                call.error = Cancelled(STOPPED)
         finally:
             call.abort = nothing
             self._running -= 1

@@ -1,4 +1,4 @@
-"""Takes single exceptions out of nurseries' exception groups.
+"""Takes single exceptions out of exception groups, and ranks exceptions that coincide.
 
 A nursery wraps even a single exception in a group. A caller of ``async with Cluster.init(...)``
 opened no nursery and expects the plain exception, which it can tell apart by its class.
@@ -6,6 +6,7 @@ opened no nursery and expects the plain exception, which it can tell apart by it
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any
@@ -41,8 +42,11 @@ def plain_errors() -> Iterator[None]:
 
 @asynccontextmanager
 async def beside(work: Callable[[], Awaitable[object]]) -> AsyncIterator[None]:
-    """Run ``work`` during this block. An error in either cancels the other. An error that comes
-    together with a cancellation from outside is dropped, since nobody could catch it alone."""
+    """Run ``work`` during this block. An error in either cancels the other.
+
+    If several things end the block at once, a request to exit comes first and a cancellation from
+    outside second. An error that comes with either is dropped, since nobody could catch it alone.
+    """
     try:
         with plain_errors():
             async with trio.open_nursery() as nursery:
@@ -50,10 +54,39 @@ async def beside(work: Callable[[], Awaitable[object]]) -> AsyncIterator[None]:
                 yield
                 nursery.cancel_scope.cancel()
     except BaseExceptionGroup as group:
-        cancelled = group.subgroup(trio.Cancelled)
-        if cancelled is None:
+        exits = (one for one in leaves(group) if is_exit(one))
+        first = next(exits, None) or group.subgroup(trio.Cancelled)
+        if first is None:
             raise
-        raise cancelled from None
+        raise first from first.__cause__
+
+
+def is_cancellation(error: BaseException) -> bool:
+    """Return whether ``error`` is trio's cancellation, or a group that contains one."""
+    if isinstance(error, BaseExceptionGroup):
+        return error.subgroup(trio.Cancelled) is not None
+    return isinstance(error, trio.Cancelled)
+
+
+def is_exit(error: BaseException) -> bool:
+    """Return whether ``error`` asks the program to end, as ``SystemExit`` and ``KeyboardInterrupt``
+    do: it is neither an ``Exception`` nor a cancellation."""
+    if isinstance(error, BaseExceptionGroup):
+        return any(map(is_exit, leaves(error)))
+    return not isinstance(error, Exception | trio.Cancelled | asyncio.CancelledError)
+
+
+def prevailing(body: BaseException | None, failure: BaseException) -> BaseException:
+    """Return what a block raises if it has failed with ``failure`` and its body ends with ``body``.
+
+    The order is: a request to exit, the caller's cancellation, the application's own exception,
+    the failure, and last a ``SwarmError`` in the body, which is usually a result of that failure.
+    """
+    if body is None or isinstance(body, SwarmError) or (is_exit(failure) and not is_exit(body)):
+        return failure
+    if isinstance(body, Exception):
+        body.add_note(f"The enclosing block has failed too: {failure!r}")
+    return body
 
 
 def leaves(group: BaseExceptionGroup[Any]) -> Iterator[BaseException]:

@@ -18,6 +18,7 @@ import threading
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar, cast
@@ -28,6 +29,7 @@ from pyswarm.errors import Cancelled, SwarmError, Unavailable
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.calls import STOPPED as STOPPED, Call, Workers, nothing
 from pyswarm.ioutil.clock import simulated_clock
+from pyswarm.ioutil.errorgroups import is_exit
 from pyswarm.ioutil.fork import check_not_forked
 
 T = TypeVar("T")
@@ -207,8 +209,9 @@ class Interrupter(ABC):
         """Cancel the code. Call this in the task's own loop."""
 
     @abstractmethod
-    def close(self) -> None:
-        """End the scope. The caller replaces the cancellation with an error of its own."""
+    def close(self, error: BaseException | None) -> BaseException | None:
+        """End the scope, whose code has raised ``error``. Return ``error`` without this scope's
+        own cancellation: None if nobody else has cancelled the task too."""
 
 
 # -- trio
@@ -288,8 +291,12 @@ class _TrioInterrupter(Interrupter):
     def interrupt(self) -> None:
         self._scope.cancel()
 
-    def close(self) -> None:
-        self._scope.__exit__(None, None, None)
+    def close(self, error: BaseException | None) -> BaseException | None:
+        try:
+            is_own = self._scope.__exit__(type(error) if error else None, error, None)
+        except BaseExceptionGroup as rest:
+            return rest
+        return None if is_own else error
 
 
 def trio_loop() -> TrioLoop:
@@ -393,6 +400,8 @@ class AsyncioLoop(Loop):
             self._tasks.discard(task)
             if task.cancelled():
                 call.error = Cancelled("the application's event loop cancelled the call")
+            else:
+                task.exception()  # the caller gets it, so asyncio need not report it
             call.finish()
 
         task = self._loop.create_task(self._serve(call), context=call.context)
@@ -403,8 +412,10 @@ class AsyncioLoop(Loop):
     async def _serve(self, call: Call) -> None:
         try:
             call.value = await call.function(*call.args)
-        except (Exception, SystemExit) as error:
+        except BaseException as error:
             call.error = error
+            if isinstance(error, asyncio.CancelledError | KeyboardInterrupt):
+                raise  # Ctrl-C stops the loop, whichever task it interrupts
 
     async def _wait(self, call: Call, target: Loop, send: Callable[[], object]) -> None:
         future, is_done = self._loop.create_future(), False
@@ -449,16 +460,20 @@ class AsyncioLoop(Loop):
 class _AsyncioInterrupter(Interrupter):
     def __init__(self) -> None:
         self._task = asyncio.current_task()
+        self._earlier_requests = self._task.cancelling() if self._task is not None else 0
         self._has_cancelled = False
 
     def interrupt(self) -> None:
         if self._task is not None and not self._has_cancelled:
             self._has_cancelled = self._task.cancel()
 
-    def close(self) -> None:
+    def close(self, error: BaseException | None) -> BaseException | None:
         task, self._task = self._task, None
-        if task is not None and self._has_cancelled:
-            task.uncancel()
+        if task is None or not self._has_cancelled:
+            return error
+        # Several requests arrive as one exception, so only their count tells whose it is.
+        is_own = task.uncancel() <= self._earlier_requests
+        return None if is_own and isinstance(error, asyncio.CancelledError) else error
 
 
 _per_thread = threading.local()
@@ -505,6 +520,11 @@ def is_async(function: Callable[..., object]) -> bool:
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(call)
 
 
+is_unattended: ContextVar[bool] = ContextVar("pyswarm unattended", default=False)
+"""Whether the current task works for a block whose body cannot be cancelled, because it is blocking
+code or because the block was started with ``start()``."""
+
+
 async def call_user(function: Callable[..., Any], *args: Any, may_block: bool = False) -> Any:
     """Call a plain or async function of the application, from a trio task, and return its result.
 
@@ -512,11 +532,19 @@ async def call_user(function: Callable[..., Any], *args: Any, may_block: bool = 
     this loop and a plain function in a worker thread. With ``may_block``, a plain function always
     runs in a worker thread, which is abandoned if the caller is cancelled. A loop with a simulated
     clock uses no threads, since its time would pass meanwhile.
+
+    ``SystemExit`` and the like end the block that the caller works for. If nobody would notice that
+    (see :data:`is_unattended`), they become an ordinary error, which the caller logs and survives.
     """
     loop = user_loop()
-    if (may_block or loop is None) and not is_async(function) and simulated_clock() is None:
-        return await call_in_thread(loop or trio_loop(), function, *args, abandon=True)
-    return await (loop or trio_loop()).run(resolve, function, *args)
+    try:
+        if (may_block or loop is None) and not is_async(function) and simulated_clock() is None:
+            return await call_in_thread(loop or trio_loop(), function, *args, abandon=True)
+        return await (loop or trio_loop()).run(resolve, function, *args)
+    except BaseException as error:
+        if is_exit(error) and is_unattended.get():
+            raise RuntimeError(f"the function raised {error!r}") from error
+        raise
 
 
 async def call_in_thread(

@@ -3,6 +3,8 @@
 trio requires that one task enters and leaves a block. A :class:`HostedBlock` gives the block such a
 task in the loop where it belongs, and lets callers elsewhere enter and leave it. :class:`Startable`
 is what users see: it enters the block directly where that is possible, and hosts it otherwise.
+
+Either way, a block behaves as the table "How blocks end" in docs/embedding.md describes.
 """
 
 from __future__ import annotations
@@ -11,27 +13,44 @@ import atexit
 import contextvars
 import os
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 
 import trio
 
-from pyswarm.errors import Cancelled, FailedPrecondition, NotStarted
+from pyswarm.errors import Cancelled, FailedPrecondition, NotStarted, SwarmError
 from pyswarm.exports import exported_by
-from pyswarm.ioutil.errorgroups import leaves
-from pyswarm.ioutil.loops import STOPPED, Interrupter, Loop, LoopThread, TrioLoop, current_loop
+from pyswarm.ioutil.errorgroups import is_cancellation, leaves, prevailing
+from pyswarm.ioutil.loops import (
+    STOPPED,
+    Interrupter,
+    Loop,
+    LoopThread,
+    TrioLoop,
+    current_loop,
+    is_unattended,
+)
 
 T_co = TypeVar("T_co", covariant=True)
 
 THREAD_NAME = "pyswarm node"
+
+_enclosing = contextvars.ContextVar[tuple["HostedBlock[Any]", ...]]("pyswarm blocks", default=())
+"""The hosted blocks from which the current task descends, as their callbacks do."""
 
 
 class HostedBlock(Generic[T_co]):
     """A block that runs in a task of ``loop``, or else in a new thread on behalf of ``owner``.
 
     Async callers use :meth:`aenter` and :meth:`aexit`, and threads :meth:`enter` and :meth:`exit`.
-    An exception of the caller's block is raised inside the hosted block, as if they were one.
+    The caller's body and the hosted block behave as if they were one:
+
+    - An exception of the body is raised inside the hosted block.
+    - A cancellation of the caller cancels the hosted block, also while that is being left. The
+      block itself shields what must finish.
+    - A failure of the hosted block is reported to ``on_failure``, and raised when it is left.
+    - The end of the loop is such a failure, if ``if_closed`` returns one for the block's value.
     """
 
     def __init__(
@@ -39,6 +58,7 @@ class HostedBlock(Generic[T_co]):
         block: AbstractAsyncContextManager[T_co],
         loop: TrioLoop | None = None,
         owner: Loop | None = None,
+        if_closed: Callable[[T_co], SwarmError] | None = None,
     ) -> None:
         self._block = block
         self._thread: LoopThread | None = None
@@ -48,10 +68,11 @@ class HostedBlock(Generic[T_co]):
         self.loop: TrioLoop = loop
         self.on_failure: Callable[[], object] | None = None
         """Called in the block's loop if the block fails before it is left."""
+        self._if_closed = if_closed
         self._scope = trio.CancelScope()
         self._entered, self._leaving, self._ended = trio.Event(), trio.Event(), trio.Event()
         self._values: list[T_co] = []
-        self._is_spawned = self._has_suppressed = False
+        self._is_spawned = self._has_suppressed = self._has_outcome = False
         self._cause: BaseException | None = None
         self._failure: BaseException | None = None
         self._pid = os.getpid()
@@ -81,26 +102,31 @@ class HostedBlock(Generic[T_co]):
 
     async def aexit(self, cause: BaseException | None = None) -> bool:
         """Leave the block; return whether it suppressed ``cause``. Cancellation waits for this."""
-        atexit.unregister(self._exit_with_interpreter)
-        if os.getpid() != self._pid:
+        if not self._begin_exit():
             return False
         try:
-            with suppress(Cancelled):  # the loop has ended, and the block with it
+            try:
                 await self.loop.run(self._leave, cause)
-        finally:
-            if self._thread is not None:
-                await self._thread.aclose()
+            except Cancelled:
+                self._note_closed()
+            finally:
+                if (thread := self._thread_to_join()) is not None:
+                    await thread.aclose()
+        except trio.Cancelled:
+            if cause is None and not self.has_failed:
+                raise  # otherwise, trio repeats it at the caller's next checkpoint
         return self._outcome(cause)
 
     def exit(self, cause: BaseException | None = None) -> bool:
         """Leave the block; return whether it suppressed ``cause``."""
-        atexit.unregister(self._exit_with_interpreter)
-        if os.getpid() != self._pid:
-            return False  # a forked child has no thread to stop, and the node is its parent's
-        with suppress(Cancelled):
+        if not self._begin_exit():
+            return False
+        try:
             self.loop.call(self._leave, cause)
-        if self._thread is not None:
-            self._thread.stop()
+        except Cancelled:
+            self._note_closed()
+        if (thread := self._thread_to_join()) is not None:
+            thread.stop()
         return self._outcome(cause)
 
     def exit_with_interpreter(self) -> None:
@@ -110,18 +136,46 @@ class HostedBlock(Generic[T_co]):
     def _exit_with_interpreter(self) -> None:
         self.exit()
 
+    def _begin_exit(self) -> bool:
+        """Return whether the caller can wait for the end of the block."""
+        if self in _enclosing.get() and not self._ended.is_set():
+            self.loop.soon(self._leaving.set)  # the block waits for the callback that closes it
+            return False
+        atexit.unregister(self._exit_with_interpreter)
+        return os.getpid() == self._pid  # in a forked child, the block is the parent's
+
+    def _thread_to_join(self) -> LoopThread | None:
+        """Return the block's own thread, unless that waits for the caller, as for a callback."""
+        if any(block.loop is self._thread for block in _enclosing.get()):
+            return None  # it stops by itself
+        return self._thread
+
     def _outcome(self, cause: BaseException | None) -> bool:
         failure, self._failure, self._cause = self._failure, None, None
         if failure is None:
             return cause is not None and self._has_suppressed
         if cause is not None and _leaf_ids(failure) == _leaf_ids(cause):
             return False  # nurseries may have wrapped it, but the caller expects the original
+        if prevailing(cause, failure) is cause:
+            return False
         raise failure
+
+    def _note_closed(self) -> None:
+        """Record that the loop has ended, which is how a block learns of its cluster's end."""
+        if self._values and not self._has_outcome and self._if_closed is not None:
+            self._failure = self._if_closed(self._values[0])
+        self._has_outcome = True
 
     # -- in the block's loop
 
     async def _enter(self) -> T_co:
-        trio.lowlevel.spawn_system_task(self._host, context=contextvars.copy_context())
+        context = contextvars.copy_context()
+        context.run(_enclosing.set, (*_enclosing.get(), self))
+        context.run(is_unattended.set, self.on_failure is None)
+        try:
+            trio.lowlevel.spawn_system_task(self._host, context=context)
+        except RuntimeError:  # the loop is ending
+            raise Cancelled(STOPPED) from None
         self._is_spawned = True
         await self._entered.wait()
         if not self._values:
@@ -138,10 +192,16 @@ class HostedBlock(Generic[T_co]):
         elif cause is not None:
             self._scope.cancel()
         self._leaving.set()
-        with trio.CancelScope(shield=True):
+        try:
             await self._ended.wait()
-        if cause is not None:
-            cause.__traceback__ = traceback  # without the frames of this thread
+        finally:
+            if not self._ended.is_set():
+                self._scope.cancel()
+                with trio.CancelScope(shield=True):
+                    await self._ended.wait()
+            if cause is not None:
+                cause.__traceback__ = traceback  # without the frames of this thread
+        self._stop_thread_if_left()
 
     async def _host(self) -> None:
         try:
@@ -154,15 +214,21 @@ class HostedBlock(Generic[T_co]):
                     if self._cause is not None:
                         raise self._cause
                 self._has_suppressed = self._cause is not None
-        except trio.Cancelled:
-            raise
         except BaseException as failure:
-            self._failure = failure
-            if self._values and not self._leaving.is_set() and self.on_failure is not None:
-                self.on_failure()
-        finally:
-            self._entered.set()
-            self._ended.set()
+            if is_cancellation(failure):  # only the end of the loop cancels a system task
+                self._note_closed()
+            else:
+                self._failure = failure
+        self._has_outcome = True
+        if self.has_failed and self._values and not self._leaving.is_set() and self.on_failure:
+            self.on_failure()
+        self._entered.set()
+        self._ended.set()
+        self._stop_thread_if_left()
+
+    def _stop_thread_if_left(self) -> None:
+        if self._thread is not None and self._leaving.is_set():
+            self._thread.stop(wait=False)
 
 
 def _leaf_ids(error: BaseException) -> set[int]:
@@ -202,13 +268,21 @@ class Startable(AbstractAsyncContextManager[T_co]):
         loop: TrioLoop | None = None,
         *,
         own_thread: bool = False,
+        if_closed: Callable[[T_co], SwarmError] | None = None,
+        cancels_body: bool = True,
     ) -> None:
         """``block`` runs in ``loop``. Without one, it runs in the caller's trio loop, or in a new
-        thread if the caller uses asyncio or asks for ``own_thread``."""
+        thread if the caller uses asyncio or asks for ``own_thread``.
+
+        If ``loop`` ends first, the block fails with ``if_closed(value)``. A failure cancels the
+        caller's body, unless ``cancels_body`` is false.
+        """
         self._noun = noun
         self._block = block
         self._loop = loop
         self._own_thread = own_thread
+        self._if_closed = if_closed
+        self._cancels_body = cancels_body
         self._is_used = False
         self._hosted: HostedBlock[T_co] | None = None
         self._interrupter: Interrupter | None = None
@@ -218,8 +292,7 @@ class Startable(AbstractAsyncContextManager[T_co]):
 
         It runs until ``aclose()``, or until the interpreter exits.
         """
-        self._claim()
-        hosted = self._hosted = HostedBlock(self._block, self._loop, current_loop())
+        hosted = self._host(current_loop())
         value = await hosted.aenter()
         hosted.exit_with_interpreter()
         if isinstance(value, Closeable):
@@ -232,12 +305,14 @@ class Startable(AbstractAsyncContextManager[T_co]):
             await self._hosted.aexit()
 
     async def __aenter__(self) -> T_co:
-        self._claim()
         here = current_loop()
         wants_thread = self._own_thread or not isinstance(here, TrioLoop)
         if self._loop is here or (self._loop is None and not wants_thread):
+            self._claim()
             return await self._block.__aenter__()
-        hosted = self._hosted = HostedBlock(self._block, self._loop, here)
+        hosted = self._host(here)
+        if not self._cancels_body:
+            return await hosted.aenter()
         hosted.on_failure = lambda: here.soon(self._interrupt)
         value = await hosted.aenter()
         self._interrupter = here.interrupter()
@@ -245,8 +320,14 @@ class Startable(AbstractAsyncContextManager[T_co]):
             here.soon(self._interrupt)
         return value
 
+    def _host(self, owner: Loop | None, default: TrioLoop | None = None) -> HostedBlock[T_co]:
+        """Return the block, hosted for a caller in the loop ``owner`` (None: blocking code)."""
+        self._claim()
+        self._hosted = HostedBlock(self._block, self._loop or default, owner, self._if_closed)
+        return self._hosted
+
     def _interrupt(self) -> None:
-        """Cancel the caller's block because the hosted one failed, as a nursery would."""
+        """Cancel the caller's body because the hosted block has failed, as a nursery would."""
         if self._interrupter is not None:
             self._interrupter.interrupt()
 
@@ -259,9 +340,12 @@ class Startable(AbstractAsyncContextManager[T_co]):
         if self._hosted is None:
             return await self._block.__aexit__(cls, error, traceback)
         interrupter, self._interrupter = self._interrupter, None
-        if interrupter is not None:
-            interrupter.close()
-        return await self._hosted.aexit(error)
+        rest = error if interrupter is None else interrupter.close(error)
+        if await self._hosted.aexit(rest):
+            return True
+        if rest is not None and rest is not error:
+            raise rest  # a group, without this block's own cancellation
+        return rest is not error
 
     def _claim(self) -> None:
         if self._is_used:

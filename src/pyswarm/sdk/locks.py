@@ -18,9 +18,16 @@ import attrs
 import trio
 
 from pyswarm.env import system_entropy
-from pyswarm.errors import DeadlineExceeded, LeaseLost, SwarmError, Unavailable, Unimplemented
+from pyswarm.errors import (
+    Cancelled,
+    DeadlineExceeded,
+    LeaseLost,
+    SwarmError,
+    Unavailable,
+    Unimplemented,
+)
 from pyswarm.exports import exported_by
-from pyswarm.ioutil.errorgroups import plain_errors
+from pyswarm.ioutil.errorgroups import plain_errors, prevailing
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.operations import ApiObject, reads, writes
 from pyswarm.ioutil.waiter import checked_timeout
@@ -41,6 +48,11 @@ RETRY_S = 0.1
 
 RELEASE_TIMEOUT_S = 5.0
 """How long the end of a block waits for a leader. After that, the lease is left to expire."""
+
+RENEWAL_HINT = (
+    "this process was paused or could not reach a majority of the managers; "
+    "acquire the lock again, or use a longer ttl"
+)
 
 
 @exported_by("pyswarm")
@@ -114,7 +126,9 @@ class Lease(ApiObject):
         self._token = 0
         self._clock = trio.lowlevel.current_clock()
         self._renewed_at = self._clock.current_time()
-        self._is_over = self._is_lost = False
+        self._is_lost = False
+        self._loss = f"its lease of {ttl:g} s could not be renewed in time", RENEWAL_HINT
+        self._ended = trio.Event()  # set when the holder has to stop, for whatever reason
 
     @property
     def name(self) -> str:
@@ -138,7 +152,23 @@ class Lease(ApiObject):
     def is_held(self) -> bool:
         """Whether the lock is still held. Once false, it stays false. This compares the clock with
         the last renewal, so it is also right immediately after a pause of the process."""
-        return not self._is_over and not self._has_expired()
+        return not self._ended.is_set() and not self._has_expired()
+
+    async def wait_lost(self, timeout: float | None = None) -> bool:
+        """Wait until :attr:`is_held` becomes false, for at most ``timeout`` seconds, and return
+        whether it has. A blocking singleton sleeps with ``while not lease.wait_lost(60):``."""
+        with suppress(Cancelled):  # the cluster was closed
+            await self._member.loop.run(self._wait_ended, timeout)
+        return not self.is_held
+
+    def _blocking_wait_lost(self, timeout: float | None = None) -> bool:
+        with suppress(Cancelled):
+            self._member.loop.call(self._wait_ended, timeout)
+        return not self.is_held
+
+    async def _wait_ended(self, timeout: float | None) -> None:
+        with trio.move_on_after(inf if timeout is None else checked_timeout(timeout)):
+            await self._ended.wait()
 
     @property
     def cluster(self) -> Cluster:
@@ -158,16 +188,28 @@ class Lease(ApiObject):
         """Return the fenced cluster, whose new objects belong to ``owner``."""
         fences = (*self._outer_scope.fences, Fence(self._name, self._token))
         scope = attrs.evolve(self._outer_scope, fences=fences, owner=owner)
-        return type(self._cluster)(self._member.scoped(scope))
+        cluster = type(self._cluster)(self._member.scoped(scope))
+        cluster._closed = self._cluster._closed
+        return cluster
 
     @property
     def _deadline(self) -> float:
         return self._renewed_at + self._ttl * HELD_SHARE
 
     def _has_expired(self) -> bool:
-        if self._clock.current_time() >= self._deadline:
+        if self._clock.current_time() >= self._deadline or self._cluster._closed.is_set():
             self._is_lost = True
         return self._is_lost
+
+    def _lost_error(self) -> LeaseLost:
+        reason, hint = self._loss
+        if self._cluster._closed.is_set() or self._member.has_stopped:
+            reason, hint = "its cluster has stopped", "leave the lock before the cluster is closed"
+        return LeaseLost(
+            f"lock {self._name} was lost: {reason}",
+            hint=hint,
+            details={"lock": self._name, "token": self._token},
+        )
 
     def __repr__(self) -> str:
         return f"<Lease {self._name} token={self._token} {'held' if self.is_held else 'ended'}>"
@@ -205,12 +247,15 @@ async def held(
             with plain_errors(), block:
                 yield lease
         except Exception as problem:
+            if lease._has_expired() and prevailing(problem, lost := lease._lost_error()) is lost:
+                raise lost from problem
             if reports_errors:
                 error = truncated(f"{type(problem).__name__}: {problem}", ERROR_CHARACTERS_MAX)
             raise
         finally:
             renewing.cancel()  # its task ends while the release is committed
-            is_lost, lease._is_over = lease._has_expired(), True
+            is_lost = lease._has_expired()
+            lease._ended.set()
             if is_lost:
                 # A caller in another thread may still be in its block, so the lease must expire.
                 fields = {"lock": name, "token": lease.token}
@@ -218,12 +263,7 @@ async def held(
             else:
                 await _release(locks, lease, error)
     if is_lost:
-        raise LeaseLost(
-            f"lock {name} was lost: its lease of {ttl:g} s could not be renewed in time",
-            hint="this process was paused or could not reach a majority of the managers; "
-            "acquire the lock again, or use a longer ttl",
-            details={"lock": name, "token": lease.token},
-        )
+        raise lease._lost_error()
 
 
 async def _acquire(
@@ -234,6 +274,8 @@ async def _acquire(
 
     async def insist() -> Lease:
         while True:
+            if cluster._closed.is_set():
+                raise Unavailable(f"lock {name} was not acquired, because its cluster was closed")
             lease = Lease(cluster, name, ttl)
             try:
                 if await _queue(locks, lease, wait=wait):
@@ -288,6 +330,7 @@ async def _renewing(
         with renewing:
             await _renew_until_lost(locks, lease, block)
             lease._is_lost = True
+            lease._ended.set()
             block.cancel()
 
     with plain_errors():
@@ -303,7 +346,9 @@ async def _renewing(
 
 async def _renew_until_lost(locks: Locks, lease: Lease, block: trio.CancelScope) -> None:
     while True:
-        await trio.sleep_until(lease._renewed_at + lease.ttl * RENEW_SHARE)
+        with trio.move_on_at(lease._renewed_at + lease.ttl * RENEW_SHARE):
+            await lease._cluster._closed.wait()
+            return
         sent_at = trio.current_time()
         try:
             # A request can be lost without notice, so one attempt must not use up the lease.

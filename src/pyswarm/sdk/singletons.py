@@ -93,7 +93,7 @@ class Singleton(ApiObject):
             error, SwarmError
         ):
             raise error
-        if self._member.has_stopped:
+        if self._member.has_stopped or self._cluster._closed.is_set():
             await trio.sleep_forever()  # the application learns this from its own calls
         if error.message != reported:
             level = "info" if isinstance(error, FailedPrecondition) else "warning"
@@ -152,7 +152,7 @@ async def _call(function: Callable[[Any], Any], lease: Lease) -> None:
         await call_user(run)
     except trio.Cancelled:
         # A thread cannot be cancelled. It is told to stop, and keeps the lock while it does.
-        lease._is_over = True
+        lease._ended.set()
         if began.is_set():
             with trio.move_on_after(lease.ttl, shield=True):
                 await ended.wait()

@@ -15,6 +15,7 @@ from types import GenericAlias, TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
 
 from pyswarm.errors import Cancelled, FailedPrecondition, NotStarted
+from pyswarm.ioutil import startable
 from pyswarm.ioutil.loops import STOPPED, TrioLoop, resolve
 from pyswarm.ioutil.operations import ApiObject
 from pyswarm.ioutil.startable import Closeable, HostedBlock
@@ -48,6 +49,8 @@ class SyncProxy:
 
     def _call(self, name: str, /, *args: Any, **kwargs: Any) -> Any:
         target = self._need(name)
+        if own := getattr(type(target), f"_blocking_{name}", None):  # it outlives the node's loop
+            return own(target, *args, **kwargs)
         given = {key: to_async(value) for key, value in kwargs.items()}
         method = functools.partial(getattr(target, name), *map(to_async, args), **given)
         if not isinstance(target, ApiObject):
@@ -202,8 +205,11 @@ class Startable(SyncProxy, Generic[T]):
         block, self._block = self._block, None
         if block is None:
             raise RuntimeError(f"this {type(self).__name__} was started already: create another")
-        hosted = self._hosted = HostedBlock(block, self._loop)
-        self._loop = hosted.loop
+        if isinstance(block, startable.Startable):
+            hosted = block._host(None, self._loop)
+        else:
+            hosted = HostedBlock(block, self._loop)
+        self._hosted, self._loop = hosted, hosted.loop
         self._wrapped = hosted.enter()
         proxy = to_blocking(self._loop, self._wrapped)
         if not isinstance(proxy, SyncProxy) or isinstance(self, type(proxy)):

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Any, Generic, Unpack
 
-from pyswarm.errors import FailedPrecondition, InvalidArgument, OutOfSequence
+from pyswarm.errors import FailedPrecondition, InvalidArgument, OutOfSequence, Unavailable
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.operations import ApiObject, writes
 from pyswarm.model import ConfigSpec, NetworkSpec, SecretSpec, Service, ServiceSpec, requests
@@ -54,6 +54,7 @@ class ClusterTransaction(ApiObject):
         self._member = member
         self._writes: list[Write] = []
         self._is_open = True
+        self._is_sent = False
         self.services: ServiceWrites = ServiceWrites(self)
         self.networks: NetworkWrites = NetworkWrites(self)
         self.secrets: PayloadWrites = PayloadWrites(self, "secret")
@@ -62,6 +63,12 @@ class ClusterTransaction(ApiObject):
     def objects(self, cls: type[S], *, kind: str | None = None) -> ObjectWrites[S]:
         """Return the changes of one of the application's own kinds; see ``Cluster.objects``."""
         return ObjectWrites(self, Objects(self._member, cls, kind))
+
+    def _closed_error(self) -> Unavailable:
+        """Return the error of a block whose cluster was closed before the commit had an answer."""
+        if self._is_sent:
+            return Unavailable("the cluster was closed during the commit", outcome="unknown")
+        return Unavailable("the transaction was not committed, because its cluster was closed")
 
     def _add(self, *write: Any) -> None:
         if not self._is_open:
@@ -285,6 +292,7 @@ async def transaction(member: Member) -> AsyncIterator[ClusterTransaction]:
         tx._is_open = False
     changes = [await _with_payload(write) for write in tx._writes]
     if changes:
+        tx._is_sent = True
         await TransactionRequests(member)._commit(changes)
 
 
