@@ -265,6 +265,10 @@ class Lease(SyncProxy):
         """Whether the lock is still held. Once false, it stays false. This compares the clock with
         the last renewal, so it is also right immediately after a pause of the process.
         """
+    def wait_lost(self, timeout: float | None = None) -> bool:
+        """Wait until :attr:`is_held` becomes false, for at most ``timeout`` seconds, and return
+        whether it has. A blocking singleton sleeps with ``while not lease.wait_lost(60):``.
+        """
     @property
     def cluster(self) -> Cluster:
         """The cluster, with fenced writes. Once the lock is released or has expired, the leader
