@@ -1,4 +1,4 @@
-"""The demonstration that ``pyswarm demo`` and examples/quickstart.py run.
+"""The demonstration that ``pyswarm demo`` runs.
 
 Three managers and two workers live in this one process, each with its own identity, store, state
 directory and executor; their tasks are real processes. Every step does something to the swarm and

@@ -1,4 +1,4 @@
-"""The README's first program: its nine steps, and what is left of it however it ends."""
+"""The quickstart and ``pyswarm demo`` show what they promise, and leave nothing behind."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ import pytest
 from documented import versions
 
 TODAYS, *RELEASED = versions("examples/quickstart.py")
+DEMO = ["-m", "pyswarm", "demo"]
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="processes are for Linux")
 
@@ -25,9 +26,9 @@ def heed_interrupts() -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 
-def start(tmp_path: Path, example: Path = TODAYS) -> subprocess.Popen[str]:
+def start(tmp_path: Path, *program: Path | str) -> subprocess.Popen[str]:
     return subprocess.Popen(
-        [sys.executable, "-u", str(example)],
+        [sys.executable, "-u", *program],
         env={**os.environ, "TMPDIR": str(tmp_path)},
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
@@ -75,11 +76,22 @@ def wait_until_gone(pids: set[int]) -> None:
         assert time.monotonic() < give_up, left
 
 
-@pytest.mark.parametrize(
-    "example", [TODAYS, *(pytest.param(one, marks=pytest.mark.long) for one in RELEASED)]
-)
-def test_it_tells_the_whole_story(example: Path, tmp_path: Path) -> None:
-    program = start(tmp_path, example)
+def test_the_quickstart_recovers_from_each_failure(tmp_path: Path) -> None:
+    program = start(tmp_path, TODAYS)
+    out, err = program.communicate(timeout=300)
+    assert program.returncode == 0, out + err
+    assert re.findall(r"^(\d)\. ", out, re.MULTILINE) == list("1234567")
+    placements = re.findall(r"^   web: (node-.*)", out, re.MULTILINE)
+    assert [sum(map(int, re.findall(r" (\d)", one))) for one in placements] == [5] * 4
+    for shown in ("is the new leader", "logs: good morning", "db: no suitable", "db: node-5 1"):
+        assert shown in out
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("arguments", [DEMO, *([one] for one in RELEASED)])
+def test_the_demonstration_runs_all_its_steps(arguments: list[str], tmp_path: Path) -> None:
+    program = start(tmp_path, *arguments)
     out, err = program.communicate(timeout=300)
     assert program.returncode == 0, out + err
     assert re.findall(r"^\[ *[\d.]+\] (\d)\. ", out, re.MULTILINE) == list("0123456789")
@@ -106,7 +118,7 @@ def test_it_tells_the_whole_story(example: Path, tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_ctrl_c_in_the_middle_leaves_nothing(tmp_path: Path) -> None:
-    program = start(tmp_path)
+    program = start(tmp_path, *DEMO)
     read_until(program, "accepted by the new leader")
     pids = below(program.pid)
     assert len(pids) >= 8  # supervisors and tasks
@@ -122,7 +134,7 @@ def test_ctrl_c_in_the_middle_leaves_nothing(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_kill_9_leaves_no_process(tmp_path: Path) -> None:
-    program = start(tmp_path)
+    program = start(tmp_path, *DEMO)
     read_until(program, "web: node-1")
     pids = below(program.pid)
     assert len(pids) >= 10
