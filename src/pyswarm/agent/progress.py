@@ -23,6 +23,7 @@ import attrs
 from pyswarm.agent.executor import Exited, Started
 from pyswarm.agent.vocabulary import Operation
 from pyswarm.errors import SwarmError
+from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.objects import UNHEALTHY, TaskStatus
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskState
@@ -53,6 +54,9 @@ STEPS: dict[TaskState, Step] = {
 """The step from each state that is not final."""
 
 SHUT_DOWN = Step(Operation.SHUTDOWN, TaskState.SHUTDOWN, "shutdown")
+
+INTERRUPTED = "stopped with its node"
+"""The saved message of a task that its node stopped in order to shut down."""
 
 
 def next_step(state: TaskState, desired: TaskState) -> Step | None:
@@ -99,6 +103,22 @@ def after_operation(status: TaskStatus, step: Step, result: Started | Exited | N
 def unhealthy(status: TaskStatus) -> TaskStatus:
     """Return the status of a running task that failed its health check: it gets no more traffic."""
     return replace(status, message=UNHEALTHY)
+
+
+def interrupted(status: TaskStatus) -> TaskStatus:
+    """Return the status to save for a starting or running task whose node shuts down."""
+    return replace(status, message=INTERRUPTED)
+
+
+def is_interrupted(status: TaskStatus) -> bool:
+    """Return whether the node began to stop the task, and has not reported its end yet."""
+    return status.message == INTERRUPTED and status.state <= TaskState.RUNNING
+
+
+def after_interruption(status: TaskStatus) -> TaskStatus:
+    """Return the status of an interrupted task that has ended."""
+    last = TaskState.STARTING if status.state is TaskState.RUNNING else TaskState.READY
+    return replace(status, state=TaskState.FAILED, message=STEPS[last].message, err=NODE_RESTARTED)
 
 
 def with_progress(status: TaskStatus, message: str) -> TaskStatus:

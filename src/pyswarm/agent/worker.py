@@ -6,7 +6,8 @@ longer assigned is removed with everything it left behind, running or not.
 
 After a restart of the node, saved tasks continue where they were. A running task is waited for; if
 the executor no longer has it, it is FAILED with "node restarted". A task that was prepared but not
-started is prepared again.
+started is prepared again. A task that the node itself stopped when it shut down has not completed,
+whatever its exit code, so it is FAILED with "node restarted" too.
 """
 
 from __future__ import annotations
@@ -21,9 +22,12 @@ from pyswarm.agent.files import Dependencies
 from pyswarm.agent.progress import (
     STEPS,
     after_failure,
+    after_interruption,
     after_operation,
     after_step,
     after_stop,
+    interrupted,
+    is_interrupted,
     next_step,
     sentence,
     unhealthy,
@@ -215,7 +219,7 @@ class Worker:
         return out
 
     def stop(self, now: float, *, keep_tasks: bool = False) -> list[Effect]:
-        """Stop every task that runs or is about to. Their states stay as they are. With
+        """Stop every task that runs or is about to, and save that it was interrupted. With
         ``keep_tasks``, only wait for the tasks that are stopping already."""
         out: list[Effect] = []
         if self._stopping:
@@ -228,6 +232,9 @@ class Worker:
             if not leaving and keep_tasks:
                 work.doing = None  # the next node repeats the operation
             elif not leaving and (live or work.doing is not None):
+                if live and work.task.spec.attachment is None:
+                    work.status = interrupted(work.status)
+                    out.append(SaveTask(work.task.id, work.task, work.status))
                 self._perform(work, Operation.SHUTDOWN, out)
             self._unfinished += work.doing is not None
         return out
@@ -259,7 +266,9 @@ class Worker:
         if self._stopping or work.removing:
             return
         before, task = work.status, work.task
-        while (step := next_step(work.status.state, task.desired_state)) is not None:
+        # The node may have been killed before an interrupted task had ended, so stop it again.
+        desired = TaskState.SHUTDOWN if is_interrupted(before) else task.desired_state
+        while (step := next_step(work.status.state, desired)) is not None:
             if step.operation is None:
                 if self._must_prepare_again(work):
                     self._request(now, work, Operation.PREPARE, out)
@@ -326,7 +335,9 @@ class Worker:
             work.prepared = True
         if answer.operation in (Operation.SHUTDOWN, Operation.TERMINATE):
             work.failing = False
-            if (step := next_step(before.state, TaskState.SHUTDOWN)) is not None:
+            if is_interrupted(before) and work.task.desired_state < TaskState.SHUTDOWN:
+                work.status = after_interruption(before)
+            elif (step := next_step(before.state, TaskState.SHUTDOWN)) is not None:
                 work.status = after_stop(before, step, answer.result)
         elif step is not None and step.operation is answer.operation:
             work.status = after_operation(before, step, answer.result)

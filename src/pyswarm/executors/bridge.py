@@ -40,6 +40,7 @@ from pyswarm.agent import (
     TaskContext,
     TaskFailed,
     TaskFile,
+    TaskGone,
     TaskListens,
     TaskProgress,
     TaskRejected,
@@ -290,7 +291,11 @@ class ExecutorBridge:
             logger.exception("executor: the adopted task %s cannot be removed", task_id)
 
     async def _restore(self, effect: Perform) -> None:
-        """Serve an adopted task as its first node did. Return early if the task ends."""
+        """Serve an adopted task as its first node did. Return early if the task ends.
+
+        Raises ``TaskGone`` after stopping a task that cannot be served, whose exit code must not
+        count as a completion.
+        """
         adopted = self._adopted.get(effect.task.id)
         if adopted is None:
             return
@@ -300,25 +305,31 @@ class ExecutorBridge:
                 await self.executor.wait(adopted.id)
             scope.cancel()
 
+        is_served = True
         with trio.CancelScope() as scope:
             async with beside(wait_ended):
-                await self._reconnect(effect, adopted)
+                is_served = await self._reconnect(effect, adopted)
         self._adopted.pop(adopted.id, None)
+        if not is_served:
+            name = effect.task.name
+            logger.warning("task %s is stopped: its networks cannot be restored", name)
+            await self.executor.shutdown(adopted.id)
+            raise TaskGone(f"the networks of task {name} cannot be restored")
 
-    async def _reconnect(self, effect: Perform, adopted: AdoptedTask) -> None:
+    async def _reconnect(self, effect: Perform, adopted: AdoptedTask) -> bool:
+        """Give an adopted task its networks and names back; return whether that was possible."""
         task, names = effect.task, self.names
         if adopted.network_namespace:
             await self._assigned.wait()
             await self._rejoin(effect)
             if self.networks is None or not self.networks.has(task.id):
-                logger.warning("task %s is stopped: its networks cannot be restored", task.name)
-                await self.executor.shutdown(task.id)
-                return
+                return False
         elif DNS in adopted.env:
             await self._assigned.wait()
             self.context(effect).on_host()
         if names is not None:
             names.begun(task.id, self.executor, partial(self._listens, task.id))
+        return True
 
     async def _explained(self, task: Task, exited: Exited) -> Exited:
         """Add the reason if a program has failed because it has no network of its own."""
