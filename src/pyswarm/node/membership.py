@@ -19,7 +19,7 @@ from functools import lru_cache
 
 from pyswarm.errors import FailedPrecondition
 from pyswarm.machine import Reason
-from pyswarm.model import ManagerStatus, Node, Role, replace
+from pyswarm.model import ManagerStatus, Node, NodeState, Role, replace
 from pyswarm.model.formats import FORMAT, format_of
 from pyswarm.model.requests import UpdateNode
 from pyswarm.model.session import ManagerAddress
@@ -35,6 +35,9 @@ from pyswarm.raft import (
     Replica,
 )
 from pyswarm.store import Change, Reader, Transaction
+
+DISMISSED = "the swarm was recreated without this manager"
+"""The message of a manager that ``force_new_cluster`` left out, until it returns as a worker."""
 
 
 def context(node_id: str, addr: str) -> bytes:
@@ -163,17 +166,20 @@ class RaftMembership:
         self, tx: Transaction, configuration: Configuration, members: Mapping[str, Member]
     ) -> None:
         """If the cluster was recreated by force from one member, make the managers that are not
-        Raft members workers, since they are considered lost. Such a cluster has nodes whose member
-        id is from another epoch."""
+        Raft members workers, since they are considered lost. They get no tasks unless they return.
+        Such a cluster has nodes whose member id is from another epoch."""
         member_nodes = [tx.node(node_id) for node_id in self._members]
         statuses = [node.manager for node in member_nodes if node is not None and node.manager]
         if all(status.epoch == configuration.epoch for status in statuses):
             return
-        wanted = [node for node in tx.nodes() if node.spec.desired_role is Role.MANAGER]
-        for node in wanted:
-            if node.id not in members:
+        for node in list(tx.nodes()):
+            was_manager = node.manager is not None or node.spec.desired_role is Role.MANAGER
+            if was_manager and node.id not in members:
                 spec = replace(node.spec, desired_role=Role.WORKER)
-                tx.update(replace(node, spec=spec, left_seat=False), Reason("new-cluster"))
+                lost = replace(node, spec=spec, left_seat=False)
+                if node.state is not NodeState.DOWN:
+                    lost = replace(lost, state=NodeState.UNKNOWN, message=DISMISSED)
+                tx.update(lost, Reason("new-cluster"))
 
 
 def check_demotion(view: Reader, body: object, replica: Replica) -> None:

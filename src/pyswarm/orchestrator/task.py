@@ -261,6 +261,11 @@ def has_stopped(task: Task | None, reader: Reader) -> bool:
     return task is None or not may_hold_node(task) or not _is_heard(reader, task)
 
 
+def is_on_down_node(reader: Reader, task: Task) -> bool:
+    """Return whether the task's node is down or gone, so that nobody reports the task's end."""
+    return bool(task.node_id) and not _is_heard(reader, task)
+
+
 def _is_heard(reader: Reader, task: Task) -> bool:
     node = reader.node(task.node_id)
     return node is not None and node.state is not NodeState.DOWN

@@ -53,6 +53,7 @@ from pyswarm.node.stack_diff import StackDiff, changes_of
 from pyswarm.node.stack_undo import rest_of, rollback_of
 from pyswarm.node.stacks import DeployedStack, deployed_stack, deployed_stacks
 from pyswarm.orchestrator.depends_on import awaited_services
+from pyswarm.orchestrator.task import is_on_down_node
 from pyswarm.scheduler.explain import show_rejections
 from pyswarm.sdk.convergence import wait_stable
 from pyswarm.sdk.deployment import (
@@ -206,7 +207,8 @@ class StackHandle(Handle[DeployedStack], target="stack"):
     @writes
     async def remove(self, *, timeout: float | None = None) -> None:
         """Remove the stack, and wait until its tasks, networks, secrets and configs are gone.
-        Volumes stay, with their data.
+        Volumes stay, with their data. A node that is down stops its tasks when it returns, and is
+        not waited for.
 
         Raises ``FailedPrecondition`` or ``InvalidArgument`` while something outside the stack uses
         its networks, secrets or configs, and ``DeadlineExceeded`` after ``timeout`` seconds: then
@@ -300,7 +302,8 @@ async def remove_stack(member: Member, name: str, timeout: float | None) -> None
     ids = [one.id for one in stack.services]
 
     def is_quiet(view: Reader) -> bool | None:
-        return None if any(view.tasks_of_service(id) for id in ids) else True
+        tasks = (task for id in ids for task in view.tasks_of_service(id))
+        return None if any(not is_on_down_node(view, task) for task in tasks) else True
 
     def late() -> SwarmError:
         return DeadlineExceeded(
