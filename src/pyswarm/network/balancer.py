@@ -1,7 +1,7 @@
 """Load balancing by least connections, with round robin among equals.
 
 An unreachable task enters a cooldown, during which it gets connections only if all other tasks are
-in a cooldown too.
+in a cooldown too. The cooldown of an unreachable node applies to all of its tasks.
 """
 
 from __future__ import annotations
@@ -15,7 +15,14 @@ from pyswarm.network.plane import Target
 class Balancer:
     """The targets of one published port, and how many connections this node has to each."""
 
-    def __init__(self, targets: Iterable[Target] = (), rng: Rng | None = None) -> None:
+    def __init__(
+        self,
+        targets: Iterable[Target] = (),
+        rng: Rng | None = None,
+        resting_nodes: dict[str, float] | None = None,
+    ) -> None:
+        self._resting_nodes = {} if resting_nodes is None else resting_nodes
+        """The end of each unreachable node's cooldown. The balancers of one node share it."""
         self._rng = rng
         """Chooses each new target's place in the round; without it, a target is added last. All
         nodes learn of tasks in the same order, and must not all send their next client to one."""
@@ -48,8 +55,13 @@ class Balancer:
         """Return the next target and count a connection to it. ``without`` names tasks to skip."""
         if self._resting:
             self._resting = {id: until for id, until in self._resting.items() if until > now}
-        best, fewest = self._best(without, self._resting)
-        if best is None and self._resting:
+        resting: Collection[str] = self._resting
+        if nodes := self._resting_nodes:
+            for id in [id for id, until in nodes.items() if until <= now]:
+                del nodes[id]
+            resting = {*resting, *(id for id, one in self._targets.items() if one.node_id in nodes)}
+        best, fewest = self._best(without, resting)
+        if best is None and resting:
             best, fewest = self._best(without, ())
         if best is None:
             return None
@@ -69,6 +81,10 @@ class Balancer:
     def rest(self, task_id: str, until: float) -> None:
         """Prefer other tasks until then, since this one could not be reached."""
         self._resting[task_id] = until
+
+    def rest_node(self, node_id: str, until: float) -> None:
+        """Prefer the tasks of other nodes until then, since this node did not answer."""
+        self._resting_nodes[node_id] = until
 
     def ended(self, task_id: str) -> None:
         """Record that a connection to this task has ended or could not be opened."""

@@ -19,6 +19,7 @@ def test_a_task_that_ends_before_it_is_found_gets_no_flow() -> None:
     asked: list = []
     loop, there = PollLoop("test"), Event()
     around = SimpleNamespace(
+        resting_nodes={},
         is_here=lambda target: True,
         locate=lambda question, found: (asked.append(found), there.set()),
     )

@@ -129,6 +129,7 @@ class Mesh:
         self._of_service: dict[str, tuple[Port, ...]] = {}
         self._proxies: dict[Port, Proxy] = {}
         """Used only in the loop's thread."""
+        self.resting_nodes: dict[str, float] = {}  # used only in the loop's thread
         self._networks = networks
         self._loopback_proxies = LoopbackProxies(networks.view, lambda: agent.node_id, self._place)
         self._finding: dict[tuple[str, StreamRequest], list[Found]] = {}

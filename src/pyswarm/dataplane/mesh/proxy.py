@@ -46,6 +46,11 @@ class ProxyCallbacks(Protocol):
         """Whether no other node can ever have a task."""
         ...
 
+    @property
+    def resting_nodes(self) -> dict[str, float]:
+        """The nodes that did not answer, each with the time until which all ports avoid it."""
+        ...
+
     def locate(self, wanted: StreamRequest, found: Found, /) -> None:
         """Find the address at which a task of this node listens, and call ``found`` with it in the
         loop's thread."""
@@ -87,7 +92,8 @@ class Proxy(ABC):
         self.loop = loop
         self.around = around
         self.port = port
-        self.balancer: Balancer = Balancer(rng=Rng(int.from_bytes(system_entropy(8), "big")))
+        rng = Rng(int.from_bytes(system_entropy(8), "big"))
+        self.balancer: Balancer = Balancer(rng=rng, resting_nodes=around.resting_nodes)
         self.forward: Forward = Forward("", "")
         self.is_closed: bool = False
         self._hosts = hosts

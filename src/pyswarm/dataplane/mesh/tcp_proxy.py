@@ -184,10 +184,13 @@ class PendingClient:
     # -- a task of another node
 
     def _answered(self, stream: TunnelStream | None, is_reached: bool) -> None:
-        if stream is None:
-            self._refused(REFUSED_S if is_reached else UNREACHED_S)
-        else:
+        assert self.target is not None
+        if stream is not None:
             self._join(stream)
+            return
+        if not is_reached:
+            self.proxy.balancer.rest_node(self.target.node_id, self.proxy.loop.now + UNREACHED_S)
+        self._refused()
 
     # -- either
 
@@ -205,10 +208,10 @@ class PendingClient:
                 pass  # the client has gone already: the relay will notice
         self.proxy.join(RelayEnd(self.proxy.loop, self.client), task, target.task_id, header)
 
-    def _refused(self, rest: float = REFUSED_S) -> None:
+    def _refused(self) -> None:
         target, self.target = self.target, None
         assert target is not None
-        self.proxy.balancer.rest(target.task_id, self.proxy.loop.now + rest)
+        self.proxy.balancer.rest(target.task_id, self.proxy.loop.now + REFUSED_S)
         self.proxy.balancer.ended(target.task_id)
         self.tried[target.task_id] = None
         self.begin()

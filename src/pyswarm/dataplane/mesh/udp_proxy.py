@@ -127,8 +127,10 @@ class UdpProxy(Proxy):
             if self.flows.get((sock, client)) is flow:
                 self._drop((sock, client))
 
-        def answered(stream: TunnelStream | None, _: bool) -> None:
+        def answered(stream: TunnelStream | None, is_reached: bool) -> None:
             if stream is None:
+                if not is_reached:
+                    self.balancer.rest_node(target.node_id, self.loop.now + UNREACHED_S)
                 lost()
                 return
             stream.on_datagram, stream.on_lost = answer, lost
