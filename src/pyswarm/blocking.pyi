@@ -1292,7 +1292,8 @@ class StackHandle(Handle[DeployedStack]):
         """
     def remove(self, *, timeout: float | None = None) -> None:
         """Remove the stack, and wait until its tasks, networks, secrets and configs are gone.
-        Volumes stay, with their data.
+        Volumes stay, with their data. A node that is down stops its tasks when it returns, and is
+        not waited for.
 
         Raises ``FailedPrecondition`` or ``InvalidArgument`` while something outside the stack uses
         its networks, secrets or configs, and ``DeadlineExceeded`` after ``timeout`` seconds: then

@@ -63,7 +63,11 @@ class Programs(SimulatedExecutor):
                 return 0.12, None, None
             case Operation.START:
                 at_once = "at once" in _command(effect)
-                return 0.22, Exited(7) if at_once else Started(effect.task.id, 77), None
+                return (
+                    0.22,
+                    Exited(7) if at_once else Started(f"container-{effect.task.id}", 77),
+                    None,
+                )
             case Operation.SHUTDOWN | Operation.TERMINATE:
                 return 1.1, Exited(137), None
             case Operation.WAIT:

@@ -10,7 +10,7 @@ from pyswarm.model.specs import EndpointSpec, PortConfig
 from pyswarm.model.states import Protocol, PublishMode, UpdateOrder
 
 AUTO = "auto"
-"""An additional update order: start-first, unless the service publishes a fixed host port."""
+"""An additional update order: start-first, unless a new task may not fit beside the old one."""
 
 
 def fixed_host_ports(endpoint: EndpointSpec | None) -> tuple[tuple[int, Protocol], ...]:
@@ -24,9 +24,11 @@ def fixed_host_ports(endpoint: EndpointSpec | None) -> tuple[tuple[int, Protocol
     )
 
 
-def auto_order(endpoint: EndpointSpec | None) -> UpdateOrder:
-    """Return the order that ``"auto"`` stands for with this endpoint."""
-    return UpdateOrder.STOP_FIRST if fixed_host_ports(endpoint) else UpdateOrder.START_FIRST
+def auto_order(endpoint: EndpointSpec | None, *, has_node_limit: bool = False) -> UpdateOrder:
+    """Return the order that ``"auto"`` stands for with this endpoint. ``has_node_limit`` says that
+    the service limits its replicas per node, which blocks a successor in the same way."""
+    is_exclusive = has_node_limit or fixed_host_ports(endpoint)
+    return UpdateOrder.STOP_FIRST if is_exclusive else UpdateOrder.START_FIRST
 
 
 def published_on_host(ports: tuple[PortConfig, ...]) -> tuple[PortConfig, ...]:

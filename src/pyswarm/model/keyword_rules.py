@@ -263,7 +263,8 @@ def _group(cls: type[RestartPolicy | UpdateConfig], *path: str) -> Rule:
             if name in ("delay", "window", "monitor") and content is not None:
                 fields[name] = parse_duration(content)
         if fields.get("order") == AUTO:
-            fields["order"] = auto_order(_endpoint(spec, options, key))
+            limit = options.get("max_replicas_per_node", spec.task.placement.max_replicas)
+            fields["order"] = auto_order(_endpoint(spec, options, key), has_node_limit=bool(limit))
         return attrs.evolve(whole or cls(), **fields)
 
     return Rule((path,), compute)

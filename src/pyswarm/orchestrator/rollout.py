@@ -7,6 +7,10 @@ seconds it still counts against ``parallelism``. When no slot is dirty, busy or 
 monitoring period begins: ``monitor`` seconds or, if ``delay`` is not shorter, ``delay`` + 1
 seconds.
 
+Containers take seconds to replace, so an update notices a version that crashes early before it has
+taken many slots. Processes take milliseconds. An update without a ``delay`` therefore puts the
+first new process on *trial*: it takes no more slots until one has run for a few seconds.
+
 A dirty slot whose task has no place (no node or no address) is UNPLACED. Nothing runs there, so it
 gets a task of the new spec at once, outside ``parallelism``, and the update does not wait for it.
 A busy slot does hold up the update when its new task finds no place: the new spec may fit nowhere,
@@ -25,11 +29,11 @@ from heapq import heapify, heappop, heappush
 
 import attrs
 
-from pyswarm.model.defaults import monitor
+from pyswarm.model.defaults import UPDATE_TRIAL, monitor
 from pyswarm.model.label_settings import pause_after
 from pyswarm.model.objects import Service, Task
 from pyswarm.model.specs import UpdateConfig
-from pyswarm.model.states import Availability, TaskOrigin, TaskState, UpdateState
+from pyswarm.model.states import Availability, FailureAction, TaskOrigin, TaskState, UpdateState
 from pyswarm.orchestrator.approval import awaits_approval
 from pyswarm.orchestrator.deadlines import Deadlines
 from pyswarm.orchestrator.global_ import occupants, wants_task_on
@@ -112,11 +116,33 @@ def _lost_its_node(task: Task, reader: Reader) -> bool:
     )
 
 
+def _trial_seconds(service: Service, config: UpdateConfig) -> float:
+    """Return how long the first new process is on trial; 0.0 if the update has no trial."""
+    if config.delay or config.failure_action is FailureAction.CONTINUE or is_rollback(service):
+        return 0.0
+    assert config.monitor is not None
+    return min(UPDATE_TRIAL, config.monitor)
+
+
+def _is_process(task: Task) -> bool:
+    """Return whether a task that has started is a process without a container of its own."""
+    return bool(task.pid) and task.container_id == task.id
+
+
 class Rollout:
     """The state of one service's update; a cache of its tasks."""
 
     __slots__ = (
-        *("_delayed", "_dirty", "_heap", "_new", "_pause_after", "_unplaced"),
+        *(
+            "_delayed",
+            "_dirty",
+            "_heap",
+            "_new",
+            "_pause_after",
+            "_trial_s",
+            "_trials",
+            "_unplaced",
+        ),
         *("busy", "outdated", "service", "settings", "up"),
     )
 
@@ -127,6 +153,8 @@ class Rollout:
         self.busy: dict[Key, None] = {}
         self.up: dict[Key, float] = {}  # when the slot's task came up
         self._delayed: Deadlines[Key] = Deadlines()
+        self._trial_s = _trial_seconds(service, self.settings)
+        self._trials: Deadlines[Key] = Deadlines()  # when each running new process passes its trial
         self._pause_after = pause_after(service.spec) if awaits_approval(service) else 0
         self._new: dict[Key, None] = {}  # slots of the new spec, as long as the update may pause
         slots: dict[Key, list[Task]] = {}
@@ -163,6 +191,7 @@ class Rollout:
         self.busy.pop(key, None)
         self.up.pop(key, None)
         self._delayed.discard(key)
+        self._trials.discard(key)
         if phase is SlotPhase.DIRTY:
             self._dirty[key] = None
         elif phase is SlotPhase.UNPLACED:
@@ -173,11 +202,21 @@ class Rollout:
             self.up[key] = up_at
             if self.settings.delay:
                 self._delayed.set(key, up_at + self.settings.delay)
+            elif self._trial_s and any(map(self._is_on_trial, tasks)):
+                self._trials.set(key, up_at + self._trial_s)
         if self._pause_after:
             self._new.pop(key, None)
             version = self.service.spec_version
             if phase is not SlotPhase.DIRTY and any(t.spec_version == version for t in tasks):
                 self._new[key] = None
+
+    def _is_on_trial(self, task: Task) -> bool:
+        return task.state is TaskState.RUNNING and _is_process(task) and self.has_created(task)
+
+    def _trial_ends_at(self, now: float) -> float | None:
+        """Return the end of the trial that holds up dirty slots; None if there is none."""
+        first = self._trials.next() if self._dirty else None
+        return first if first is not None and first > now else None
 
     def phase(self, tasks: list[Task], reader: Reader) -> tuple[SlotPhase, float]:
         """Return the phase of a slot with these tasks and, if it is UP, since when."""
@@ -244,7 +283,7 @@ class Rollout:
         workers = self.settings.parallelism
         if workers and len(self.busy) + len(self._delayed) >= workers:
             return None
-        if self.is_held:
+        if self.is_held or self._trial_ends_at(now) is not None:
             return None
         while self._heap:
             if self._heap[0] in self._dirty:
@@ -278,4 +317,6 @@ class Rollout:
 
     def wake_at(self, now: float) -> float | None:
         """Return when the passing of time alone allows the next step."""
-        return self.ends_at() if self.is_idle(now) else self._delayed.next()
+        if self.is_idle(now):
+            return self.ends_at()
+        return self._trial_ends_at(now) or self._delayed.next()

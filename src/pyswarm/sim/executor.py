@@ -125,7 +125,7 @@ class SimulatedExecutor:
                 delay = faults.start_max_s * rng.random()
                 if faults.fails_to_start and rng.chance(faults.fails_to_start):
                     return delay, None, TaskFailed("starting container failed: simulated")
-                return delay, Started(task_id, rng.below(30_000) + 2), None
+                return delay, Started(f"container-{task_id}", rng.below(30_000) + 2), None
             case Operation.WAIT:
                 return self._wait(now, effect)
             case Operation.SHUTDOWN | Operation.TERMINATE:

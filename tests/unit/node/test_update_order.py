@@ -120,3 +120,11 @@ def test_auto(ports: list[str], order: UpdateOrder) -> None:
     assert spec.update is not None
     assert (spec.update.order, spec.task.force_update) == (order, 1)
     assert service_spec("web").update is None, "where nothing is said, Swarm's stop-first"
+
+
+def test_auto_stops_first_if_the_replicas_per_node_are_limited() -> None:
+    limited = service_spec("web", max_replicas_per_node=1, update_order="auto")
+    assert limited.update.order is UpdateOrder.STOP_FIRST
+    assert changed(limited, {"rollback_order": "auto"}).rollback.order is UpdateOrder.STOP_FIRST
+    unlimited = changed(limited, {"max_replicas_per_node": 0, "order": "auto"})
+    assert unlimited.update.order is UpdateOrder.START_FIRST

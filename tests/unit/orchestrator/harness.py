@@ -63,6 +63,7 @@ class Program:
     ends_after: float | None = None
     exit_code: int = 0
     rejected: bool = False
+    is_process: bool = False
 
 
 class World:
@@ -254,6 +255,9 @@ class World:
             task = tx.task(task_id)
             if at > self.now or task is None or task.state >= state:
                 continue
+            container = task.spec.container
+            if self.programs.get(container.image if container else "", Program()).is_process:
+                task = replace(task, container_id=task.id, pid=100)
             tx.update(reported(task, state, tx.now, message, err), WHY)
         # A twin decides the same turn first, so reports are forgotten by the next plan only.
 

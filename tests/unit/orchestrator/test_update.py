@@ -611,3 +611,44 @@ def test_a_rollback_that_keeps_an_older_task_stops_the_newer_one() -> None:
     world.run(60)
     wanted = [one for one in world.tasks(web) if one.desired_state <= TaskState.RUNNING]
     assert [(one.slot, one.spec.container.image) for one in wanted] == [(1, "slow"), (2, "slow")]
+
+
+def update_processes(update: UpdateConfig | None, **behaviour: object) -> tuple[World, float]:
+    world = begin(6, update)
+    world.programs["app:1"] = Program(stop=0.01)
+    world.programs["app:2"] = Program(0.01, 0.01, **{"is_process": True, **behaviour})
+    start = world.now
+    world.change(WEB, image="app:2")
+    world.run(4)
+    return world, start
+
+
+@pytest.mark.parametrize("order", UpdateOrder)
+@pytest.mark.parametrize("parallelism", [1, 2])
+def test_processes_that_crash_early_cost_only_the_first_slots(order, parallelism) -> None:
+    update = UpdateConfig(parallelism=parallelism, order=order)
+    world, _ = update_processes(update, ends_after=1.0, exit_code=1)
+    assert state(world) is UpdateState.PAUSED
+    assert images(world).count("app:1") == 6 - parallelism
+
+
+def test_a_tolerated_crash_puts_the_next_process_on_trial() -> None:
+    world, _ = update_processes(UpdateConfig(max_failure_ratio=0.2), ends_after=1.0, exit_code=1)
+    assert state(world) is UpdateState.PAUSED
+    assert images(world).count("app:1") == 4
+
+
+@pytest.mark.parametrize(
+    ("update", "is_process", "second"),
+    [
+        (None, True, 3.02),
+        (UpdateConfig(monitor=1.0), True, 1.02),
+        (UpdateConfig(delay=0.1), True, 0.12),
+        (UpdateConfig(failure_action=FailureAction.CONTINUE), True, 0.02),
+        (None, False, 0.02),
+    ],
+)
+def test_only_the_first_process_holds_up_an_update(update, is_process, second) -> None:
+    world, start = update_processes(update, is_process=is_process)
+    assert taken(world, start)[2] == second
+    assert images(world) == ["app:2"] * 6
