@@ -9,21 +9,34 @@ that it was given, and the first node's record of the task. The record contains 
 it is kept in memory only. When the task ends, the supervisor saves its messages about the start
 and the end in the file ``outcome``.
 
+If the socket is removed, usually with the node's state directory, no node can find the task again.
+The supervisor then stops it, so that it does not run forever beside its successor.
+
 A supervisor may be older than the node that adopts it. Later releases must therefore keep reading
 these files and messages, and may only append fields to them.
 """
 
 import fcntl
 import os
+import signal
 import socket
+import time
 
 SOCKET, OUTCOME = "socket", "outcome"
+CHECK_S = 5.0  # how often a supervisor without a node checks that it can still be found
 
 
 class Handover:
     """The supervisor's end. ``kept`` are temporary directories that the task needs."""
 
-    def __init__(self, directory: str, kept: "list[str]", record: str) -> None:
+    def __init__(
+        self, directory: str, kept: "list[str]", record: str, stop_signal: int, grace_s: float
+    ) -> None:
+        self.stop_signal = stop_signal
+        self.grace_s = grace_s
+        self.inode: int = 0  # of the socket
+        self.due_at: float = 0.0  # of the next check, or of the end of the grace period
+        self.is_abandoned: bool = False
         self.directory = directory
         self.kept = kept
         self.record = record
@@ -42,6 +55,7 @@ class Handover:
                     pass  # a cleaner of temporary files has removed it
         os.chdir(self.directory)  # the whole path may be too long for a socket's address
         self.listener.bind(SOCKET)
+        self.inode = os.stat(SOCKET).st_ino
         os.chdir("/")
         self.listener.listen()
 
@@ -57,6 +71,32 @@ class Handover:
         except OSError:
             return False
         return True
+
+    def due_signal(self) -> int:
+        """Return the signal to send now to a task whose node is away, or 0: the stop signal once no
+        node can find the task any more, and SIGKILL after its grace period."""
+        now = time.monotonic()
+        if now < self.due_at:
+            return 0
+        self.due_at = now + CHECK_S
+        if self.is_abandoned:
+            return signal.SIGKILL
+        if self.can_be_found():
+            return 0
+        self.is_abandoned, self.due_at = True, now + self.grace_s
+        return self.stop_signal
+
+    def can_be_found(self) -> bool:
+        try:
+            return os.stat(f"{self.directory}/{SOCKET}").st_ino == self.inode
+        except (FileNotFoundError, NotADirectoryError):
+            return False
+        except OSError:
+            return True  # the disk may recover
+
+    def pause(self) -> float:
+        """Return the seconds until :meth:`due_signal` must be called."""
+        return min(max(self.due_at - time.monotonic(), 0.0), CHECK_S)
 
     def note(self, message: str) -> None:
         """Remember a message about the task's start or end. Save all of them after the last."""

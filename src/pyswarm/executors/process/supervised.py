@@ -91,6 +91,9 @@ class Launch:
     """The temporary directories that must stay while the node is away."""
     record: str = attrs.field(default="", repr=False)
     """What the supervisor tells a later node about the task."""
+    stop_signal: int = 0
+    grace_s: float = 0.0
+    """How the supervisor stops a task that no later node can find."""
 
     def frame(self) -> bytes:
         """Encode the values for the supervisor."""
@@ -112,6 +115,8 @@ class Launch:
             self.live_dir,
             "\n".join(self.kept),
             self.record,
+            str(self.stop_signal),
+            str(self.grace_s),
             str(len(self.argv)),
             *self.argv,
             str(len(self.check)),

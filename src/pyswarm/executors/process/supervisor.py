@@ -93,7 +93,8 @@ class Supervisor:
         self.plan: str = next(take)
         self.cgroups: list[str] = [path for path in next(take).split("\n") if path]
         live = next(take), [path for path in next(take).split("\n") if path], next(take)
-        self.handover: Handover | None = Handover(*live) if live[0] else None
+        stop = int(next(take)), float(next(take))
+        self.handover: Handover | None = Handover(*live, *stop) if live[0] else None
         self.node: int = CONTROL  # the connection to the node, or the listener for the next one
         self.argv: list[str] = [next(take) for _ in range(int(next(take)))]
         self.check: list[str] = [next(take) for _ in range(int(next(take)))]
@@ -318,8 +319,13 @@ class Supervisor:
         if not self.start():
             return
         while self.status is None and not self.dying:
+            pause = None
+            if self.handover is not None and self.node != CONTROL:
+                if number := self.handover.due_signal():
+                    self.signal_task(number)
+                pause = self.handover.pause()
             # The descriptors are few and low, and the `poll` of macOS refuses terminals.
-            for fd in select.select([wake_r, self.node, *self.outputs], [], [])[0]:
+            for fd in select.select([wake_r, self.node, *self.outputs], [], [], pause)[0]:
                 if fd == CONTROL:
                     self.listen()
                 elif fd == self.node and self.handover is not None:

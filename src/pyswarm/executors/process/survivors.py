@@ -95,7 +95,10 @@ def make_survivable(task: ProcessTask, directory: Path, kept: tuple[str, ...]) -
         "namespaces": [plan.get("network", -1), plan.get("user", -1)],
     }
     packed = msgpack.packb(record, unicode_errors="surrogateescape")
-    return attrs.evolve(launch, record=packed.hex())
+    grace_s = task.context.stop_grace_seconds
+    return attrs.evolve(
+        launch, record=packed.hex(), stop_signal=int(task.stop_signal), grace_s=grace_s
+    )
 
 
 def find_survivors(directories: Mapping[str, Path]) -> Survivors:

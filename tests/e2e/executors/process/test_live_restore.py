@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -373,3 +374,23 @@ async def test_a_job_continues_when_another_process_takes_over(tmp_path: Path) -
             assert (done.exit_code, done.stdout) == (0, "one\ntwo\n")
             await check_counters(cluster)
             await cluster.leave(force=True)
+
+
+@pytest.mark.long
+async def test_a_task_is_stopped_once_its_state_directory_is_gone(tmp_path: Path) -> None:
+    async def leave_running(name: str) -> int:
+        script = f"trap 'touch {tmp_path}/{name}.asked' USR1; while :; do sleep 0.1; done"
+        async with node(tmp_path / name) as cluster:
+            service = await cluster.services.create(
+                "web", command=["sh", "-c", script], stop_signal="SIGUSR1", stop_grace_period=1
+            )
+            [task] = (await service.wait_converged(timeout=WAIT_S)).tasks
+        return task.pid
+
+    kept, deleted, replaced = [await leave_running(x) for x in ("kept", "deleted", "replaced")]
+    shutil.rmtree(tmp_path / "deleted")
+    (tmp_path / "replaced").rename(tmp_path / "old")
+    async with node(tmp_path / "replaced"):
+        await until(lambda: not is_alive(deleted) and not is_alive(replaced))
+    assert is_alive(kept)
+    assert sorted(one.stem for one in tmp_path.glob("*.asked")) == ["deleted", "replaced"]
