@@ -51,7 +51,7 @@ def _noted(
     """Explain a task, and note the results of its health checks and why the tasks before it
     failed."""
     found = explainer.explain(task)
-    own = describe_problem(task) if task.state >= TaskState.STARTING else ""
+    own = describe_problem(task) if task.state >= TaskState.ASSIGNED else ""
     why = "" if task.state in FAILED else failures.get(place_of(task), "")
     notes = filter(None, (own, failed_before(retry_note(task, now or None), why)))
     return attrs.evolve(found, note="; ".join(notes), lacks=_lacks(view, task))
@@ -61,7 +61,7 @@ def _unaddressed(allocator: Allocator, view: Reader, task: Task) -> Explanation:
     """Return the address or port that a task waits for before it can be scheduled."""
     error = allocator.obstacle(view, task)
     reason = ": ".join(filter(None, (error.message, error.hint))) if error is not None else ""
-    return Explanation(task.id, "", reason, {}, ())
+    return Explanation(task.id, "", reason or describe_problem(task), {}, ())
 
 
 def explain_service(
@@ -99,6 +99,8 @@ def _lacks(view: Reader, task: Task) -> str:
 
 def unattached_network(view: Reader, task: Task) -> Network | None:
     """Return a network of a placed task on which its node has got no address."""
+    if view.is_mirror:
+        return None
     node = view.node(task.node_id) if task.networks and may_hold_node(task) else None
     attached = [one.network_id for one in node.attachments] if node is not None else []
     for one in task.networks if node is not None else ():

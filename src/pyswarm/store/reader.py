@@ -19,6 +19,8 @@ class Reader:
     __slots__ = ()
 
     version: int
+    is_mirror: bool = False
+    """Whether this is a copy of what a Docker engine reports, which lacks nodes' attachments."""
 
     @property
     def as_of(self) -> tuple[float, int]:

@@ -36,7 +36,7 @@ class Store(Reader):
     """Tables of immutable objects. ``version`` is the index of the last installed entry,
     ``stamp`` its cluster time (seconds since the Unix epoch)."""
 
-    __slots__ = ("_history", "_swarm", "_tables", "has_swarm", "stamp", "version")
+    __slots__ = ("_history", "_swarm", "_tables", "has_swarm", "is_mirror", "stamp", "version")
 
     def __init__(self, *, history_changes_max: int = HISTORY_CHANGES_MAX) -> None:
         self.version: int = 0
@@ -45,6 +45,7 @@ class Store(Reader):
         self._history = History(0, history_changes_max)
         self._swarm: Swarm | None = None
         self.has_swarm: bool = False  # kept at hand, as each step of a node reads it several times
+        self.is_mirror: bool = False
 
     @property
     def as_of(self) -> tuple[float, int]:
@@ -122,6 +123,7 @@ class Store(Reader):
         """Install changes of another swarm, by kind and id. The objects keep the versions and times
         that they have there; ``version`` must grow."""
         assert version > self.version, (version, self.version)
+        self.is_mirror = True
         return self._settle(version, stamp, changes)
 
     # -- snapshots

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from pyswarm.model import Node, TaskState, replace
 from pyswarm.model.session import NO_OVERLAY_LABEL
 from pyswarm.model.specs import NetworkAttachmentConfig
 from pyswarm.node.explain import explain_service, explain_task
+from pyswarm.store import Change, Store
 
-from .harness import World, a_spec
+from .harness import WHY, World, a_spec
 
 
 def test_what_the_node_of_a_task_lacks_for_its_networks() -> None:
@@ -22,3 +24,32 @@ def test_what_the_node_of_a_task_lacks_for_its_networks() -> None:
         assert found.lacks == (told if networks else "")
         assert (told in str(found)) is bool(networks)
         assert explain_service(world.store, world.service(id)) == (found,)
+
+
+def running_on_a_network():
+    world = World(1)
+    back = (NetworkAttachmentConfig(world.network("back").id),)
+    id = world.create(a_spec(networks=back, replicas=1))
+    world.run(5)
+    return world, world.live(id)[0]
+
+
+def test_the_error_of_a_task_is_shown_in_any_state() -> None:
+    world, task = running_on_a_network()
+    for state in (TaskState.ASSIGNED, TaskState.PREPARING, TaskState.READY, TaskState.STARTING):
+        assert explain_task(world.store, replace(task, state=state, err="no way")).note == "no way"
+
+
+def as_reported(thing):
+    return replace(thing, attachments=()) if isinstance(thing, Node) else thing
+
+
+def test_a_docker_swarm_is_not_blamed_for_addresses_that_it_does_not_report() -> None:
+    world, task = running_on_a_network()
+    mirror = Store()
+    changes = {
+        kind: {one.id: Change(kind, None, as_reported(one), WHY) for one in world.store.all(kind)}
+        for kind in ("swarm", "node", "network", "service", "task")
+    }
+    mirror.mirror(world.store.version, world.now, changes)
+    assert explain_task(mirror, task).lacks == ""

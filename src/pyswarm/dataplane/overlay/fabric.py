@@ -243,7 +243,16 @@ class Fabric:
         self._indexes[tunnel] = self._index(tunnel)
         self.links.link("set", index=self._indexes[tunnel], mtu=mtu)
         master = self._indexes.get(bridge) or self.add_bridge(bridge, mtu)
-        self.links.link("set", index=self._indexes[tunnel], master=master, state="up")
+        try:
+            self.links.link("set", index=self._indexes[tunnel], master=master, state="up")
+        except NetlinkError as error:
+            if error.code != errno.EADDRINUSE:
+                raise
+            raise OSError(
+                error.code,
+                f"another program uses UDP port {rule.port}, which VXLAN needs; stop that program "
+                "(such as Docker's swarm mode), or create the swarm with another data path port",
+            ) from error
         filters.apply(filters.forwarding_script(bridge, is_on=True))
         self._segments[rule.network_id] = rule
 

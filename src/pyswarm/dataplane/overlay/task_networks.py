@@ -101,6 +101,7 @@ class TaskNetworks:
         self.rules: dict[Subject, tuple[Rule, ...]] = {}  # the rules in force
         self._leaving: frozenset[str] = frozenset()
         """The networks that are being removed; a task that needs one waits until it is back."""
+        self._refusal = ""  # why the kernel refused the latest rules; "" once it has accepted them
         self._agent = agent
         self._observe = observe
         self._touched: dict[Subject, None] = {}
@@ -266,6 +267,8 @@ class TaskNetworks:
                     await self._thread.run(kernel.apply, gone, new)
                 except OSError as error:
                     self._report_failure(error)
+                    self._refusal = error.strerror or str(error)
+                    self._notify_waiters()
                     if not self.is_on:
                         return
                     for one, rules in wanted.items():
@@ -278,9 +281,12 @@ class TaskNetworks:
             self.rules.update(wanted)
             for subject in [one for one, rules in wanted.items() if not rules]:
                 del self.rules[subject]
-            self._leaving = frozenset()
-            self._applied.set()
-            self._applied = trio.Event()
+            self._leaving, self._refusal = frozenset(), ""
+            self._notify_waiters()
+
+    def _notify_waiters(self) -> None:
+        self._applied.set()
+        self._applied = trio.Event()
 
     async def _look(self) -> None:
         """Ping the other nodes on this node's networks, over the same path as the networks'
@@ -331,6 +337,12 @@ class TaskNetworks:
         names: list[str] = []
         with trio.move_on_after(KNOWN_WITHIN_S):
             while names := [one.network_id for one in task.networks if not self._has(one)]:
+                if self._refusal:
+                    view = self._view.networks.get(names[0])
+                    name = names[0] if view is None else view.network.spec.name
+                    raise TemporaryFailure(
+                        f"network {name} cannot be set up on this node: {self._refusal}"
+                    )
                 await self._applied.wait()
         if names:
             raise TemporaryFailure(f"network {names[0]} is not known on this node yet")

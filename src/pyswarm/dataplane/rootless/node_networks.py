@@ -90,8 +90,7 @@ class NodeNetworks(overlay.TaskNetworks):
     def learn(self, said: NetworksChanged) -> None:
         super().learn(said)
         if self.space is not None:
-            self._applied.set()
-            self._applied = trio.Event()
+            self._notify_waiters()
 
     def has(self, task_id: str) -> bool:
         return task_id in self._plugged or super().has(task_id)
