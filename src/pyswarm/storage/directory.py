@@ -14,7 +14,9 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import logging
 import os
+import stat
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
@@ -35,6 +37,8 @@ from pyswarm.storage.protocol import BlobStorage, Done, Identity, LogStorage
 from pyswarm.storage.statefile import StateFile
 from pyswarm.storage.wal import SEGMENT_BYTES
 from pyswarm.storage.writer import Deliver, DiskThread
+
+logger: logging.Logger = logging.getLogger("pyswarm.storage")
 
 
 class StateDirectory(Protocol):
@@ -127,6 +131,7 @@ class FileDirectory:
             files.make_directory(path)
             lock = hold(path / "lock")
         try:
+            _warn_if_writable_by_others(path)
             with read_errors():
                 ring = open_ring(path, files, unlock_key, entropy, unlock_key_version)
                 return cls(path, lock, ring, files, deliver)
@@ -338,3 +343,17 @@ def open_ring(
 def is_blank(names: list[str]) -> bool:
     """Return whether none of a directory's ``names`` belongs to a node."""
     return not {"keys", "state", "raft"} & set(names)
+
+
+def _warn_if_writable_by_others(path: Path) -> None:
+    """Warn about an existing directory's mode. It is not changed, because the directory may have
+    other uses, such as the root of a mounted volume."""
+    with contextlib.suppress(OSError):
+        mode = stat.S_IMODE(path.stat().st_mode)
+        if mode & (stat.S_IWGRP | stat.S_IWOTH):
+            logger.warning(
+                "the state directory %s has mode %04o, so other users can replace the node's keys, "
+                "log and control socket; run `chmod 700` on it",
+                path,
+                mode,
+            )

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import os
+
 import attrs
 import pytest
 
+from pyswarm import ProcessExecutor
 from pyswarm.errors import Unavailable
 from pyswarm.model import NodeDescription, Resources
 from pyswarm.sdk import startup as describing
@@ -44,3 +47,10 @@ async def test_a_changed_description_is_reported(monkeypatch: pytest.MonkeyPatch
         assert cluster.node.labels == {"zone": "a"}
         (after,) = await web.running()
         assert after.id == before.id
+
+
+async def test_processes_are_offered_the_cpus_that_the_host_has_now(monkeypatch) -> None:
+    async with ProcessExecutor() as measured, ProcessExecutor(cpus=1) as fixed:
+        monkeypatch.setattr(os, "sched_getaffinity", lambda pid: set(range(96)), raising=False)
+        assert measured.describe().resources.nano_cpus == 96 * 10**9
+        assert fixed.describe().resources.nano_cpus == 10**9

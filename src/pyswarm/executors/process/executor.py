@@ -20,6 +20,7 @@ import shutil
 import socket
 import sys
 from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -128,7 +129,8 @@ class ProcessExecutor:
         self._images = {**HOST_IMAGES, **(images or {})}
         self._hostname = hostname
         self._labels = dict(labels or {})
-        self._resources = host_resources(cpus, memory_bytes, generic)
+        self._resources = partial(host_resources, cpus, memory_bytes, tuple(generic))
+        self._resources()  # invalid amounts are refused here
         self._confined = can_make_namespaces()
         limits = Cgroups.find() if os.geteuid() == 0 else Cgroups(0)
         limits.sweep()
@@ -174,7 +176,7 @@ class ProcessExecutor:
         machine = Platform(platform.system().lower(), platform.machine())
         hostname = self._hostname or socket.gethostname()  # the host may have been renamed
         return NodeDescription(
-            hostname, machine, self._resources, version(), dict(self._labels), PLUGINS
+            hostname, machine, self._resources(), version(), dict(self._labels), PLUGINS
         )
 
     # -- live restore
