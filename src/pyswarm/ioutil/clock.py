@@ -19,6 +19,10 @@ from pyswarm.env import system_entropy
 if TYPE_CHECKING:
     from pyswarm.ioutil.virtual_clock import VirtualClock
 
+# Linux's CLOCK_MONOTONIC stands still during a suspend. That of macOS does not, but
+# ``time.monotonic`` reads another clock there.
+_BOOT_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+
 _wall_offsets: WeakKeyDictionary[Any, float] = WeakKeyDictionary()
 """For each ``MockClock``, the Unix time at which it showed 0."""
 
@@ -42,6 +46,17 @@ def loop_entropy(size: int) -> bytes:
     """Return random bytes that repeat for a seed in virtual time. Never use them for keys."""
     clock = virtual_clock()
     return system_entropy(size) if clock is None else clock.rng.bytes(size)
+
+
+def boot_time() -> float:
+    """Return monotonic seconds that include the time in which the system was suspended."""
+    return time.clock_gettime(_BOOT_CLOCK)
+
+
+def lease_clock() -> Callable[[], float]:
+    """Return the clock by which a lease ends: :func:`boot_time`, or the loop's simulated clock."""
+    clock = simulated_clock()
+    return boot_time if clock is None else cast("Callable[[], float]", clock.current_time)
 
 
 class SystemClock:

@@ -72,7 +72,7 @@ class RaftConfig:
     lease_reads: bool = False
     """Answer reads without a round trip while a majority has answered a heartbeat sent less than
     ``lease_ticks`` ago (6.4.1). This is safe only if the members' clocks advance at the same rate
-    within ``1 / 8``, and the driver never skips ticks."""
+    within ``1 / 8``, and the driver calls ``Replica.forget_lease`` whenever it skips ticks."""
 
     def __attrs_post_init__(self) -> None:
         if self.election_timeout_ticks < 3 * self.heartbeat_ticks:

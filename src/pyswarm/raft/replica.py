@@ -267,6 +267,12 @@ class Replica:
         else:
             s.election_elapsed += count
 
+    def forget_lease(self) -> None:
+        """Stop relying on the heartbeats sent so far for ``lease_reads``. A driver calls this when
+        time has passed without ticks, as in a pause of the process."""
+        self._s.confirmed_tick = -1
+        self._s.round_ticks.clear()
+
     def step(self, message: Message) -> None:
         """Handle a received message. No message of another member makes this method raise."""
         if not dispatch.step(self._s, message):

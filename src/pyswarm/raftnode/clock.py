@@ -10,6 +10,7 @@ from __future__ import annotations
 import trio
 
 from pyswarm.errors import InvalidArgument
+from pyswarm.ioutil.clock import lease_clock
 from pyswarm.raft import Replica
 
 SLACK = 0.01  # a share of a tick by which a timer may be early, in rounding
@@ -18,7 +19,10 @@ SLACK = 0.01  # a share of a tick by which a timer may be early, in rounding
 class TickClock:
     """Gives ``replica`` a tick every ``tick_seconds``."""
 
-    __slots__ = ("_given_until", "_nap", "_nap_ticks", "_replica", "_tick_seconds", "_time", "now")
+    __slots__ = (
+        "_given_until", "_lease_time", "_lease_until", "_nap", "_nap_ticks", "_replica",
+        "_tick_seconds", "_time", "now",
+    )  # fmt: skip
 
     def __init__(self, replica: Replica, tick_seconds: float) -> None:
         if not tick_seconds > 0:
@@ -28,13 +32,16 @@ class TickClock:
         self._given_until = 0.0
         self._nap: trio.CancelScope | None = None
         self._nap_ticks = 1
-        self._time = trio.current_time
+        self._time = self._lease_time = trio.current_time
+        self._lease_until = 0.0  # the time of the lease clock that the replica's ticks account for
         self.now: float = 0.0  # trio's time when last read, at most one nap ago
 
     def start(self) -> None:
         """Start counting ticks now."""
         self._time = trio.lowlevel.current_clock().current_time
         self._given_until = self.now = self._time()
+        self._lease_time = lease_clock()
+        self._lease_until = self._lease_time()
 
     async def nap(self, *, watchful: bool) -> None:
         """Sleep until the next tick that can have an effect, and deliver it. With ``watchful``,
@@ -49,6 +56,14 @@ class TickClock:
         time."""
         if self._nap_ticks > 1:
             self._catch_up()
+
+    def check_lease(self) -> None:
+        """End the leader's lease if time has passed that no tick accounts for, because the loop was
+        busy, the process was paused or the system was suspended. Call this before a read."""
+        now = self._lease_time()
+        if now - self._lease_until > self._tick_seconds * (1 + SLACK):
+            self._replica.forget_lease()
+            self._lease_until = now
 
     def hurry(self, *, watchful: bool) -> None:
         """Wake up earlier if a recent input requires it."""
@@ -80,5 +95,8 @@ class TickClock:
         else:
             self._given_until += due * self._tick_seconds
         self._nap_ticks -= due
+        if due:
+            given_until = self._lease_until + due * self._tick_seconds
+            self._lease_until = min(given_until, self._lease_time())
         for _ in range(due):
             self._replica.tick()

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from pyswarm.env import system_entropy
 from pyswarm.errors import SwarmError, from_wire
 from pyswarm.ioutil.waiter import Waiter
 from pyswarm.raft import Entry, Replica
@@ -14,6 +16,12 @@ from pyswarm.raftnode.peers import Frame, Peers
 RECENT_RESULTS = 4096
 """Results of applied entries that are kept for proposals whose index is not known here yet."""
 
+RECENT_ANSWERS = 4096
+"""Answers to forwarded proposals that are kept, because a transport may duplicate a frame."""
+
+UNIQUE_FROM = 1 << 40
+"""Numbers from here on are not used again after a restart. Earlier releases count from 1."""
+
 
 class ProposalForwarder:
     """Both ends of forwarded proposals on one member."""
@@ -21,7 +29,8 @@ class ProposalForwarder:
     def __init__(self, replica: Replica, peers: Peers) -> None:
         self._replica, self._peers = replica, peers
         self.waiting: dict[int, Waiter] = {}  # by request
-        self._number = 0
+        self._number = UNIQUE_FROM + int.from_bytes(system_entropy(7), "big")
+        self._answers: OrderedDict[tuple[str, int], tuple[Any, ...]] = OrderedDict()
         self._recent: dict[int, tuple[int, Any, BaseException | None]] = {}  # by index
 
     async def forward(
@@ -56,12 +65,18 @@ class ProposalForwarder:
             del self._recent[next(iter(self._recent))]
 
     def on_forward(self, address: str, number: int, command: bytes) -> None:
-        try:
-            index = self._replica.propose(command)
-        except SwarmError as error:
-            self._peers.send(address, Frame.ANSWER, (number, None, error.to_wire()))
-        else:
-            self._peers.send(address, Frame.ANSWER, (number, (index, self._replica.term), None))
+        """Propose another member's command, and answer it. A duplicate gets the same answer."""
+        answer = self._answers.get((address, number))
+        if answer is None:
+            try:
+                answer = number, (self._replica.propose(command), self._replica.term), None
+            except SwarmError as error:
+                answer = number, None, error.to_wire()
+            if number >= UNIQUE_FROM:
+                self._answers[address, number] = answer
+                if len(self._answers) > RECENT_ANSWERS:
+                    self._answers.popitem(last=False)
+        self._peers.send(address, Frame.ANSWER, answer)
 
     def on_answer(self, number: int, place: tuple[int, int] | None, error: Any) -> None:
         waiter = self.waiting.get(number)

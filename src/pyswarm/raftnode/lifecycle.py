@@ -66,11 +66,6 @@ def _callable_from_outside(node: RaftNode, loop: LoopThread) -> Iterator[None]:
         setattr(node, name, partial(loop.ask, getattr(node, name)))
     try:
         yield
-    except BaseExceptionGroup:
-        if node.failure is not None:
-            raise  # this group is documented
-        with plain_errors():
-            raise
     finally:
         for name in _SNAPSHOT_METHODS:
             delattr(node, name)
@@ -95,4 +90,5 @@ async def _driven(node: RaftNode) -> AsyncIterator[None]:
                 if isinstance(failure, MachineFailed):
                     raise failure.group() from None
                 raise failure from None
-        raise
+        with plain_errors():
+            raise

@@ -36,6 +36,7 @@ from pyswarm.env import Rng, system_entropy
 from pyswarm.errors import InvalidArgument, SwarmError, Unavailable
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.fork import check_not_forked
+from pyswarm.ioutil.outcomes import with_unknown_outcome
 from pyswarm.ioutil.waiter import IdleHook, Waiter, Wakeup, checked_timeout
 from pyswarm.raft import (
     TICK_SECONDS,
@@ -300,6 +301,7 @@ class RaftNode(Generic[R_co]):
         waiter = self._reading[number] = Waiter()
         try:
             self._clock.refresh()
+            self._clock.check_lease()
             self.replica.read_index(number)
             self._wakeup.notify()
             await waiter.wait()
@@ -556,10 +558,12 @@ class RaftNode(Generic[R_co]):
             index, term, kind, data = entry
             size += len(data)
             value: object = None
-            error = None
+            error: Exception | None = None
             if kind is NORMAL:
                 try:
                     value = apply(data)
+                except Unavailable as refusal:  # ``propose`` must not take it for a reason to retry
+                    error = with_unknown_outcome(refusal)
                 except Exception as refusal:
                     error = refusal
             elif kind == EntryKind.MEMBERSHIP:

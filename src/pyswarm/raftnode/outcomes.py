@@ -21,6 +21,7 @@ async def retry_until(
     refusal: SwarmError = too_late()
     with trio.move_on_after(checked_timeout(timeout)):
         while not stopping.is_set():
+            refusal = too_late()  # an earlier refusal says nothing about this attempt
             try:
                 return await once()
             except Unavailable as error:
