@@ -35,11 +35,13 @@ from pyswarm.control.frames import (
 )
 from pyswarm.errors import InvalidArgument, PermissionDenied, SwarmError, Unavailable, decode_error
 from pyswarm.ioutil import fork
+from pyswarm.ioutil.clock import boot_time
 from pyswarm.ioutil.errorgroups import beside
 from pyswarm.ioutil.loops import TrioLoop, trio_loop
 from pyswarm.ioutil.operations import TARGETS, ApiObject, Operation, has_state
+from pyswarm.ioutil.outcomes import doubted
 from pyswarm.model import Node
-from pyswarm.model.formats import FORMAT
+from pyswarm.model.formats import CALLS_FORMAT, FORMAT
 from pyswarm.model.limits import invalid_string
 from pyswarm.model.requests import RequestScope
 from pyswarm.model.strings import trimmed
@@ -56,10 +58,12 @@ BROKEN = "the connection to the daemon was lost"
 class _Question:
     """A call that waits for its answer."""
 
-    def __init__(self, op: Op, data: bytes) -> None:
+    def __init__(self, op: Op, data: bytes, is_write: bool) -> None:
         self.op = op
         self.data = data
-        self.is_sent = False
+        self.is_write = is_write
+        self.sent_at: float | None = None  # when it was first sent, by the boot clock
+        self.formats: list[int] = []  # of the daemons that it was sent to
         self.answered = trio.Event()
         self.answer: list[Any] | None = None
 
@@ -160,7 +164,9 @@ class Connection:
         if member.scope is not None:
             question = (*question, wire.encode(member.scope))
             wire = wire.with_handles(functools.partial(Connection._handle, member))
-        value, state, _ = await self.answer(self.ask(Op.CALL, *question))
+        value, state, _ = await self.answer(
+            self.ask(Op.CALL, *question, is_write=operation.kind == "writes")
+        )
         if state is not None:
             _refresh(target, self.wire.decode(state))
         found = wire.decode(value)
@@ -183,7 +189,7 @@ class Connection:
 
     # -- frames
 
-    def ask(self, op: Op, *content: Any, number: int = 0) -> int:
+    def ask(self, op: Op, *content: Any, number: int = 0, is_write: bool = False) -> int:
         """Send a call; :meth:`answer` returns its outcome. Calls arrive in order.
 
         Raises ``InvalidArgument`` for a call that cannot be sent; the connection stays usable.
@@ -200,7 +206,7 @@ class Connection:
         except UnicodeEncodeError as error:
             raise invalid_string(error) from None
         CALL_BYTES.check(len(data))
-        question = self._questions[number] = _Question(op, data)
+        question = self._questions[number] = _Question(op, data, is_write)
         if op == Op.OPEN:
             self._streams.add(number)
         self._post(question)
@@ -210,7 +216,9 @@ class Connection:
         if self._out is None:
             self._needs_socket.set()
         else:
-            question.is_sent = True
+            if question.sent_at is None:
+                question.sent_at = boot_time()
+            question.formats.append(self.wire.peer_format)
             self._out.send_nowait(question.data)
 
     async def answer(self, number: int, *, takes_back: bool = True) -> list[Any]:
@@ -227,12 +235,15 @@ class Connection:
         if question.answer is None:
             raise Unavailable(
                 BROKEN,
-                outcome="unknown" if question.is_sent else "not_applied",
+                outcome="not_applied" if question.sent_at is None else "unknown",
                 hint="connect again" if self._is_closed else "retry when the daemon runs again",
             )
         op, _, *content = question.answer
         if op == Op.FAIL:
-            raise decode_error(content[0])
+            # An older daemon neither records a call's requests nor recognizes a repetition.
+            is_repeated = question.is_write and len(question.formats) > 1
+            error = decode_error(content[0])
+            raise doubted(error) if is_repeated and min(question.formats) < CALLS_FORMAT else error
         return content
 
     def tell(self, op: Op, number: int) -> None:
@@ -320,11 +331,19 @@ class Connection:
             question.answer = frame
             question.answered.set()
 
+    def _repeated_writes(self) -> list[Any]:
+        """Return the end of the greeting: the number and age of each write that is sent again."""
+        if not self._repeats_calls:
+            return []
+        now = boot_time()
+        sent = [(number, one.sent_at) for number, one in self._questions.items() if one.is_write]
+        return [[(number, now - at) for number, at in sent if at is not None]]
+
     async def _handshake(self, frames: Frames) -> None:
         """Exchange versions. Raises ``Unavailable`` unless the peer is a daemon of this version."""
         try:
             with trio.fail_after(HANDSHAKE_S):
-                await frames.write(self._greeting)
+                await frames.write([*self._greeting, *self._repeated_writes()])
                 handshake = await frames.read()
         except (BadFrame, trio.BrokenResourceError, trio.TooSlowError) as problem:
             raise Unavailable(f"no pyswarm daemon answers there: {problem}") from None

@@ -99,6 +99,7 @@ class _Client:
         self._host = host
         self._host_methods = host_methods
         self._client_id = ""  # of a client that repeats its calls on the next connection
+        self._ages: dict[int, float] = {}  # of the writes that it has sent before, by number
         self._make_cluster = make_cluster
         self._frames = frames
         self._writing = trio.Lock()
@@ -116,6 +117,11 @@ class _Client:
             return
         self._wire.peer_format = peer_format(handshake[2:])
         self._client_id = str(handshake[3]) if len(handshake) > 3 else ""
+        try:
+            repeated = handshake[4] if len(handshake) > 4 else ()
+            self._ages = {int(number): float(age) for number, age in repeated}
+        except (TypeError, ValueError, OverflowError):
+            raise BadFrame("the handshake has a malformed list of repeated calls") from None
         await self._frames.write([MAGIC, VERSION, self._about(), FORMAT])
         if handshake[:2] != [MAGIC, VERSION]:
             raise BadFrame("the handshake is for a different protocol version")
@@ -168,7 +174,9 @@ class _Client:
         with scope:
             await trio.lowlevel.checkpoint()  # a call cancelled meanwhile does not start
             try:
-                answer = [Op.DONE, number, *await job(number, *rest)]
+                call_id = self._client_id and f"{self._client_id}.{number}"
+                with repeatable(call_id, self._ages.pop(number, None)):
+                    answer = [Op.DONE, number, *await job(number, *rest)]
             except SwarmError as error:
                 answer = [Op.FAIL, number, encode_error(error)]
             except Exception as problem:  # a bug fails this call, not the daemon
@@ -207,8 +215,7 @@ class _Client:
                 raise InvalidArgument("the scope of a call is malformed", hint=OTHER_VERSION)
             wire = wire.with_handles(partial(self._handle, scope=scope))
         thing, method = self._resolve(target, verb, own, scope)
-        with repeatable(self._client_id and f"{self._client_id}.{number}"):
-            value = await method(*wire.decode(args), **wire.decode(kwargs))
+        value = await method(*wire.decode(args), **wire.decode(kwargs))
         state = self._wire.encode(thing) if isinstance(thing, Handle) else None
         return [await self._encoded(value), state, self._changed_about()]
 

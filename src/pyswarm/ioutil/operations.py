@@ -26,6 +26,7 @@ from typing import Any, ClassVar, Literal, Protocol, TypeVar, cast, overload
 import attrs
 
 from pyswarm.ioutil.loops import TrioLoop
+from pyswarm.ioutil.outcomes import TrackedWrites
 from pyswarm.keywords import check_keywords
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -166,11 +167,15 @@ def local_stream(function: F, /) -> F:
 
 def _dispatching(operation: Operation) -> Callable[..., Any]:
     function, is_local = operation.function, operation.kind == "local"
+    is_write = operation.kind == "writes"
 
     @functools.wraps(function)
     async def method(self: ApiObject, /, *args: Any, **kwargs: Any) -> Any:
         _check(self, operation, kwargs)
         member = self._member
+        if member.remote is None and is_write:
+            with TrackedWrites():
+                return await member.loop.run(functools.partial(function, self, *args, **kwargs))
         if member.remote is None or is_local:
             return await member.loop.run(functools.partial(function, self, *args, **kwargs))
         return await member.loop.run(member.remote.call, operation, self, args, kwargs)

@@ -32,6 +32,7 @@ T = TypeVar("T")
 
 FORMAT = 4  # the format of this version. Format 1 is that of the versions that report none.
 FORMAT_LABEL = "pyswarm.format"
+CALLS_FORMAT = 4  # the format in which request records name the call that made them
 SETTINGS_FORMAT = 2  # the format that introduced settings in service labels
 
 

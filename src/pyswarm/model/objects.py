@@ -549,6 +549,8 @@ class RequestRecord(Serializable):
     updated_at: float = 0.0
     written: tuple[tuple[str, str, int], ...] = ()
     error: Mapping[str, object] | None = None
+    call_id: str = attrs.field(default="", metadata=since(4))
+    """The call that made the request, if its client repeats calls after a lost connection."""
 
 
 StoreObject = (

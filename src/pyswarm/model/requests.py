@@ -507,3 +507,5 @@ class Request:
     identity: Identity | None = None
     scope: RequestScope | None = attrs.field(default=None, metadata=since(3))
     caller: Caller | None = attrs.field(default=None, metadata=since(3))
+    call_id: str = attrs.field(default="", metadata=since(4))
+    """The call that makes the request, if its client repeats calls after a lost connection."""

@@ -209,8 +209,13 @@ class Leadership:
                 )
             if self._store.has_swarm:  # a manager of an older version forwards what it cannot check
                 check_within(body, self._store.swarm.format)
-        except SwarmError as error:
+        except Unavailable as error:
             done(None, error)
+            return
+        except SwarmError as error:
+            # An earlier attempt may have been applied, or may still arrive, so a turn decides.
+            refuse = partial(_refuse, error)
+            self._queue.append(Work(refuse, done, request.id, call_id=request.call_id))
             return
         run: Any = control.in_slices if isinstance(body, Together) else control.run
         if replaced:
@@ -228,6 +233,8 @@ class Leadership:
                 request.id,
                 control.payload_size(body),
                 request.caller,
+                request.call_id,
+                wants_current=isinstance(body, JoinNode),  # a node acts on its present role
             )
         )
 
@@ -345,7 +352,7 @@ class Leadership:
     ) -> Generator[None, None, tuple[Turn, bytes]]:
         """Decide the next turn in slices; return it with its entry."""
         tx = self._store.begin(self._replica.last_index + 1, cluster_now)
-        answers = yield from run_requests(tx, works)
+        answers = yield from run_requests(self._store, tx, works)
         self._queue.extendleft(reversed(works[len(answers) :]))
         del works[len(answers) :]
         decided = yield from self._supervisor.finish(tx)
@@ -555,6 +562,10 @@ def _run_in_scope(
     """Run a request that came through a lease, if its locks are still held."""
     check_fences(tx, scope)
     return run(tx, body, attrs.evolve(context, scope=scope))
+
+
+def _refuse(error: SwarmError, tx: Transaction) -> None:
+    raise error
 
 
 def _nobody(value: Any, error: SwarmError | None) -> None:

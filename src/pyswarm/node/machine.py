@@ -37,6 +37,7 @@ from pyswarm.errors import FailedPrecondition, PermissionDenied, SwarmError, Una
 from pyswarm.ids import new_id
 from pyswarm.machine import Effect
 from pyswarm.model import Identity, ManagerStatus, Node, Request, Role
+from pyswarm.model.formats import CALLS_FORMAT
 from pyswarm.model.requests import LeaveNode, RegisterNode, SetAttachments
 from pyswarm.model.session import (
     Heartbeat,
@@ -395,8 +396,12 @@ class NodeMachine:
         elif (leader := manager.leader) is None or leader.node_id == self.node_id:
             done(None, manager.no_leader())
         else:
-            if not manager.store.has_swarm or manager.store.swarm.format < CALLERS_FORMAT:
-                request = attrs.evolve(request, caller=None)  # the leader may not know the field
+            # The leader may not know the newer fields.
+            format = manager.store.swarm.format if manager.store.has_swarm else 1
+            if format < CALLERS_FORMAT:
+                request = attrs.evolve(request, caller=None)
+            if format < CALLS_FORMAT and request.call_id:
+                request = attrs.evolve(request, call_id="")
             self._calls.forward(leader, request, done, self._now, deadline)
 
     def _serve_forwarded(

@@ -5,23 +5,26 @@ none of them writes any more. *Settle* follows when the entry is committed: the 
 and every caller gets an answer. Readers see settled state only, so a turn that never commits leaves
 no trace.
 
+An entry holds only the net change of each object. So that watches see every acknowledged change, a
+turn ends before a second request writes the same object.
+
 The requests and the reconcilers each have a budget of bytes, and stop once they have used it. The
 budgets count what is written, since a small request such as a rollback can write a large spec.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Sequence
 from types import GeneratorType
 from typing import Any
 
 import attrs
 
-from pyswarm.errors import Internal, SwarmError, from_wire
+from pyswarm.errors import Internal, SwarmError, Unavailable, from_wire
 from pyswarm.machine import Caller, Reason, frozen
 from pyswarm.model import RequestRecord
 from pyswarm.model.limits import REQUEST_BYTES, invalid_string, truncated
-from pyswarm.store import Transaction
+from pyswarm.store import Store, Transaction
 from pyswarm.store.transaction import Savepoint
 
 TURN_BYTES_MAX = 1024 * 1024
@@ -34,6 +37,10 @@ room for the write that exceeds their budget."""
 
 RECORDED_CHARACTERS_MAX = 4096
 """The record of a request keeps this much of an error message, which may quote the request."""
+
+APPLIED = "applied"
+"""The key in an error's details that marks a request which was applied, but whose result is gone.
+Repeating it is useless."""
 
 _RECORDED = Reason("request")
 
@@ -50,6 +57,9 @@ class Work:
     size: int = 0
     """Payload bytes that it adds to the entry."""
     caller: Caller | None = None
+    call_id: str = ""
+    wants_current: bool = False
+    """Whether a retry gets the object in its current state, or None if it was removed."""
 
 
 @frozen
@@ -67,16 +77,29 @@ class Turn:
     answers: list[Answer]
 
 
-def run_requests(tx: Transaction, works: Iterable[Work]) -> Generator[None, None, list[Answer]]:
+def run_requests(
+    store: Store, tx: Transaction, works: Sequence[Work]
+) -> Generator[None, None, list[Answer]]:
     """Run ``works`` in order until the turn is full; return the answers of those that ran.
 
-    Large requests pause occasionally; the store must not change until the turn is decided.
+    Large requests pause occasionally; ``store`` must not change until the turn is decided.
     """
     answers: list[Answer] = []
+    acknowledged: dict[tuple[str, str], None] = {}  # the kind and id of what requests have written
     size = tx.size
     for work in works:
+        if work.request_id and (record := tx.get("request", work.request_id)) is not None:
+            answers.append(_recorded(store, tx, work, record))
+            continue
         savepoint = tx.savepoint()
         answer = yield from _run(tx, work, savepoint, size)
+        if len(works) > 1:
+            written = {(one[0], one.id): None for one in tx.changes_since(savepoint.mark)}
+            if not acknowledged.keys().isdisjoint(written):
+                tx.rollback(savepoint)
+                break
+            if work.request_id:
+                acknowledged |= written
         size = tx.size
         if answers and size > REQUEST_BYTES.maximum:
             tx.rollback(savepoint)  # it fits into a turn of its own
@@ -97,8 +120,6 @@ def _run(
 ) -> Generator[None, None, Answer]:
     """Run one request, from a savepoint at which ``tx`` has ``size`` bytes. If it is refused, only
     its record is written."""
-    if work.request_id and (record := tx.get("request", work.request_id)) is not None:
-        return _recorded(tx, work, record)
     value, error = None, None
     tx.caller = work.caller
     try:
@@ -118,11 +139,11 @@ def _run(
     finally:
         tx.caller = None
     if work.request_id:
-        _record(tx, work.request_id, value, error)
+        _record(tx, work, value, error)
     return Answer(work, value, error)
 
 
-def _record(tx: Transaction, request_id: str, value: Any, error: SwarmError | None) -> None:
+def _record(tx: Transaction, work: Work, value: Any, error: SwarmError | None) -> None:
     written: tuple[tuple[str, str, int], ...] = ()
     if value is not None:
         written = ((kind_of(value), value.id, value.version),)
@@ -130,16 +151,31 @@ def _record(tx: Transaction, request_id: str, value: Any, error: SwarmError | No
     if error is not None:
         wire = error.to_wire()
         wire["message"] = truncated(error.message, RECORDED_CHARACTERS_MAX)
-    tx.create(RequestRecord(request_id, tx.version, tx.now, tx.now, written, wire), _RECORDED)
+    record = RequestRecord(work.request_id, tx.version, tx.now, tx.now, written, wire, work.call_id)
+    tx.create(record, _RECORDED)
 
 
-def _recorded(tx: Transaction, work: Work, record: Any) -> Answer:
-    """Return the recorded outcome of the first try, with the object in its current state."""
+def _recorded(store: Store, tx: Transaction, work: Work, record: Any) -> Answer:
+    """Return the answer of the request's first execution. A later version of the object would let
+    the caller's next update overwrite a change that the caller has never seen."""
     if record.error is not None:
         return Answer(work, None, from_wire(record.error))
-    for kind, id, _ in record.written:
-        return Answer(work, tx.get(kind, id), None)
-    return Answer(work, None, None)
+    if not record.written:
+        return Answer(work, None, None)
+    kind, id, version = record.written[0]
+    current = tx.get(kind, id)
+    if work.wants_current or (current is not None and current.version == version):
+        return Answer(work, current, None)
+    first = store.replaced(kind, id, version) or store.get(kind, id)  # this turn may replace it
+    if first is not None and first.version == version:
+        return Answer(work, first, None)
+    error = Unavailable(
+        f"the request was applied, but {kind} {id} has changed since, and its result is gone",
+        hint="read the current state, and do not repeat the change",
+        details={APPLIED: True},
+        outcome="unknown",
+    )
+    return Answer(work, None, error)
 
 
 def kind_of(value: Any) -> str:

@@ -55,7 +55,7 @@ class OwnedObjects:
         return made
 
     def wake_at(self) -> float | None:
-        """Return 0.0 if work is left that did not fit into a turn."""
+        """Return 0.0 if work is left for the next turn."""
         return 0.0 if self._is_due else None
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng) -> None:
@@ -83,7 +83,10 @@ class OwnedObjects:
                 if tx.room <= 0:
                     self._is_due = True
                     return False
-                self._remove(tx, kind, one)
+                if one.version == tx.version:  # watches must see this turn's change first
+                    self._is_due = True
+                else:
+                    self._remove(tx, kind, one)
         return tx.mark() != mark
 
     def _remove(self, tx: Transaction, kind: str, one: Any) -> None:

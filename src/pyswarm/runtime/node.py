@@ -36,12 +36,13 @@ from pyswarm.dataplane.hosts_files import TaskNames
 from pyswarm.dataplane.mesh import Mesh
 from pyswarm.dataplane.rootless import NodeNetworks
 from pyswarm.env import Clock, Entropy, Rng, system_entropy
-from pyswarm.errors import Cancelled, Compacted, DeadlineExceeded, Unavailable
+from pyswarm.errors import Cancelled, Compacted, DeadlineExceeded, SwarmError, Unavailable
 from pyswarm.executors.bridge import ExecutorBridge, open_bridge
 from pyswarm.ids import new_id
 from pyswarm.ioutil.clock import LagMonitor, SystemClock, simulated_clock
 from pyswarm.ioutil.concurrency import ConcurrencyHint
 from pyswarm.ioutil.observe import Counters, Observer, SafeObserver, log_event
+from pyswarm.ioutil.outcomes import doubted, note_write, with_unknown_outcome
 from pyswarm.ioutil.waiter import RepeatingEvent, Waiter
 from pyswarm.machine import Effect
 from pyswarm.model import Request, Sealed
@@ -75,18 +76,20 @@ from pyswarm.node.calls import HandOver
 from pyswarm.node.inputs import gathered
 from pyswarm.node.manager import MANAGERS
 from pyswarm.node.messages import RaftPacket
+from pyswarm.node.turn import APPLIED
 from pyswarm.raft import RaftConfig, Snapshot
 from pyswarm.runtime.callers import current_caller
 from pyswarm.runtime.disk_lock import KeyWrapper
 from pyswarm.runtime.driver import INBOX_MAX, Driver, driver_class
 from pyswarm.runtime.network import DefaultNetwork, Endpoint, MemoryNetwork, Network
 from pyswarm.runtime.node_disk import Disk
-from pyswarm.runtime.request_ids import repeatable_id
+from pyswarm.runtime.request_ids import current_call, forgotten_error
 from pyswarm.runtime.secret_drivers import Drivers
 from pyswarm.secretstore import Sealer
 from pyswarm.storage import DiskFull
 from pyswarm.storage.protocol import SyncTimes
 from pyswarm.store import Commit, Store
+from pyswarm.store.records import keeps_records
 
 REQUEST_TIMEOUT_S = 20.0
 """The default timeout of a request: Docker's own limit."""
@@ -94,6 +97,9 @@ REQUEST_TIMEOUT_S = 20.0
 RETRY_FIRST_S = 0.05
 RETRY_MAX_S = 0.5
 """The longest pause between tries of a request while there is no leader."""
+
+RECORDS_CERTAIN_S = 2.0
+"""No swarm makes enough requests in this time to displace the record of an earlier one."""
 
 BREATHER_S = 0.005
 """The longest time for which calls are answered inline before other tasks of the loop get to
@@ -231,20 +237,34 @@ class RunningNode:
     ) -> Any:
         """Have the leader carry out a request, whichever node leads. Retries share a request id, so
         it is applied once. Without a leader this retries, with back-off, while enough managers can
-        be reached to elect one; else, or at the timeout, it raises the last error."""
-        request_id = request_id or repeatable_id(body)
-        if not request_id:
+        be reached to elect one; else, or at the timeout, it raises the last error. That has the
+        outcome ``"unknown"`` if any attempt may have been applied."""
+        call = current_call()
+        if call is not None:
+            request_id = request_id or call.request_id(body)
+            if call.age is not None:
+                call.recall(await self._current_store(timeout_s))
+                call.repeat(request_id)
+        elif not request_id:
             self._next_request += 1
             request_id = f"{self._request_ids}.{self._next_request}"
         began = self.clock.monotonic()
-        request = Request(request_id, body, scope=scope, caller=current_caller(self.machine))
+        caller = current_caller(self.machine)
+        request = Request(request_id, body, None, scope, caller, call.id if call else "")
         answer = await self._call_with_retries(request, timeout_s)
+        note_write()
         if (manager := self.machine.manager) is not None:
             manager.times.writes.add(self.clock.monotonic() - began)
         return answer
 
     async def barrier(self, *, timeout_s: float = REQUEST_TIMEOUT_S) -> Store:
-        """Return the store, with at least everything that was settled before the call."""
+        """Return the store, with at least everything that was settled before the call. A repeated
+        call gets the state that its first execution read; see :mod:`~.request_ids`."""
+        store = await self._current_store(timeout_s)
+        call = current_call()
+        return store if call is None or call.age is None else call.view(store)
+
+    async def _current_store(self, timeout_s: float) -> Store:
         manager = self.machine.manager
         if manager is not None and manager.knows_all and self.halted is None:
             return manager.store
@@ -256,17 +276,40 @@ class RunningNode:
 
     async def _call_with_retries(self, body: Any, timeout_s: float) -> Any:
         deadline = self.clock.monotonic() + timeout_s
-        left, retries = timeout_s, 0
+        began = self.clock.realtime()  # unlike the monotonic clock, it counts a suspend
+        left, retries, is_in_doubt = timeout_s, 0, False
         while True:
+            is_sent = False
             try:
+                if is_in_doubt and self.clock.realtime() - began > RECORDS_CERTAIN_S:
+                    store = await self._current_store(left)
+                    is_known = store.get("request", body.id) is not None
+                    if not is_known and not keeps_records(store, self.clock.realtime() - began):
+                        break
+                    left = max(deadline - self.clock.monotonic(), 0.001)
+                is_sent = True
                 return await self.call(body, timeout_s=left)
             except Unavailable as error:
+                is_in_doubt |= error.outcome == "unknown" and isinstance(body, Request)
                 pause = backoff(RETRY_FIRST_S, RETRY_MAX_S, retries)
                 retries += 1
-                if self.halted is not None or _lacks_quorum(error) or left <= pause:
+                if self.halted is not None or _is_lasting(error) or left <= pause:
+                    if is_in_doubt:
+                        with_unknown_outcome(error)
                     raise
+            except SwarmError as error:
+                if is_in_doubt and not (is_sent and self._was_decided_in_turn(error)):
+                    raise doubted(error)  # noqa: B904  (it sets the cause)
+                raise
             await trio.sleep(pause * (0.5 + self._rng.random()))
             left = max(deadline - self.clock.monotonic(), 0.001)
+        raise forgotten_error()
+
+    def _was_decided_in_turn(self, error: SwarmError) -> bool:
+        """Return whether the leader has recorded a refusal, so that it holds for every attempt.
+        Others come from this node, after a demotion or for an older leader, or from a bug."""
+        is_local = self.machine.manager is None or "format" in error.details
+        return not is_local and "outcome" not in error.details
 
     async def watch(
         self, after: int | None = None, kinds: Collection[str] | None = None
@@ -282,8 +325,11 @@ class RunningNode:
         self._change_listeners[changes.set] = None
         try:
             while True:
+                reached = watch.version
                 for commit in watch.take():
                     yield commit
+                if watch.version != reached:
+                    continue  # one batch may not have been all
                 if self.halted is not None:
                     return
                 if self.machine.store is not store:
@@ -458,7 +504,8 @@ class RunningNode:
         self.driver.stop()
         self._halted.set()
         for waiter in self._waiters.values():
-            waiter.answer(None, Cancelled(f"the node has stopped: {halted.reason}"))
+            error = Cancelled(f"the node has stopped: {halted.reason}")
+            waiter.answer(None, with_unknown_outcome(error))
         for ring in tuple(self._change_listeners):
             ring()
 
@@ -550,8 +597,11 @@ class RunningNode:
         return (longest if math.isfinite(longest) else 60.0) + STOP_SLACK_S
 
 
-def _lacks_quorum(error: Unavailable) -> bool:
-    """Return whether too few managers answer to elect a leader, so that retries are useless."""
+def _is_lasting(error: Unavailable) -> bool:
+    """Return whether retries are useless: too few managers answer to elect a leader, or the request
+    was applied."""
+    if APPLIED in error.details:
+        return True
     managers = error.details.get(MANAGERS)
     reachable = error.details.get("reachable")
     if not isinstance(managers, int) or not isinstance(reachable, int):

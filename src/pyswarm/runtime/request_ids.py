@@ -1,9 +1,13 @@
-"""Gives the requests of a repeated call the ids that they had the first time.
+"""Gives a repeated call the requests and the answers of its first execution.
 
 When the node behind a control socket dies, a client cannot know whether its call took effect, and
-repeats it on the next node. The leader applies each request id once. So the requests of such a call
-get ids that depend only on the call, on the kind of request and on its object. They must not depend
-on their order alone, since the repeated call skips the steps that it finds done.
+repeats it on the next node. The leader applies each request id once, and answers a known id from
+its record. So the requests of a call get ids that depend only on the call, on the kind of request
+and on its object. They do not depend on their order alone, since requests can be concurrent.
+
+A method also reads, to check its arguments and to choose its requests. If a repetition saw the
+effects of the first execution, it would fail its own version check, or choose other requests. Until
+it has repeated a request that was applied, it therefore reads the state from before that request.
 """
 
 from __future__ import annotations
@@ -17,37 +21,101 @@ from typing import Any
 
 import attrs
 
+from pyswarm.errors import InvalidArgument, SwarmError, Unavailable
+from pyswarm.ioutil.outcomes import MAY_BE_APPLIED, doubted
+from pyswarm.model.formats import CALLS_FORMAT
+from pyswarm.store import Store
+from pyswarm.store.records import keeps_records
 
-@attrs.define
-class _Call:
-    id: str
-    requests: Counter[str] = attrs.Factory(Counter)
+_current: ContextVar[RepeatableCall | None] = ContextVar("call", default=None)
 
 
-_current: ContextVar[_Call | None] = ContextVar("call", default=None)
+class RepeatableCall:
+    """One execution of a call. ``age`` is set if it is a repetition: the seconds since the client
+    first sent the call."""
+
+    def __init__(self, id: str, age: float | None) -> None:
+        self.id = id
+        self.age = age
+        self._requests: Counter[str] = Counter()
+        self._recorded: dict[str, None] | None = None  # the ids of the first execution's requests
+        self._unrepeated: dict[str, int] = {}  # those that were applied, with their versions
+        self._past: Store | None = None
+        self._knows_requests = False
+        self._is_history_lost = False
+
+    def request_id(self, body: Any) -> str:
+        """Return the id for the next request with this body."""
+        subject = _subject(body)
+        self._requests[subject] += 1
+        key = f"{self.id} {self._requests[subject]} {subject}"
+        return hashlib.sha256(key.encode(errors="backslashreplace")).hexdigest()[:32]
+
+    def recall(self, store: Store) -> None:
+        """Find the requests of the first execution in an up-to-date store, once."""
+        if self._recorded is not None:
+            return
+        if not keeps_records(store, self.age or 0.0):
+            raise forgotten_error()
+        records = [one for one in store.all("request") if one.call_id == self.id]
+        self._recorded = {one.id: None for one in records}
+        self._unrepeated = {one.id: one.version for one in records if one.error is None}
+        self._knows_requests = store.has_swarm and store.swarm.format >= CALLS_FORMAT
+
+    def view(self, store: Store) -> Store:
+        """Return the state that a repetition reads now, given an up-to-date store."""
+        self.recall(store)
+        if not self._unrepeated:
+            return store
+        version = min(self._unrepeated.values()) - 1
+        if self._past is None or self._past.version != version:
+            self._past = store.at_version(version)
+        self._is_history_lost = self._past is None
+        return self._past or store
+
+    def repeat(self, request_id: str) -> None:
+        """Note that a repetition sends a request. Raises ``Unavailable`` if the request is new and
+        may only have been chosen because the call has seen its own effects."""
+        if self._is_history_lost and self._unrepeated and request_id not in (self._recorded or ()):
+            raise forgotten_error()
+        self._unrepeated.pop(request_id, None)
+
+    def is_final(self, error: SwarmError) -> bool:
+        """Return whether an error of this repetition is also true of the first execution."""
+        if self._recorded is None:
+            return isinstance(error, InvalidArgument)  # it does not depend on the swarm's state
+        return self._knows_requests and not self._unrepeated and not isinstance(error, Unavailable)
 
 
 @contextmanager
-def repeatable(call_id: str) -> Iterator[None]:
-    """Derive the ids of this block's requests from ``call_id``, unless it is empty."""
-    call = _Call(call_id)
+def repeatable(call_id: str, age: float | None = None) -> Iterator[None]:
+    """Run the block as one execution of the call ``call_id``, unless that is empty."""
+    call = RepeatableCall(call_id, age)
     token = _current.set(call)
     try:
         yield
+    except SwarmError as error:
+        if age is None or call.is_final(error):
+            raise
+        raise doubted(error)  # noqa: B904  (it sets the cause)
     finally:
         call.id = ""  # background tasks that the call started have inherited the context
         _current.reset(token)
 
 
-def repeatable_id(body: Any) -> str:
-    """Return the id for a request within :func:`repeatable`, and "" elsewhere."""
+def current_call() -> RepeatableCall | None:
+    """Return the call that the current task executes, if its client can repeat it."""
     call = _current.get()
-    if call is None or not call.id:
-        return ""
-    subject = _subject(body)
-    call.requests[subject] += 1
-    key = f"{call.id} {call.requests[subject]} {subject}"
-    return hashlib.sha256(key.encode(errors="backslashreplace")).hexdigest()[:32]
+    return call if call is not None and call.id else None
+
+
+def forgotten_error() -> Unavailable:
+    """Return the error for a repetition that could apply a change twice."""
+    return Unavailable(
+        "an attempt got no answer, and the swarm no longer remembers what became of it",
+        hint=MAY_BE_APPLIED,
+        outcome="unknown",
+    )
 
 
 def _subject(body: Any) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from pyswarm.machine import Reason
 from pyswarm.model.objects import RequestRecord
+from pyswarm.store.store import Store
 from pyswarm.store.transaction import Transaction
 
 REQUEST_SECONDS = 600.0  # how long a record is kept: longer than any caller retries
@@ -16,7 +17,20 @@ REQUESTS_MAX = 65_536  # the most records kept, about 20 MB
 EXPIRED_PER_TURN_MAX = 1024
 """The most records deleted in one call, so that a burst that expires does not fill a turn."""
 
+RETRY_SECONDS_MAX = 0.9 * REQUEST_SECONDS
+"""No request is repeated later than this. The rest is a margin for clocks and for the retry."""
+
 _because = Reason("request-expired")
+
+
+def keeps_records(store: Store, seconds: float) -> bool:
+    """Return whether ``store`` still has the record of every request of the last ``seconds``."""
+    if seconds > RETRY_SECONDS_MAX:
+        return False
+    if store.count("request") < REQUESTS_MAX:
+        return True
+    oldest: RequestRecord = next(store.all("request"))
+    return oldest.created_at < store.stamp - seconds
 
 
 def expire_requests(tx: Transaction, now: float) -> int:

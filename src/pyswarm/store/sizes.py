@@ -38,8 +38,10 @@ class EntrySize:
     def of(self, change: Change, view: Reader) -> int:
         """Return the size of a write. Raises ``UnicodeEncodeError`` for an invalid string."""
         kind, old, new, _ = change
-        if new is None or (kind == "request" and new.error is None):
+        if new is None:
             return CHANGE_BYTES
+        if kind == "request" and new.error is None:
+            return CHANGE_BYTES + len(new.call_id)
         if kind != "task":
             fields = self.encoded[id(change)] = written_fields(old, new)
             return CHANGE_BYTES + len(pack(fields))

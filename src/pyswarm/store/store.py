@@ -190,6 +190,39 @@ class Store(Reader):
         rows = table.rows
         return [rows[id] for id in table.index(index).ids(key)]
 
+    # -- earlier states
+
+    def replaced(self, kind: str, id: str, version: int) -> Any:
+        """Return the object that had this ``version`` before it was changed or deleted, or None if
+        the history no longer has it."""
+        for commit in self._history.after(version):
+            for changed_kind, old, _, _ in commit.changes:
+                if changed_kind == kind and old is not None and old.id == id:
+                    return old if old.version == version else None
+        return None
+
+    def at_version(self, version: int) -> Store | None:
+        """Return a copy of this store as it was at ``version``, without the request records, or
+        None if the history does not reach back so far."""
+        if version < self.compacted:
+            return None
+        rows = {kind: dict(one) for kind, one in self._rows().items() if kind != "request"}
+        stamp = self.stamp
+        for commit in reversed(self._history.after(version)):
+            stamp = commit.stamp
+            for change in commit.changes:
+                if change.kind == "request":
+                    continue
+                if change.old is None:
+                    del rows[change.kind][change.id]
+                else:
+                    rows[change.kind][change.id] = change.old
+        past = Store()
+        for kind, objects in rows.items():
+            past.add_restored(kind, objects.values())
+        past.restored(version, stamp)
+        return past
+
     # -- watching
 
     def watch(

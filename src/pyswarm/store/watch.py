@@ -91,6 +91,11 @@ class History:
             return None
         return self._commits[place : place + count]
 
+    def after(self, version: int) -> list[Commit]:
+        """Return the commits after ``version`` that are still kept, oldest first."""
+        first = bisect_right(self._commits, version, self._first, key=attrgetter("version"))
+        return self._commits[first:]
+
     def gone(self, after: int) -> Compacted:
         """Return the error for a watch that starts at a version before the history."""
         return Compacted(

@@ -55,6 +55,7 @@ _NAMED = {"FingerprintMismatch": 500, "InvalidJoinToken": 500, "InvalidPool": 50
 """The same for classes in packages that the API does not import."""
 
 OUT_OF_SEQUENCE = "update out of sequence"
+MAY_BE_APPLIED = " (the change may have been applied)"
 TASKS_ONLY = (
     "this node runs tasks of services and nothing else; it makes no containers, images or plugins"
 )
@@ -78,6 +79,8 @@ def status_and_text(error: SwarmError, *, relayed: bool = False) -> tuple[int, s
     text = OUT_OF_SEQUENCE if isinstance(error, OutOfSequence) else error.message
     if isinstance(error, Unavailable) and "managers" in error.details:
         status, name = 500, "Unknown"  # without a leader, as in SwarmKit
+    if isinstance(error, Unavailable) and error.outcome == "unknown":
+        text += MAY_BE_APPLIED
     if isinstance(error, InvalidArgument) and "constraint" in error.details:
         status, name = 500, "Unknown"  # SwarmKit's errors for constraints have no code
     return status, f"rpc error: code = {name} desc = {text}" if relayed else text

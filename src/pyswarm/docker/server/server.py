@@ -46,6 +46,7 @@ from pyswarm.ioutil.listener import (
     names_loopback,
     parse_address,
 )
+from pyswarm.ioutil.outcomes import TrackedWrites
 from pyswarm.ioutil.tls_server import TlsAcceptor, TlsStream
 from pyswarm.model import NodeDescription, ServiceSpec
 from pyswarm.model.images import ImageReference
@@ -161,21 +162,22 @@ class Engine:
         the answer, marked as the managers' if it came from them."""
         relayed: SwarmError | None = None
         try:
-            ask = next(conversation)
-            while True:
-                try:
-                    if type(ask) is operations.Read:
-                        value = await self._read(ask)
+            with TrackedWrites():
+                ask = next(conversation)
+                while True:
+                    try:
+                        if type(ask) is operations.Read:
+                            value = await self._read(ask)
+                        else:
+                            value = await self._answers[type(ask)](ask)
+                    except _Own as own:
+                        ask = conversation.throw(own.error)
+                    except SwarmError as error:
+                        if _is_relayed(ask, error):
+                            relayed = error
+                        ask = conversation.throw(error)
                     else:
-                        value = await self._answers[type(ask)](ask)
-                except _Own as own:
-                    ask = conversation.throw(own.error)
-                except SwarmError as error:
-                    if _is_relayed(ask, error):
-                        relayed = error
-                    ask = conversation.throw(error)
-                else:
-                    ask = conversation.send(value)
+                        ask = conversation.send(value)
         except StopIteration as end:
             answer: Response | Streamed = end.value
             return answer

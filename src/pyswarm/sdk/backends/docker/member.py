@@ -46,6 +46,7 @@ from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.collector import not_collecting
 from pyswarm.ioutil.loops import TrioLoop, trio_loop
 from pyswarm.ioutil.observe import log_event
+from pyswarm.ioutil.outcomes import doubted, note_write, with_unknown_outcome
 from pyswarm.model import Config, Node, Sealed, Secret, ServiceSpec
 from pyswarm.model.requests import CreateService, Step, Together
 from pyswarm.node.batch import about, with_ids
@@ -313,6 +314,7 @@ class DockerMember(Member):
     async def _change(self, body: Any) -> Any:
         call = self._call(body)
         document = await self._send(call) or {}
+        note_write()
         id = call.id or document.get("ID") or document.get("Id", "")
         look = Look(call.kind) if call.kind == "swarm" else Look(call.kind, "id", id)
         await self.fetch((look,))
@@ -341,8 +343,13 @@ class DockerMember(Member):
                 is_safe = problem.outcome == "not_applied" or call.is_repeatable
                 is_late = self.clock.monotonic() > until
                 if not is_safe or is_late or LEADERLESS not in problem.details:
+                    if lost is not None:
+                        with_unknown_outcome(problem)
                     raise
-                lost = problem if problem.outcome == "unknown" else lost
+                if problem.outcome == "unknown":
+                    lost = problem
+            except SwarmError as refusal:
+                raise refusal if lost is None else doubted(refusal)  # noqa: B904  (it sets the cause)
             await trio.sleep(RETRY_S)
 
     async def _is_made(self, call: Call) -> bool:

@@ -1,0 +1,200 @@
+"""What a caller is told about a request whose first attempt got no answer, and what watches see."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import pytest
+import trio
+
+from pyswarm.docker.api.errors import status_and_text
+from pyswarm.errors import FailedPrecondition, OutOfSequence, SwarmError, Unavailable
+from pyswarm.node.messages import ForwardReply, ForwardRequest
+from pyswarm.store import records
+from pyswarm.testing import LocalSwarm
+
+
+@dataclass
+class Text:
+    letters: str
+
+
+def managers(count=3):
+    return LocalSwarm(managers=count, workers=0, virtual_time=True)
+
+
+def lose_next(swarm, cls):
+    """Lose the next message of this class. The returned event is set when that happens."""
+    deliver, lost = swarm.network.deliver, trio.Event()
+
+    def losing(sender, addr, message):
+        if isinstance(message, cls) and not lost.is_set():
+            lost.set()
+            return True
+        return deliver(sender, addr, message)
+
+    swarm.network.deliver = losing
+    return lost
+
+
+async def roles(swarm):
+    leader = await swarm.leader()
+    return leader, next(one for one in swarm.managers if one is not leader)
+
+
+async def with_lost_answer(swarm, call, meanwhile):
+    """Return the result or error of a follower's call, whose first answer is lost."""
+    lost = lose_next(swarm, ForwardReply)
+
+    async def interfere():
+        await lost.wait()
+        await meanwhile()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(interfere)
+        try:
+            return await call()
+        except SwarmError as error:
+            return error
+
+
+async def test_a_write_that_the_leader_could_not_commit_has_an_unknown_outcome():
+    async with managers() as swarm:
+        leader = await swarm.leader()
+        swarm.network.isolate(leader.addr)
+        with pytest.raises(Unavailable) as first:
+            await leader.configs.create("first", b"1")
+        with pytest.raises(Unavailable) as second:
+            await leader.configs.create("second", b"2")
+        swarm.network.heal()
+    assert first.value.outcome == first.value.details["outcome"] == "unknown"
+    assert "may have been applied" in status_and_text(first.value)[1]
+    assert second.value.outcome == "not_applied"
+    assert "may have been applied" not in status_and_text(second.value)[1]
+
+
+async def test_a_retried_update_returns_its_own_version():
+    async with managers() as swarm:
+        leader, follower = await roles(swarm)
+        mine = await follower.objects(Text).create("text", Text(""))
+
+        async def append():
+            await (await leader.objects(Text).get("text")).update(Text("ab"))
+
+        assert await with_lost_answer(swarm, lambda: mine.update(Text("a")), append) is None
+        assert mine.spec == Text("a")
+        with pytest.raises(OutOfSequence):
+            await mine.update(Text("ac"))
+
+
+async def test_a_retried_create_returns_the_object_that_another_writer_has_removed():
+    async with managers() as swarm:
+        leader, follower = await roles(swarm)
+
+        async def remove():
+            await (await leader.configs.get("notes")).remove()
+
+        made = await with_lost_answer(swarm, lambda: follower.configs.create("notes", b"1"), remove)
+        assert made.name == "notes"
+        assert await leader.configs.list() == []
+
+
+async def test_a_retry_on_a_demoted_manager_is_not_reported_as_a_refusal():
+    async with managers(4) as swarm:
+        leader, follower = await roles(swarm)
+
+        async def demote():
+            await (await leader.nodes.get(follower.node_id)).demote()
+
+        error = await with_lost_answer(swarm, lambda: follower.configs.create("a", b"1"), demote)
+        assert [one.name for one in await leader.configs.list()] == ["a"]
+        assert isinstance(error, Unavailable)
+        assert error.outcome == "unknown"
+        with pytest.raises(FailedPrecondition):
+            await follower.configs.create("b", b"1")
+
+
+async def test_a_request_is_not_repeated_once_its_record_may_be_gone(monkeypatch):
+    monkeypatch.setattr(records, "REQUESTS_MAX", 3)
+    async with managers() as swarm:
+        leader, follower = await roles(swarm)
+
+        async def displace():
+            for number in range(5):
+                await leader.configs.create(f"other-{number}", b"1")
+
+        error = await with_lost_answer(swarm, lambda: follower.configs.create("a", b"1"), displace)
+        assert isinstance(error, Unavailable)
+        assert error.outcome == "unknown"
+
+
+async def test_a_lost_request_is_repeated():
+    async with managers() as swarm:
+        _, follower = await roles(swarm)
+        lost = lose_next(swarm, ForwardRequest)
+        assert (await follower.configs.create("a", b"1")).name == "a"
+        assert lost.is_set()
+
+
+async def test_a_read_that_fails_after_the_write_of_a_call_leaves_the_outcome_unknown(tmp_path):
+    file = tmp_path / "stack.yml"
+    file.write_text("services:\n  web:\n    image: idle\n    deploy:\n      replicas: 0\n")
+    async with managers() as swarm:
+        leader, follower = await roles(swarm)
+        deliver = swarm.network.deliver
+
+        def isolating(sender, addr, message):
+            sent = deliver(sender, addr, message)
+            if isinstance(message, ForwardReply):
+                swarm.network.isolate(follower.addr)
+            return sent
+
+        swarm.network.deliver = isolating
+        with pytest.raises(Unavailable) as raised:
+            await follower.stacks.deploy("shop", file)
+        assert [one.name for one in await leader.services.list()] == ["shop_web"]
+        assert raised.value.outcome == "unknown"
+        swarm.network.heal()
+
+
+async def changes_until_removal(changes):
+    seen = []
+    while not seen or seen[-1][0] != "remove":
+        change = await anext(changes)
+        seen.append((change.action, change.spec.letters))
+    return seen
+
+
+async def in_one_turn(cluster, *calls):
+    """Make the calls in order, while the leader waits for the commit of another request."""
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(cluster.objects(Text, kind="Other").create, "first", Text(""))
+        for call in calls:
+            await trio.sleep(1e-6)
+            nursery.start_soon(call)
+
+
+async def test_a_watch_reports_an_update_that_is_followed_at_once_by_a_removal():
+    async with managers() as swarm:
+        leader = await swarm.leader()
+        text = await leader.objects(Text).create("text", Text("a"))
+        async with leader.objects(Text).watch() as changes:
+            await in_one_turn(leader, lambda: text.update(Text("b")), text.remove)
+            seen = await changes_until_removal(changes)
+    assert seen == [("create", "a"), ("update", "b"), ("remove", "b")]
+
+
+async def test_a_watch_reports_an_update_of_an_object_whose_owner_is_removed_at_once():
+    async def reconcile(parent, cluster):
+        await cluster.objects(Text, kind="Child").apply("child", Text("a"))
+
+    async with managers() as swarm:
+        leader = await swarm.leader()
+        children = leader.objects(Text, kind="Child")
+        async with children.watch() as changes:
+            async with leader.controller(Text, reconcile):
+                parent = await leader.objects(Text).create("parent", Text(""))
+                await anext(changes)
+            child = await children.get("child")
+            await in_one_turn(leader, lambda: child.update(Text("b")), parent.remove)
+            assert await changes_until_removal(changes) == [("update", "b"), ("remove", "b")]
