@@ -32,7 +32,7 @@ from pyswarm.orchestrator.task import is_unplaced, may_hold_node
 from pyswarm.orchestrator.update import Updates
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.policy import MakeScheduler
-from pyswarm.store import Change, Reader, Store, Transaction
+from pyswarm.store import Change, Commit, Reader, Store, Transaction
 
 TURN_S = 0.001
 """The time between two turns. Tasks are served by age, so turns must not share a time."""
@@ -42,6 +42,15 @@ TURNS_PER_TASK_MAX = 100
 task takes fewer than ten."""
 
 Action = Callable[[Transaction, Context], object]
+
+
+def copy_of(store: Store) -> Store:
+    """Return a store with the same objects, but without the records of requests or a history."""
+    copy = Store(history_changes_max=1)
+    for kind in KINDS:
+        copy.add_restored(kind, store.all(kind) if kind != "request" else ())
+    copy.restored(store.version, store.stamp)
+    return copy
 
 
 class Preview:
@@ -55,10 +64,7 @@ class Preview:
         make_scheduler: MakeScheduler,
         admission: Admission = Admission(),
     ) -> None:
-        self.store: Store = Store(history_changes_max=1)
-        for kind in KINDS:
-            self.store.add_restored(kind, store.all(kind) if kind != "request" else ())
-        self.store.restored(store.version, store.stamp)
+        self.store: Store = copy_of(store)
         self._now = max(now, store.stamp)
         set_aside = {one.id: None for one in store.services() if one.set_aside}
         self._reconcilers = reconcilers = Reconcilers(set_aside=set_aside)
@@ -76,6 +82,31 @@ class Preview:
         self.decisions: dict[tuple[str, str], Change] = {}
         """The net change of each object by kind and id, as of the last write by a request or a
         reconciler. So a new task appears as assigned, although it runs by now."""
+        self.commits: list[Commit] = []
+        self._unplaced = {task.id: None for task in store.tasks() if is_unplaced(task)}
+        self._unchecked = {service.id: None for service in store.services()}
+
+    def forget_changes(self) -> None:
+        """Start ``decisions`` and ``commits`` anew."""
+        self.decisions, self.commits = {}, []
+
+    def changed(self, kind: str) -> list[str]:
+        """Return the ids of the objects of a kind in ``decisions``."""
+        return [id for changed_kind, id in self.decisions if changed_kind == kind]
+
+    def unplaced(self) -> list[Task]:
+        """Return the tasks that wait for a place, oldest first."""
+        tasks = [t for t in map(self.store.task, self._unplaced) if t and is_unplaced(t)]
+        self._unplaced = {task.id: None for task in tasks}
+        return tasks
+
+    def incomplete(self) -> list[Service]:
+        """Return the services that lack tasks or have an unfinished update, oldest first."""
+        store = self.store
+        services = filter(None, map(store.service, self._unchecked))
+        found = [one for one in services if _missing(store, one) or _unfinished(store, one)]
+        self._unchecked = {service.id: None for service in found}
+        return sorted(found, key=lambda service: service.created_at)
 
     def _admit_rollback(self, tx: Transaction, service: Service) -> Service:
         return admit_automatic_rollback(tx, service, self._context)
@@ -94,7 +125,14 @@ class Preview:
         self._reconcilers.run(tx, self._now)
         for change in tx.changes_since(mark):
             self._record(tx, change)
-        self.store.install(tx)
+        self.commits.append(commit := self.store.install(tx))
+        for kind, old, new, _ in commit.changes:
+            if kind == "service":
+                self._unchecked[(new or old).id] = None
+            elif kind == "task":
+                self._unchecked[(new or old).service_id] = None
+                if new is not None and is_unplaced(new):
+                    self._unplaced[new.id] = None
         self._now += TURN_S
 
     def settling(self) -> Iterator[None]:
@@ -184,23 +222,25 @@ def is_placed(task: Task) -> bool:
     return may_hold_node(task) and task.desired_state <= TaskState.COMPLETE
 
 
-def missing_tasks(view: Reader) -> dict[str, int]:
+def missing_tasks(view: Reader, among: Iterable[Service] | None = None) -> dict[str, int]:
     """Return how many tasks each incomplete service lacks, by name: those that wait for a place,
     and those that ended and that the restart policy does not replace."""
-    found = {}
-    for service in view.services():
-        tasks, mode = view.tasks_of_service(service.id), service.spec.mode
-        missing = sum(map(is_unplaced, tasks))
-        if isinstance(mode, Replicated):
-            missing = max(missing, mode.replicas - sum(map(is_placed, tasks)))
-        if missing:
-            found[service.spec.name] = missing
-    return found
+    services = view.services() if among is None else among
+    return {one.spec.name: number for one in services if (number := _missing(view, one))}
 
 
-def unfinished_updates(view: Reader) -> dict[str, str]:
+def _missing(view: Reader, service: Service) -> int:
+    tasks, mode = view.tasks_of_service(service.id), service.spec.mode
+    waiting = sum(map(is_unplaced, tasks))
+    if isinstance(mode, Replicated):
+        return max(waiting, mode.replicas - sum(map(is_placed, tasks)))
+    return waiting
+
+
+def unfinished_updates(view: Reader, among: Iterable[Service] | None = None) -> dict[str, str]:
     """Return how far each unfinished update of a settled swarm has come, by service name."""
-    return {one.spec.name: text for one in view.services() if (text := _unfinished(view, one))}
+    services = view.services() if among is None else among
+    return {one.spec.name: text for one in services if (text := _unfinished(view, one))}
 
 
 def _unfinished(view: Reader, service: Service) -> str:

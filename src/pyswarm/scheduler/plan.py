@@ -25,7 +25,6 @@ from pyswarm.notebook import table
 from pyswarm.scheduler.constraint import Constraint
 from pyswarm.scheduler.explain import Rejected, rejections_of, show_rejections
 from pyswarm.scheduler.filters import Filter, FilterFunction
-from pyswarm.scheduler.group import TaskGroup
 from pyswarm.scheduler.lookup import label_values, not_found
 from pyswarm.scheduler.node import NodeInfo, is_invalid_node
 from pyswarm.scheduler.picture import Picture, default_label, draw
@@ -57,17 +56,18 @@ class Assignment:
 class GroupRejections:
     """The rejections for one group of tasks, computed on first use."""
 
-    __slots__ = ("_scheduler", "_group", "_found")
+    __slots__ = ("plan", "_task", "_found")
 
-    def __init__(self, scheduler: Scheduler, group: TaskGroup) -> None:
-        self._scheduler = scheduler
-        self._group = group
+    def __init__(self, plan: Plan, task: Task) -> None:
+        self.plan: Plan = plan
+        self._task = task
         self._found: dict[str, tuple[Rejected, ...]] | None = None
 
     def all(self) -> dict[str, tuple[Rejected, ...]]:
         """Return the nodes that cannot take such a task, by filter."""
         if self._found is None:
-            self._found = rejections_of(self._scheduler, self._group)
+            scheduler = self.plan._current_scheduler()
+            self._found = rejections_of(scheduler, scheduler.group_of(self._task))
         return self._found
 
 
@@ -89,7 +89,7 @@ class PendingTask:
         found = self._why.all()
         if not self.task.node_id:
             return found
-        name = self._why._scheduler.by_id[self.task.node_id].name
+        name = self._why.plan._current_scheduler().by_id[self.task.node_id].name
         mine = {key: tuple(n for n in nodes if n.node == name) for key, nodes in found.items()}
         return {key: nodes for key, nodes in mine.items() if nodes}
 
@@ -112,28 +112,38 @@ class Plan:
         self.scheduler = scheduler  # the scheduler that made the plan, in its state afterwards
         self._services = dict(services)
         self._names = node_names(info.node for info in scheduler.by_id.values())
-        assignments, pending = [], []
-        whys: dict[object, GroupRejections] = {}
-        for task in tasks:
-            if task.state is not TaskState.PENDING:
-                assignments.append(self._assignment(task))
-                continue
-            group = scheduler.group_of(task)
-            why = whys.setdefault(group.key, GroupRejections(scheduler, group))
-            pending.append(PendingTask(self._service_of(task), task, why))
-        self.assignments: tuple[Assignment, ...] = tuple(assignments)
-        self.pending: tuple[PendingTask, ...] = tuple(pending)
+        listed = list(tasks)
+        self.assignments: tuple[Assignment, ...] = tuple(
+            self._assignment(task) for task in listed if task.state is not TaskState.PENDING
+        )
+        self.pending: tuple[PendingTask, ...] = self._pending(
+            task for task in listed if task.state is TaskState.PENDING
+        )
         self.lost: tuple[Assignment, ...] = tuple(map(self._assignment, lost))
         """The existing tasks on nodes that are down, drained or gone."""
         self.evicted: tuple[Assignment, ...] = tuple(map(self._assignment, evicted))
         """The existing tasks that were preempted, or stopped with their gang."""
 
+    def _current_scheduler(self) -> Scheduler:
+        """Return the scheduler for immediate use. The plan of a fleet only borrows it."""
+        return self.scheduler
+
+    def _pending(self, tasks: Iterable[Task]) -> tuple[PendingTask, ...]:
+        scheduler, pending = self._current_scheduler(), []
+        whys: dict[object, GroupRejections] = {}
+        for task in tasks:
+            why = whys.setdefault(scheduler.key_of(task), GroupRejections(self, task))
+            pending.append(PendingTask(self._service_of(task), task, why))
+        return tuple(pending)
+
+    def _name_of_node(self, node_id: str) -> str:
+        return self._names.get(node_id, node_id)
+
     def _service_of(self, task: Task) -> str:
         return self._services.get(task.service_id) or task.service_name or task.service_id
 
     def _assignment(self, task: Task) -> Assignment:
-        name = self._names.get(task.node_id, task.node_id)
-        return Assignment(self._service_of(task), task.slot, name, task)
+        return Assignment(self._service_of(task), task.slot, self._name_of_node(task.node_id), task)
 
     @property
     def services(self) -> tuple[str, ...]:
@@ -154,8 +164,8 @@ class Plan:
         """Return the number of a service's tasks by node name, with 0 for nodes without any."""
         for service_id, name in self._services.items():
             if name == service_name:
-                counts = self.scheduler.services.get(service_id, {})
-                infos = self.scheduler.by_id.values()
+                counts = self._current_scheduler().services.get(service_id, {})
+                infos = self._current_scheduler().by_id.values()
                 return {self._names[info.id]: counts.get(info.index, 0) for info in infos}
         problem = f"service {service_name} is not in the plan"
         raise not_found(problem, service_name, self._services.values())
@@ -169,7 +179,7 @@ class Plan:
         """
         found: dict[str, int] = {}
         counts = self.counts(service_name)
-        nodes = [info.node for info in self.scheduler.by_id.values()]
+        nodes = [info.node for info in self._current_scheduler().by_id.values()]
         for id, value in label_values(nodes, label).items():
             found[value] = found.get(value, 0) + counts[self._names[id]]
         return found
@@ -185,12 +195,14 @@ class Plan:
                 if one.service == service_name:
                     return one.task
         ids = [id for id, name in self._services.items() if name == service_name]
-        tasks = (task for task in self.scheduler.tasks.values() if task.service_id in ids)
+        tasks = (
+            task for task in self._current_scheduler().tasks.values() if task.service_id in ids
+        )
         return next(tasks, None)
 
     def rebalance(self, max_moves: int | None = None) -> tuple[Move, ...]:
         """Return the moves of tasks that would get a better node if they were placed now."""
-        made = self.scheduler
+        made = self._current_scheduler()
         scheduler = Scheduler(strategy=made.strategy, filters=made.filters)
         scheduler.drivers = dict(made.drivers)
         scheduler.policies, scheduler.slot_nodes = dict(made.policies), dict(made.slot_nodes)
@@ -243,7 +255,7 @@ class Plan:
         """Return the lost tasks as (service, node, number, reason)."""
         numbers: dict[tuple[str, str, str], int] = {}
         for one in self.lost:
-            info = self.scheduler.by_id.get(one.task.node_id)
+            info = self._current_scheduler().by_id.get(one.task.node_id)
             state = "gone" if info is None else "drained"
             if info is not None and info.node.state is NodeState.DOWN:
                 state = "down"
@@ -254,7 +266,7 @@ class Plan:
     def picture(self, by: str | None = None) -> Picture:
         """Return a drawing for notebooks: the nodes with their load, grouped by the label ``by``,
         and the pending tasks. By default, the label is the one that most tasks are spread over."""
-        infos = self.scheduler.by_id.values()
+        infos = self._current_scheduler().by_id.values()
         html = draw(infos, self._names, default_label(infos) if by is None else by)
         if self.pending:
             html += table(("service", "tasks", "waiting because"), self.pending_counts())

@@ -247,3 +247,50 @@ def test_check_plugin_accepts_sound_ones_and_uses_a_fleet():
         p.check_plugin(plugin)
     with pytest.raises(AssertionError, match=r"web\.1 on odd: ValueError"):
         p.check_plugin(cheapest, p.fleet([p.node("odd", labels={"price": "0,50"})], [web()]))
+
+
+@pytest.mark.parametrize("is_settled", [True, False])
+def test_changes_take_effect_in_the_order_of_the_calls(is_settled):
+    fleet = p.fleet([p.node("a", cpus=4)], [p.service(n, reserve_cpu=1) for n in ("web", "batch")])
+    fleet = fleet.settled() if is_settled else fleet
+    assert fleet.scale("batch", 3).scale("web", 3).missing == {"web": 2}
+    assert fleet.scale("web", 3).scale("batch", 3).missing == {"batch": 2}
+    assert fleet.scale("web", 3).add(p.node("b", cpus=4)).plan.counts("web") == {"a": 3, "b": 0}
+
+
+def test_a_new_fleet_has_no_task_to_lose_or_update():
+    fleet = p.fleet(p.nodes(2, cpus=4), [web(2, restart_condition="none")])
+    assert fleet.lose("node-1").plan.counts("web") == {"node-1": 0, "node-2": 2}
+    assert fleet.deploy(web(2, cpu=64)).missing == {"web": 2}
+
+
+def test_later_changes_leave_a_fleet_and_its_plan_as_they_were():
+    fleet = zones(web(3)).deploy(p.service("large", reserve_cpu=4))
+    plan, scheduler = fleet.plan, fleet.scale("web", 4).plan.scheduler
+    assert not fleet.remove("web").missing
+    assert fleet.lose("n0").scale("web", 9).missing == {"web": 1, "large": 1}
+    assert plan.counts("web") == {"n0": 1, "n1": 1, "n2": 1}
+    assert "n0 has 3.0 free" in plan.explain("large")
+    assert (fleet.missing, len(fleet.existing), len(scheduler.tasks)) == ({"large": 1}, 3, 4)
+    assert [spec.name for spec in fleet.services] == ["web", "large"]
+
+
+def test_a_refused_change_leaves_the_fleet_before_it_usable():
+    fleet = zones(web(3))
+    twice = fleet.add(p.node("n0"))
+    for _ in range(2):
+        with pytest.raises(InvalidArgument, match="node n0 is defined twice"):
+            twice.settled()
+    p.assert_placed(fleet.scale("web", 6), "web", 6)
+
+
+def test_one_more_step_does_not_look_at_every_node_again():
+    asked = []
+    fleet = p.fleet(p.nodes(30), [web(1, 0)], filters=[lambda n, _: not asked.append(n.name)])
+    fleet = fleet.settled()
+    asked.clear()
+    for replicas in range(2, 6):
+        fleet = fleet.scale("web", replicas)
+        assert len(fleet.plan.assignments) == 1 and not fleet.plan.pending
+        fleet = fleet.settled()
+    assert not asked

@@ -1,8 +1,8 @@
 """Fleets: immutable descriptions of a swarm, which the real reconcilers bring to rest.
 
-A fleet has a *base*, which is the store as of the last :meth:`Fleet.settled`, and the nodes and
-services that are wanted now. Its plan comes from applying the differences to a preview of the base
-(:mod:`pyswarm.node.preview`): first the nodes and global services, then the others in order.
+A fleet is a history of steps (:mod:`~pyswarm.testing.placement.history`). The first step creates
+the services that the fleet was made with: the global ones, then the others in order. Each change is
+one more step, which meets the swarm at rest. The plan shows the steps since :meth:`Fleet.settled`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy
 from functools import cached_property, partial
-from typing import Any, TypedDict
+from typing import TypedDict
 
 import attrs
 
@@ -33,15 +33,23 @@ from pyswarm.model import (
 from pyswarm.model.policies import GANG
 from pyswarm.node.admission import Admission, AdmissionFunction, admission_functions
 from pyswarm.node.context import Context
-from pyswarm.node.preview import Preview, is_placed, missing_tasks, unfinished_updates
+from pyswarm.node.preview import (
+    TURN_S,
+    Action,
+    Preview,
+    is_placed,
+    missing_tasks,
+    unfinished_updates,
+)
 from pyswarm.scheduler import STRATEGIES, Filter, FilterFunction, Plan, Strategy
 from pyswarm.scheduler.lookup import not_found
 from pyswarm.scheduler.node import is_invalid_node
-from pyswarm.scheduler.policy import scheduler_maker
+from pyswarm.scheduler.policy import MakeScheduler, scheduler_maker
 from pyswarm.scheduler.strategy import strategy_of
-from pyswarm.store import Transaction
+from pyswarm.store import Store, Transaction
 from pyswarm.testing.placement import requests
 from pyswarm.testing.placement.builders import LabelValues, select
+from pyswarm.testing.placement.history import PlanOfSteps, Step, Wanted
 from pyswarm.testing.placement.survival import Losses
 
 
@@ -56,8 +64,9 @@ class FleetOptions(TypedDict, total=False):
 class Fleet:
     """Nodes, services, and the tasks that run already. Each change returns a new fleet.
 
-    Nothing runs in a new fleet except ``existing``. Call :meth:`settled` before a change that
-    should meet running tasks, such as an update or the loss of a node.
+    Changes take effect in the order of the calls, and the swarm comes to rest after each. Nothing
+    runs in a new fleet except ``existing``, so call :meth:`settled` before a change that should
+    meet running tasks, such as an update or the loss of a node.
     """
 
     def __init__(
@@ -71,96 +80,132 @@ class Fleet:
         filters: Sequence[Filter | FilterFunction] = (),
         admission: Sequence[AdmissionFunction] = (),
     ) -> None:
-        self.nodes: tuple[Node, ...] = tuple(nodes)
-        self.services: tuple[ServiceSpec, ...] = tuple(map(_spec_of, services))
-        self.existing: tuple[Task, ...] = tuple(existing)
         self.networks: tuple[Network, ...] = tuple(networks)
         self.strategy: Strategy = strategy_of(strategy)
         self.filters: tuple[Filter | FilterFunction, ...] = tuple(filters)
         self.admission: tuple[AdmissionFunction, ...] = admission_functions(admission)
-        self._base = requests.initial_store(self.nodes, self.existing, self.networks)
-        running = {task.service_name for task in self._base.tasks()}
-        # The specs that the tasks of the base were created from.
-        self._applied = {spec.name: spec for spec in self.services if spec.name in running}
+        self._given = tuple(existing)
+        self._given_by_service: dict[str, list[Task]] = {}
+        for task in self._given:
+            self._given_by_service.setdefault(task.service_name or task.service_id, []).append(task)
+        self._describe(tuple(nodes), tuple(map(_spec_of, services)))
+
+    def _describe(self, nodes: tuple[Node, ...], specs: tuple[ServiceSpec, ...]) -> None:
+        """Begin the history with these nodes and services."""
+        self._description: tuple[tuple[Node, ...], tuple[ServiceSpec, ...]] | None = nodes, specs
+        """The nodes and services of a new fleet; None once anything is considered to have run."""
+        self._wanted = Wanted(None, nodes, specs)
+        self._base: Step | None = None  # the last step before the plan
+        self._previous: Fleet | None = None  # the fleet before the last change in the plan
+        vars(self).pop("_step", None)
+
+    @cached_property
+    def _step(self) -> Step:
+        """The last step. A change sets it; that of a new fleet creates its services."""
+        nodes, specs = self.nodes, self.services
+        first = [self._deployment(spec) for spec in specs if _is_global(spec)]
+
+        def begin(tx: Transaction, context: Context) -> None:
+            requests.check_unique("node", (node.id for node in nodes))
+            requests.check_unique("service", (spec.name for spec in specs))
+            for deploy in first:
+                deploy(tx, context)
+
+        actions = [begin, *(self._deployment(spec) for spec in specs if not _is_global(spec))]
+        start = partial(_preview_of, scheduler_maker(self.strategy, self.filters), self.admission)
+        return Step(requests.initial_store(nodes, self._given, self.networks), actions, start)
+
+    def _deployment(self, spec: ServiceSpec) -> Action:
+        return partial(requests.deploy, spec, existing=self._given_by_service.get(spec.name, ()))
+
+    # -- contents
+
+    @cached_property
+    def nodes(self) -> tuple[Node, ...]:
+        """The nodes, after all changes."""
+        if self._description is not None:
+            return self._description[0]
+        return tuple(self._wanted.inventory().nodes.values())
+
+    @cached_property
+    def services(self) -> tuple[ServiceSpec, ...]:
+        """The specs of the services, after all changes."""
+        if self._description is not None:
+            return self._description[1]
+        return tuple(self._wanted.inventory().services.values())
+
+    @cached_property
+    def existing(self) -> tuple[Task, ...]:
+        """The tasks that run before the plan, except on nodes that are down or drained."""
+        tasks: Iterable[Task] = self._given
+        if self._base is not None:
+            tasks = map(requests.as_given, filter(is_placed, self._base.preview().store.tasks()))
+        left = {node.id for node in self.nodes if is_invalid_node(node)}
+        return tuple(task for task in tasks if task.node_id not in left)
 
     # -- results
 
     @cached_property
     def plan(self) -> Plan:
         """Where all tasks are once the swarm is at rest. Its ``assignments`` are the new ones."""
-        return self._plan_of(self._preview)
+        steps: list[Step] = []
+        fleet: Fleet | None = self
+        while fleet is not None and fleet._step is not self._base:
+            steps.append(fleet._step)
+            fleet = fleet._previous
+        return PlanOfSteps(steps[::-1], self._step, self._wanted)
 
     @property
     def missing(self) -> Mapping[str, int]:
         """How many tasks each incomplete service lacks, by name: those that wait for a place, and
         those that its restart policy does not replace."""
-        return missing_tasks(self._preview.store)
+        preview = self._preview
+        return missing_tasks(preview.store, preview.incomplete())
 
     @property
     def unfinished_updates(self) -> Mapping[str, str]:
         """Where each update that cannot complete is stuck, by service name."""
-        return unfinished_updates(self._preview.store)
+        preview = self._preview
+        return unfinished_updates(preview.store, preview.incomplete())
 
     def settled(self) -> Fleet:
         """Return the fleet after its plan was carried out."""
-        store = self._preview.store
-        running = filter(is_placed, store.tasks())
-        return self._with(
-            _base=store,
-            _applied={spec.name: spec for spec in self.services},
-            existing=tuple(map(requests.as_given, running)),
-        )
+        self._step.preview()
+        settled = self._copy()
+        settled._description, settled._base, settled._previous = None, self._step, None
+        return settled
 
-    @cached_property
+    @property
     def _preview(self) -> Preview:
-        return self._apply(self._new_preview())
+        """The swarm at rest, for reading until the next change is applied."""
+        return self._step.preview()
 
-    def _new_preview(self) -> Preview:
+    def _new_preview(self, *, admits: bool = True) -> Preview:
+        """Return a copy of the swarm at rest, for trials."""
         make_scheduler = scheduler_maker(self.strategy, self.filters)
-        rng = Rng(self._base.version)
-        return Preview(self._base, 0.0, rng, make_scheduler, Admission(self.admission))
+        return _preview_of(make_scheduler, self.admission if admits else (), self._preview.store)
 
-    def _apply(self, preview: Preview) -> Preview:
-        requests.check_unique("node", (node.id for node in self.nodes))
-        requests.check_unique("service", (spec.name for spec in self.services))
-        wanted = {spec.name: spec for spec in self.services}
-        first = {name: self._applied.get(name, spec) for name, spec in wanted.items()}
-        new = [s for s in (first | self._applied).values() if not preview.store.service(s.name)]
-
-        def begin(tx: Transaction, context: Context) -> None:
-            requests.set_nodes(self.nodes, tx, context)
-            for spec in filter(_is_global, new):
-                requests.deploy(spec, tx, context)
-
-        preview.settle(begin)
-        for name, spec in (first | self._applied).items():
-            if preview.store.service(name) is None:
-                preview.settle(partial(requests.deploy, spec))
-            if name not in wanted:
-                preview.settle(partial(requests.remove, name))
-            elif wanted[name] != spec:
-                preview.settle(partial(requests.deploy, wanted[name]))
-        preview.settle(requests.approve_updates)
-        return preview
-
-    def _plan_of(self, preview: Preview) -> Plan:
-        store = preview.store
-        before = {t.id: t for t in map(requests.as_given, filter(is_placed, self._base.tasks()))}
-        staying = {task.id for task in store.tasks() if is_placed(task)}
-        gone = (task for task in before.values() if task.id not in staying)
-        lost = [task for task in gone if is_invalid_node(store.node(task.node_id))]
-        evicted = [c.new for c in preview.decisions.values() if c.because.code == "evicted"]
-        tasks = [task for task in preview.placed() if task.id not in before]
-        tasks += preview.waiting(store.tasks())
-        names = {spec.name: spec.name for spec in self.services}
-        return Plan(preview.scheduler, tasks, names, lost, evicted)
-
-    def _with(self, **changes: Any) -> Fleet:
+    def _copy(self) -> Fleet:
         changed = copy(self)
-        vars(changed).update(changes)
-        for cached in ("plan", "_preview"):
+        for cached in ("nodes", "services", "existing", "plan"):
             vars(changed).pop(cached, None)
         return changed
+
+    def _then(self, actions: Sequence[Action], wanted: Wanted) -> Fleet:
+        """Return the fleet after one more step."""
+        changed = self._copy()
+        changed._step, changed._wanted = self._step.then(actions), wanted
+        changed._description, changed._previous = None, self
+        return changed
+
+    def _described(self, nodes: Iterable[Node], specs: Iterable[ServiceSpec]) -> Fleet:
+        """Return a new fleet with other nodes and services."""
+        changed = self._copy()
+        changed._describe(tuple(nodes), tuple(specs))
+        return changed
+
+    def _has_never_run(self, name: str) -> bool:
+        return self._description is not None and name not in self._given_by_service
 
     # -- changes of nodes
 
@@ -187,14 +232,21 @@ class Fleet:
 
     def add(self, *more: Node) -> Fleet:
         """Add nodes."""
-        return self._with(nodes=(*self.nodes, *more))
+        if self._description is not None:
+            return self._described((*self.nodes, *more), self.services)
+        return self._then([partial(requests.add_nodes, more)], Wanted(self._wanted, nodes=more))
 
     def chosen(self, names: Sequence[str], labels: Mapping[str, LabelValues]) -> list[str]:
         """Return the names of nodes: those named, and those with all of these labels."""
         return [one.hostname for one in self._select(names, labels).values()]
 
     def _select(self, names: Sequence[str], labels: Mapping[str, LabelValues]) -> dict[str, Node]:
-        found = [*select(self.nodes, names), *(select(self.nodes, labels) if labels else ())]
+        inventory = self._wanted.inventory()
+        nodes, found = inventory.nodes, []
+        for name in names:
+            named = [nodes[id] for id in (*inventory.hosts.get(name, ()), name) if id in nodes]
+            found += named or select(nodes.values(), name)  # raises, with the nearest name
+        found += select(nodes.values(), labels) if labels else ()
         return {one.id: one for one in found}
 
     def _change(
@@ -207,26 +259,39 @@ class Fleet:
             raise InvalidArgument("which nodes?", hint='name them, or give a label: rack="1"')
         old = self._select(names, labels)
         new = {id: change(one) for id, one in old.items()}
-        left = {id for id, one in new.items() if is_invalid_node(one)}
-        returning = (id for id, one in old.items() if is_invalid_node(one) and id not in left)
-        # A loss that is undone before it was applied would otherwise stop no task.
-        is_undone = any(is_placed(t) for id in returning for t in self._base.tasks_of_node(id))
-        fleet = self.settled() if is_undone else self
-        return fleet._with(
-            nodes=tuple(new.get(one.id, one) for one in self.nodes),
-            existing=tuple(task for task in fleet.existing if task.node_id not in left),
-        )
+        # A loss that is undone before it was applied would stop none of the existing tasks.
+        if self._description is not None and not any(
+            is_invalid_node(old[task.node_id]) for task in self._given if task.node_id in old
+        ):
+            return self._described((new.get(one.id, one) for one in self.nodes), self.services)
+        nodes = tuple(new.values())
+        return self._then([partial(requests.set_nodes, nodes)], Wanted(self._wanted, nodes=nodes))
 
     # -- changes of services
 
     def deploy(self, *specs: ServiceSpec) -> Fleet:
         """Create services, or update those that exist. An update that pauses for approval is
         resumed."""
-        present = {spec.name: spec for spec in self.services}
         given = {spec.name: spec for spec in map(_spec_of, specs)}
-        was_removed = any(name in self._applied and name not in present for name in given)
-        fleet = self.settled() if was_removed else self
-        return fleet._with(services=tuple((present | given).values()))
+        present = self._wanted.inventory().services
+        changed = [spec for name, spec in given.items() if present.get(name) != spec]
+        # A service that has never run has no task to update, so its new spec is its first one.
+        first = {
+            spec.name: spec
+            for spec in changed
+            if spec.name in present and self._has_never_run(spec.name)
+            if not _is_scaled(present[spec.name], spec)
+        }
+        changed = [spec for spec in changed if spec.name not in first]
+        wanted = list(changed)
+        changed.sort(key=lambda spec: spec.name in present or not _is_global(spec))
+        fleet = self
+        if first:
+            fleet = self._described(self.nodes, (first.get(s.name, s) for s in self.services))
+        if not changed:
+            return fleet
+        actions = [self._deployment(spec) for spec in changed]
+        return fleet._then(actions, Wanted(fleet._wanted, services=wanted))
 
     def scale(self, name: str, replicas: int) -> Fleet:
         """Change the number of replicas of a replicated service or job."""
@@ -240,10 +305,12 @@ class Fleet:
     def remove(self, name: str) -> Fleet:
         """Remove a service, which frees the room of its tasks."""
         removed = self._service(name)
-        return self._with(services=tuple(spec for spec in self.services if spec is not removed))
+        if self._has_never_run(name):
+            return self._described(self.nodes, (s for s in self.services if s is not removed))
+        return self._then([partial(requests.remove, name)], Wanted(self._wanted, removed=[name]))
 
     def _service(self, name: str) -> ServiceSpec:
-        specs = {spec.name: spec for spec in self.services}
+        specs = self._wanted.inventory().services
         if name not in specs:
             raise not_found(f"service {name} is not in the fleet", name, specs)
         return specs[name]
@@ -253,12 +320,12 @@ class Fleet:
     def capacity(self, name: str, *, limit: int = 10_000) -> int:
         """Return how many replicas a service could have beside all others, at most ``limit``. This
         measures room, so an admission function's quota does not apply."""
-        fleet = self.settled()._with(admission=())
-        spec = fleet._base.need("service", self._service(name).name).spec  # as it was admitted
+        fleet = self.settled()
+        spec = fleet._preview.store.need("service", self._service(name).name).spec  # as admitted
         if not isinstance(spec.mode, Replicated):
             fleet = fleet.remove(name).settled()
         labels = {key: value for key, value in spec.labels.items() if key != GANG}
-        preview = fleet._new_preview()
+        preview = fleet._new_preview(admits=False)
         preview.scheduler.may_evict = False
         wanted = placed = sum(map(is_placed, preview.store.tasks_of_service(name)))
         while placed == wanted < limit:  # in steps, since each task that waits costs time too
@@ -342,6 +409,17 @@ fleet = Fleet
 
 def _spec_of(service: Service | ServiceSpec) -> ServiceSpec:
     return service.spec if isinstance(service, Service) else service
+
+
+def _preview_of(
+    make_scheduler: MakeScheduler, admission: Sequence[AdmissionFunction], store: Store
+) -> Preview:
+    now, rng = store.stamp + TURN_S, Rng(store.version)
+    return Preview(store, now, rng, make_scheduler, Admission(tuple(admission)))
+
+
+def _is_scaled(old: ServiceSpec, new: ServiceSpec) -> bool:
+    return type(old.mode) is type(new.mode) and attrs.evolve(old, mode=new.mode) == new
 
 
 def _is_global(spec: ServiceSpec) -> bool:

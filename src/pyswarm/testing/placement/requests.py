@@ -81,8 +81,19 @@ def set_nodes(nodes: Iterable[Node], tx: Transaction, context: Context) -> None:
             tx.update(replace(old, state=node.state, spec=node.spec, down_at=down_at), GIVEN)
 
 
-def deploy(spec: ServiceSpec, tx: Transaction, context: Context) -> None:
-    """Create or update a service. As in :func:`pyswarm.plan`, its id is its name."""
+def add_nodes(nodes: Iterable[Node], tx: Transaction, context: Context) -> None:
+    """Add nodes. Raises ``InvalidArgument`` for one that exists."""
+    for node in nodes:
+        if tx.node(node.id) is not None:
+            raise InvalidArgument(f"node {node.id} is defined twice", details={"node": node.id})
+        tx.create(node, GIVEN)
+
+
+def deploy(
+    spec: ServiceSpec, tx: Transaction, context: Context, *, existing: Iterable[Task] = ()
+) -> None:
+    """Create or update a service. As in :func:`pyswarm.plan`, its id is its name. A new service
+    adopts the ``existing`` tasks, which were given to :func:`initial_store`."""
     spec = _completed(spec, tx, context)
     if (old := tx.service(spec.name)) is not None:
         control.run(tx, UpdateService(old.id, old.version, spec), context)
@@ -91,10 +102,9 @@ def deploy(spec: ServiceSpec, tx: Transaction, context: Context) -> None:
     created = control.run(tx, CreateService(spec), context)
     tx.rollback(savepoint)
     service = tx.create(replace(created, id=spec.name), GIVEN)
-    for task in [task for task in tx.tasks() if not task.service_id]:
-        if task.service_name == spec.name:
-            tx.delete("task", task.id, GIVEN)  # a stored task cannot change its service
-            tx.create(_adopted(task, service), GIVEN)
+    for task in filter(None, (tx.task(UNOWNED + one.id) for one in existing)):
+        tx.delete("task", task.id, GIVEN)  # a stored task cannot change its service
+        tx.create(_adopted(task, service), GIVEN)
 
 
 def remove(name: str, tx: Transaction, context: Context) -> None:
@@ -102,12 +112,19 @@ def remove(name: str, tx: Transaction, context: Context) -> None:
     control.run(tx, RemoveService(name), context)
 
 
-def approve_updates(tx: Transaction, context: Context) -> None:
-    """Resume the updates that have paused for a person's approval."""
-    for service in list(tx.services()):
-        status = service.update_status
-        if status is not None and status.state.is_paused and status.held_at:
-            control.run(tx, UpdateService(service.id, service.version, resume=True), context)
+def awaiting_approval(store: Store, service_ids: Iterable[str]) -> list[Service]:
+    """Return those of the services whose update has paused for a person's approval."""
+    return [
+        service
+        for service in filter(None, map(store.service, service_ids))
+        if (status := service.update_status) and status.state.is_paused and status.held_at
+    ]
+
+
+def resume_updates(services: Iterable[Service], tx: Transaction, context: Context) -> None:
+    """Resume paused updates."""
+    for service in services:
+        control.run(tx, UpdateService(service.id, service.version, resume=True), context)
 
 
 def as_given(task: Task) -> Task:
