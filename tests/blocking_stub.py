@@ -16,7 +16,7 @@ from importlib import import_module
 from pathlib import Path
 
 import pyswarm
-from pyswarm.ioutil.operations import ApiObject
+from pyswarm.sdk.operations import ApiObject
 
 SOURCE = Path(pyswarm.__file__).parent
 STUB = SOURCE / "blocking.pyi"
@@ -38,7 +38,7 @@ Shadow = SyncProxy
 shadowed = to_blocking
 """
 COUNTERPARTS = {
-    ("pyswarm.ioutil.operations", "ApiObject"): "SyncProxy",
+    ("pyswarm.sdk.operations", "ApiObject"): "SyncProxy",
     ("pyswarm.sdk.streams", "Stream"): "Stream",
     ("collections.abc", "AsyncIterator"): "Stream",
     ("pyswarm.ioutil.startable", "Startable"): "Startable",

@@ -94,6 +94,7 @@ def test_imports_follow_the_map() -> None:
         [
             f"{module.place(found.node)} imports {found.target}: {why}"
             for module in modules().values()
+            if module.name not in import_rules.TABLES_OF_NAMES
             for found in imports(module)
             if (why := why_refused(module.unit, found))
         ]

@@ -140,7 +140,7 @@ if TYPE_CHECKING:
         Scale as Scale,
         WhatIf as WhatIf,
     )
-    from pyswarm.orchestrator.autoscale import Load as Load
+    from pyswarm.orchestrator.autoscale import Load as Load, by_cpu as by_cpu
     from pyswarm.raft import RaftConfig as RaftConfig
     from pyswarm.raftnode.statemachine import StateMachine as StateMachine
     from pyswarm.runtime.backup import Backup as Backup
@@ -209,7 +209,7 @@ if TYPE_CHECKING:
     from pyswarm.sdk.raft_status import Follower as Follower, LogStatus as LogStatus
     from pyswarm.sdk.rebalancing import Rebalanced as Rebalanced
     from pyswarm.sdk.resolution import Resolved as Resolved
-    from pyswarm.sdk.scaling import Autoscaler as Autoscaler, by_cpu as by_cpu
+    from pyswarm.sdk.scaling import Autoscaler as Autoscaler
     from pyswarm.sdk.services import ServiceHandle as ServiceHandle, Services as Services
     from pyswarm.sdk.singletons import Singleton as Singleton
     from pyswarm.sdk.sources import PayloadReader as PayloadReader
@@ -266,7 +266,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.node.stack_diff": "StackChange StackDiff",
     "pyswarm.node.stacks": "DeployedStack",
     "pyswarm.node.whatif": "AddService ChangeService Drain Lose Rebalance Remove Scale WhatIf",
-    "pyswarm.orchestrator.autoscale": "Load",
+    "pyswarm.orchestrator.autoscale": "Load by_cpu",
     "pyswarm.raft": "RaftConfig",
     "pyswarm.raftnode.statemachine": "StateMachine",
     "pyswarm.runtime.backup": "Backup",
@@ -299,7 +299,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.sdk.raft_status": "Follower LogStatus",
     "pyswarm.sdk.rebalancing": "Rebalanced",
     "pyswarm.sdk.resolution": "Resolved",
-    "pyswarm.sdk.scaling": "Autoscaler by_cpu",
+    "pyswarm.sdk.scaling": "Autoscaler",
     "pyswarm.sdk.services": "ServiceHandle Services",
     "pyswarm.sdk.sources": "PayloadReader",
     "pyswarm.sdk.singletons": "Singleton",

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from pyswarm import cluster, daemon_client, sdk
 from pyswarm.ioutil.loops import LoopThread
-from pyswarm.ioutil.operations import ApiObject
+from pyswarm.sdk.operations import ApiObject
 from pyswarm.sdk.sync import (
     Block as Block,
     Startable as Startable,

@@ -357,14 +357,30 @@ class TransactionRequests(SyncProxy):
 
 class Cluster(Block[Cluster]):
     """A node of a swarm, and the API of that swarm. Create one with the class methods."""
-    services: Services
-    tasks: Tasks
-    nodes: Nodes
-    networks: Networks
-    secrets: Secrets
-    configs: Configs
-    stacks: Stacks
-    locks: Locks
+    @property
+    def services(self) -> Services:
+        """The swarm's services."""
+    @property
+    def tasks(self) -> Tasks:
+        """The swarm's tasks."""
+    @property
+    def nodes(self) -> Nodes:
+        """The swarm's nodes."""
+    @property
+    def networks(self) -> Networks:
+        """The swarm's networks."""
+    @property
+    def secrets(self) -> Secrets:
+        """The swarm's secrets."""
+    @property
+    def configs(self) -> Configs:
+        """The swarm's configs."""
+    @property
+    def stacks(self) -> Stacks:
+        """The swarm's stacks."""
+    @property
+    def locks(self) -> Locks:
+        """The swarm's locks."""
     @classmethod
     def init(
         cls,

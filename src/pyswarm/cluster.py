@@ -22,28 +22,23 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, overload
 
 import trio
 
-from pyswarm.exports import LazyModule, exported_by
-from pyswarm.ioutil.operations import ApiObject, local, reads, streams, writes
+from pyswarm import sdk
+from pyswarm.exports import exported_by
 from pyswarm.ioutil.paths import absolute_path, absolute_url
 from pyswarm.ioutil.startable import Closeable, Startable
 from pyswarm.keywords import checks_keywords
 from pyswarm.moved import released_names
+from pyswarm.sdk.backends.protocols import Backend, require, require_node
+from pyswarm.sdk.operations import ApiObject, local, reads, streams, writes
 
 if TYPE_CHECKING:
     from prometheus_client.registry import Collector
-
-    from pyswarm import model, scheduler, sdk
-    from pyswarm.invariants.state import Violation
-    from pyswarm.web import Dashboard
 else:
-    # The node's code is loaded with the first Cluster, not when a program imports the class.
-    model = LazyModule("pyswarm.model")
-    scheduler = LazyModule("pyswarm.scheduler")
-    sdk = LazyModule("pyswarm.sdk")
     __getattr__ = released_names(__name__)
 
 T = TypeVar("T")
@@ -58,19 +53,51 @@ async def _absolute_path(_: Cluster, arguments: dict[str, Any]) -> None:
 class Cluster(ApiObject, Closeable, target="cluster"):
     """A node of a swarm, and the API of that swarm. Create one with the class methods."""
 
-    _member: sdk.Member
-
-    def __init__(self, member: sdk.Member) -> None:
-        self._member = member
+    def __init__(self, member: Backend) -> None:
+        self._backend = member
         self._closed = trio.Event()  # set at the end of the cluster's block
-        self.services: sdk.Services = sdk.Services(member)
-        self.tasks: sdk.Tasks = sdk.Tasks(member)
-        self.nodes: sdk.Nodes = sdk.Nodes(member)
-        self.networks: sdk.Networks = sdk.Networks(member)
-        self.secrets: sdk.Secrets = sdk.Secrets(member)
-        self.configs: sdk.Configs = sdk.Configs(member)
-        self.stacks: sdk.Stacks = sdk.Stacks(member)
-        self.locks: sdk.Locks = sdk.Locks(member)
+
+    # -- collections, each imported when it is first used
+
+    @cached_property
+    def services(self) -> sdk.Services:
+        """The swarm's services."""
+        return sdk.Services(self._backend)
+
+    @cached_property
+    def tasks(self) -> sdk.Tasks:
+        """The swarm's tasks."""
+        return sdk.Tasks(self._backend)
+
+    @cached_property
+    def nodes(self) -> sdk.Nodes:
+        """The swarm's nodes."""
+        return sdk.Nodes(self._backend)
+
+    @cached_property
+    def networks(self) -> sdk.Networks:
+        """The swarm's networks."""
+        return sdk.Networks(self._backend)
+
+    @cached_property
+    def secrets(self) -> sdk.Secrets:
+        """The swarm's secrets."""
+        return sdk.Secrets(self._backend)
+
+    @cached_property
+    def configs(self) -> sdk.Configs:
+        """The swarm's configs."""
+        return sdk.Configs(self._backend)
+
+    @cached_property
+    def stacks(self) -> sdk.Stacks:
+        """The swarm's stacks."""
+        return sdk.Stacks(self._backend)
+
+    @cached_property
+    def locks(self) -> sdk.Locks:
+        """The swarm's locks."""
+        return sdk.Locks(self._backend)
 
     # -- constructors
 
@@ -85,7 +112,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         advertise_addr: str | None = None,
         listen_addr: str | None = None,
         data_path_addr: str | None = None,
-        availability: model.Availability | str = "active",
+        availability: sdk.Availability | str = "active",
         default_addr_pools: Sequence[str] = ("10.0.0.0/8",),
         subnet_size: int = 24,
         autolock: bool = False,
@@ -95,8 +122,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         tune_gc: bool = False,
         observer: sdk.Observer | None = None,
         raft: sdk.RaftConfig | None = None,
-        strategy: scheduler.Strategy | str | None = None,
-        filters: Sequence[scheduler.Filter | scheduler.FilterFunction] | None = None,
+        strategy: sdk.Strategy | str | None = None,
+        filters: Sequence[sdk.Filter | sdk.FilterFunction] | None = None,
         admission: Sequence[sdk.AdmissionFunction] | None = None,
         ipam: Mapping[str, sdk.IpamDriver] | None = None,
         storage: sdk.Storage | None = None,
@@ -253,42 +280,42 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     @property
     def node_id(self) -> str:
         """This node's id."""
-        return self._member.node_id
+        return self._backend.node_id
 
     @property
     def addr(self) -> str:
         """The address at which other nodes find this one."""
-        return self._member.addr
+        return self._backend.addr
 
     @property
     def is_manager(self) -> bool:
         """Whether this node is a manager now."""
-        return self._member.is_manager
+        return self._backend.is_manager
 
     @property
     def is_leader(self) -> bool:
         """Whether this node is the Raft leader."""
-        return self._member.is_leader
+        return self._backend.is_leader
 
     @property
     def node(self) -> sdk.NodeHandle:
         """This node, as the swarm last described it."""
-        return sdk.own_node(self._member)
+        return sdk.own_node(self._backend)
 
     @reads(on_workers=True)
     async def status(self) -> sdk.Status:
         """Return this node's view of itself and the swarm, without waiting. Works on workers."""
-        return await sdk.status(self._member)
+        return await self._member.status()
 
     @reads(on_workers=True)
     async def wait_ready(self, *, timeout: float | None = None) -> None:
         """Wait until there is a leader and this node is ready. Raises ``DeadlineExceeded``."""
-        await sdk.wait_ready(self._member, timeout)
+        await self._member.wait_ready(timeout)
 
     @reads(on_workers=True)
     async def wait_stopped(self) -> str:
         """Wait until the node has stopped by itself (left, or removed); return the reason."""
-        return await self._member.wait_stopped()
+        return await require_node(self._backend, "wait_stopped").wait_stopped()
 
     @writes
     async def leave(self, *, force: bool = False) -> None:
@@ -299,22 +326,22 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     async def crash(self) -> None:
         """Stop this node and its tasks at once, as if its process had died, to test failures. Its
         state directory can be opened again. Under live restore, the tasks keep running."""
-        await self._member.crash()
+        await require_node(self._backend, "crash").crash()
 
     # -- the swarm
 
     @reads
-    async def swarm(self) -> model.Swarm:
+    async def swarm(self) -> sdk.Swarm:
         """Return the swarm object: its settings and pools, without keys and tokens."""
         return await sdk.swarm_object(self._member)
 
     @reads
-    async def join_token(self, role: model.Role | str = "worker") -> str:
+    async def join_token(self, role: sdk.Role | str = "worker") -> str:
         """Return the token that admits ``"worker"`` or ``"manager"`` nodes. It is a secret."""
         return await sdk.join_token(self._member, role)
 
     @writes
-    async def rotate_join_token(self, role: model.Role | str = "worker") -> str:
+    async def rotate_join_token(self, role: sdk.Role | str = "worker") -> str:
         """Replace the token and return the new one; the old one admits no more nodes."""
         return await sdk.rotate_join_token(self._member, role)
 
@@ -354,7 +381,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         return await sdk.authority.rotation_progress(self._member)
 
     @writes
-    async def update(self, **settings: Unpack[sdk.SwarmSettings]) -> model.Swarm:
+    async def update(self, **settings: Unpack[sdk.SwarmSettings]) -> sdk.Swarm:
         """Change settings of the swarm (see :class:`SwarmSettings`), and return the new object."""
         return await sdk.update(self._member, settings)
 
@@ -368,7 +395,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         and otherwise readable by the files' owner. ``pyswarm restore`` makes a state directory of
         it. Raises ``AlreadyExists``, ``ResourceExhausted`` (the disk is full) and ``Unavailable``.
         """
-        return await sdk.backup(self._member, path, stale=stale)
+        return await sdk.swarm.backup(self._member, path, stale=stale)
 
     @reads(on_workers=True)
     async def resolve(self, name: str) -> sdk.resolution.Resolved:
@@ -390,12 +417,13 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         ``Compacted`` if the history does not reach back so far, for a position from before a
         restore, and for a reader that is too slow: then list the objects and watch again.
         """
-        return sdk.events(self._member, after, kinds)
+        return sdk.events.events(self._member, after, kinds)
 
     def objects(self, cls: type[T], *, kind: str | None = None) -> sdk.Objects[T]:
         """Return the collection of objects whose specs are instances of ``cls``, an attrs class or
         a dataclass. Their ``kind`` defaults to the name of the class. See docs/objects.md."""
-        return sdk.Objects(self._member, cls, kind)
+        require(self._backend, "objects")
+        return sdk.Objects(self._backend, cls, kind)
 
     def transaction(self) -> Startable[sdk.ClusterTransaction]:
         """Collect changes in a block, and commit them at its end: all of them, or none.
@@ -403,8 +431,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         Nothing is sent if the block raises. An update or removal fails the transaction with
         ``OutOfSequence`` if another writer has changed the object since its handle read it.
         """
-        block, error = sdk.transaction(self._member), sdk.ClusterTransaction._closed_error
-        loop = self._member.loop
+        require(self._backend, "transactions")
+        block, error = sdk.transaction(self._backend), sdk.ClusterTransaction._closed_error
+        loop = self._backend.loop
         return Startable("Transaction", block, loop, if_closed=error, cancels_body=False)
 
     @checks_keywords
@@ -414,7 +443,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         *,
         token: str | None = None,
         certificate: tuple[str | os.PathLike[str], str | os.PathLike[str]] | None = None,
-    ) -> Startable[Dashboard]:
+    ) -> Startable[sdk.Dashboard]:
         """Serve the web dashboard during the block, at its ``url``. Needs the extra ``web``.
 
         The dashboard is read-only. On a loopback address, programs of this host can read it. On
@@ -426,13 +455,13 @@ class Cluster(ApiObject, Closeable, target="cluster"):
             cert, key = certificate
             certificate = absolute_path(cert, "the certificate"), absolute_path(key, "the key")
         block = _serve_dashboard(self, address, token, certificate)
-        return Startable("Dashboard", block, self._member.loop)
+        return Startable("Dashboard", block, self._backend.loop)
 
     @checks_keywords
     def autoscale(
         self,
         service: str | sdk.ServiceHandle,
-        rule: sdk.scaling.Rule | None = None,
+        rule: sdk.Rule | None = None,
         *,
         min: int = 1,
         max: int,
@@ -450,7 +479,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         how = sdk.scaling.Scaling(rule, min, max, cooldown, every)
         block = sdk.scaling.autoscaled(self.services, service, how)
-        return Startable("Autoscaler", block, self._member.loop)
+        return Startable("Autoscaler", block, self._backend.loop)
 
     @checks_keywords
     def lock(
@@ -467,7 +496,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         through ``lease.cluster`` are refused once the lock is lost. See docs/locks.md.
         """
         block = sdk.locks.held(self, name, sdk.locks.checked_ttl(self, name, ttl), timeout)
-        return Startable("Lease", block, self._member.loop, if_closed=sdk.Lease._lost_error)
+        return Startable("Lease", block, self._backend.loop, if_closed=sdk.Lease._lost_error)
 
     @checks_keywords
     def singleton(
@@ -486,7 +515,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         sdk.singletons.check_function(function)
         seconds = sdk.locks.checked_ttl(self, name, ttl)
         block = sdk.singletons.singleton(self, name, function, seconds)
-        return Startable("Singleton", block, self._member.loop)
+        return Startable("Singleton", block, self._backend.loop)
 
     def controller(
         self,
@@ -512,7 +541,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         control = sdk.controllers.ControllerOptions(objects, reconcile, finalize, concurrency)
         seconds = sdk.locks.checked_ttl(self, control.lock, ttl)
         block = sdk.controllers.controller(self, control, seconds)
-        return Startable("Singleton", block, self._member.loop)
+        return Startable("Singleton", block, self._backend.loop)
 
     def collector(self) -> Collector:
         """Return a collector of this node's metrics for a program's own ``prometheus_client``
@@ -523,7 +552,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         from pyswarm.web.metrics import collector
 
-        return collector(self._member)
+        return collector(self._backend)
 
     @reads
     async def plan(
@@ -566,19 +595,17 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         )
 
     @overload
-    async def explain(self, what: sdk.TaskHandle | model.Task) -> scheduler.Explanation: ...
+    async def explain(self, what: sdk.TaskHandle | sdk.Task) -> sdk.Explanation: ...
     @overload
     async def explain(
-        self, what: sdk.ServiceHandle | model.Service
-    ) -> tuple[scheduler.Explanation, ...]: ...
+        self, what: sdk.ServiceHandle | sdk.Service
+    ) -> tuple[sdk.Explanation, ...]: ...
     @overload
-    async def explain(
-        self, what: str
-    ) -> scheduler.Explanation | tuple[scheduler.Explanation, ...]: ...
+    async def explain(self, what: str) -> sdk.Explanation | tuple[sdk.Explanation, ...]: ...
     @reads
     async def explain(
-        self, what: sdk.TaskHandle | model.Task | sdk.ServiceHandle | model.Service | str
-    ) -> scheduler.Explanation | tuple[scheduler.Explanation, ...]:
+        self, what: sdk.TaskHandle | sdk.Task | sdk.ServiceHandle | sdk.Service | str
+    ) -> sdk.Explanation | tuple[sdk.Explanation, ...]:
         """Explain why a task (a handle, a ``Task``, an id) is on its node or has none. For a
         service (also by name), return one :class:`Explanation` for each task it wants."""
         return await sdk.explain(self._member, what)
@@ -595,7 +622,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         await sdk.remove_plugin(self._member, name)
 
     @reads
-    async def check(self) -> list[Violation]:
+    async def check(self) -> list[sdk.Violation]:
         """Return the invariants that the swarm's state violates; each is a bug in pyswarm."""
         return await sdk.check(self._member)
 
@@ -608,7 +635,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
     @reads
     async def address(
-        self, task: sdk.TaskHandle | model.Task | str, port: int, *, protocol: str = "tcp"
+        self, task: sdk.TaskHandle | sdk.Task | str, port: int, *, protocol: str = "tcp"
     ) -> tuple[str, int]:
         """Return the host and port at which a client reaches the target ``port`` of one task.
 
@@ -625,7 +652,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         *,
         timeout: float | None = None,
         retries: int = 0,
-        **options: Unpack[model.ServiceOptions],
+        **options: Unpack[sdk.ServiceOptions],
     ) -> sdk.CompletedRun:
         """Run a command once on some node, and return its exit code and output.
 
@@ -639,16 +666,17 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     @local
     async def object_kinds(self) -> list[str]:
         """Return the kinds of which applications have stored :meth:`objects`, sorted by name."""
-        from pyswarm.sdk.object_requests import ObjectRequests
-
-        return sorted({one.spec.kind for one in await ObjectRequests(self._member)._list_all()})
+        require(self._backend, "objects")
+        return sorted(
+            {one.spec.kind for one in await sdk.ObjectRequests(self._backend)._list_all()}
+        )
 
     @reads
-    async def _wait_for_job(self, id: str, version: int, error: str) -> tuple[model.Task, str]:
+    async def _wait_for_job(self, id: str, version: int, error: str) -> tuple[sdk.Task, str]:
         return await sdk.jobs.wait_for_task(self._member, id, version, error)
 
     def __repr__(self) -> str:
-        return f"<Cluster node={self.node_id} addr={self.addr}>"
+        return f"<Cluster {self._backend.describe()}>"
 
 
 def _start_node(
@@ -661,6 +689,7 @@ def _start_node(
 ) -> Startable[Cluster]:
     """Return a block that runs a node. If it is ``shared``, another process may run it instead, for
     which this one waits ``timeout`` seconds."""
+    block: AbstractAsyncContextManager[Backend]
     if shared:
         from pyswarm.daemon.shared import SharedNode
 
@@ -672,7 +701,7 @@ def _start_node(
 
 @asynccontextmanager
 async def _as_cluster(
-    cls: type[Cluster], block: AbstractAsyncContextManager[sdk.Member]
+    cls: type[Cluster], block: AbstractAsyncContextManager[Backend]
 ) -> AsyncIterator[Cluster]:
     async with block as member:
         with _closing(cls(member)) as cluster:
@@ -696,17 +725,16 @@ async def _connect(
     certificates: str | os.PathLike[str] | None,
 ) -> AsyncIterator[Cluster]:
     """Connect to a Docker engine or to a daemon, whichever answers at ``url``."""
-    from pyswarm.control import client
-    from pyswarm.sdk.backends import docker
+    from pyswarm.sdk.backends import docker, remote
 
     engine = await docker.engine_at(url, certificates)
     if engine is not None:
         async with docker.docker_swarm(cls, engine, write=bool(write)) as cluster:
             yield cluster
         return
-    async with client.open_connection(url, write=write is not False) as connection:
-        cluster = cls(connection.as_member())
-        if not connection.is_in_swarm:
+    async with remote.open_connection(url, write=write is not False) as backend:
+        cluster = cls(backend)
+        if not backend.is_in_swarm:
             await cluster.status()  # raises why
         with _closing(cluster):
             yield cluster
@@ -715,7 +743,7 @@ async def _connect(
 @asynccontextmanager
 async def _serve_dashboard(
     cluster: Cluster, address: str, token: str | None, certificate: Any
-) -> AsyncIterator[Dashboard]:
+) -> AsyncIterator[sdk.Dashboard]:
     """Serve the dashboard of ``cluster``."""
     from pyswarm.web import options, served
 

@@ -7,12 +7,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from pyswarm.cluster import Cluster
-from pyswarm.control import client
 from pyswarm.daemon import HostMethods
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.paths import absolute_url
 from pyswarm.ioutil.startable import Closeable, Startable
 from pyswarm.keywords import checks_keywords
+from pyswarm.sdk.backends import remote
 
 
 @exported_by("pyswarm")
@@ -34,7 +34,7 @@ class Daemon(HostMethods, Closeable):
     @classmethod
     @asynccontextmanager
     async def _connected(cls, url: str | os.PathLike[str]) -> AsyncIterator[Daemon]:
-        async with client.open_connection(url) as connection:
+        async with remote.open_connection(url) as backend:
             daemon = cls.__new__(cls)  # the constructor is for the daemon's own process
-            daemon._member, daemon.cluster = connection, Cluster(connection.as_member())
+            daemon._backend, daemon.cluster = backend, Cluster(backend)
             yield daemon

@@ -57,35 +57,23 @@ def _reference(annotation: str, module: str) -> ForwardRef:
     return ForwardRef(annotation, is_argument=False, module=module, is_class=True)
 
 
-def on_first_use(package: str, names_by_module: Mapping[str, str]) -> Callable[[str], object]:
-    """Return a ``__getattr__`` for ``package`` that imports each name when it is first used.
+def on_first_use(module: str, names_by_module: Mapping[str, str]) -> Callable[[str], object]:
+    """Return a ``__getattr__`` for ``module`` that imports each name when it is first used.
 
-    ``names_by_module`` has the names of each module in one string, separated by spaces.
+    This is the one way to import lazily. ``names_by_module`` has the names of each module in one
+    string, separated by spaces, and stands for ``from module import names``. The same imports must
+    stand under ``if TYPE_CHECKING``; a test compares the two. Unlike an import inside a function,
+    this also serves annotations, so ``typing.get_type_hints`` keeps working.
     """
-    modules = {name: module for module, names in names_by_module.items() for name in names.split()}
+    homes = {name: home for home, names in names_by_module.items() for name in names.split()}
 
     def lookup(name: str) -> object:
-        if name not in modules:
-            return released_names(package)(name)
-        return getattr(import_module(modules[name]), name)
+        if (home := homes.get(name)) is None:
+            return released_names(module)(name)
+        # As in an import statement, a name that the package lacks is one of its submodules.
+        if home == module or not hasattr(import_module(home), name):
+            import_module(f"{home}.{name}")
+        value = vars(import_module(module))[name] = getattr(import_module(home), name)
+        return value
 
     return lookup
-
-
-class LazyModule:
-    """Stands in for a module, and imports it when one of its attributes is first read.
-
-    Unlike an import inside a function, this also serves annotations, so ``typing.get_type_hints``
-    keeps working. Unlike ``importlib.util.LazyLoader`` before Python 3.12, it is thread-safe.
-    """
-
-    def __init__(self, name: str) -> None:
-        self._name = name
-        self._module: object = None
-
-    def __getattr__(self, name: str) -> object:
-        if name.startswith("_"):  # tools that inspect a module's globals look for such names
-            raise AttributeError(name)
-        if self._module is None:
-            self._module = import_module(self._name)
-        return getattr(self._module, name)

@@ -32,7 +32,13 @@ UNUSED_BY_A_NODE = {
     *("pyswarm.web", "pyswarm.sim"),
     *("pyswarm.executors.container", "jinja2", "yaml", "h11", "click"),
 }
-USED_BY_A_NODE = {"pyswarm.model", "pyswarm.node", "pyswarm.runtime", "pyswarm.sdk", "cryptography"}
+USED_BY_A_NODE = {
+    "pyswarm.model",
+    "pyswarm.node",
+    "pyswarm.runtime",
+    "pyswarm.raft",
+    "cryptography",
+}
 
 
 def test_importing_cluster_loads_no_node_and_a_node_no_optional_part():

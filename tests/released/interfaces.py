@@ -20,7 +20,7 @@ from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.routes import TABLES, request_of, route
 from pyswarm.docker.api.versions import MIN_VERSION, version_text
 from pyswarm.errors import SwarmError
-from pyswarm.ioutil.operations import TARGETS, remote_methods
+from pyswarm.sdk.operations import all_targets, remote_methods
 from pyswarm.model import GenericResource
 from pyswarm.node import lookup
 from pyswarm.store import Store
@@ -141,7 +141,7 @@ def unknown(line: str) -> str:
 
 def verbs() -> Iterator[str]:
     """Stubs: a class for each target, with its verbs. A client may be older than the daemon."""
-    for target, cls in TARGETS.items():
+    for target, cls in all_targets().items():
         yield f"class {target}:"
         for name, operation in sorted(remote_methods(cls).items()):
             yield f"    {surface.function(name, operation.function)}"

@@ -20,7 +20,7 @@ from pyswarm.secretstore import Sealer, SecretStore
 from pyswarm.runtime.backup import verify
 from pyswarm.daemon.saved_addresses import Addresses, AddressFile
 from pyswarm.ioutil.capabilities import can_make_namespaces
-from pyswarm.sdk.backup import restore
+from pyswarm.sdk.backends.local.backup import restore
 from pyswarm.raftnode import RaftNode, run_raft
 from pyswarm.raftnode import MemoryTransport
 from pyswarm.storage import FileDirectory, Identity

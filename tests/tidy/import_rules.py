@@ -79,14 +79,28 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "executors": IO | {"runner", "dataplane", "docker.client", "storage"},
     "runtime": IO | {"dataplane", "executors", "storage", "cryptography"},
     "runner": IO | {"cattrs", "executors"},
-    "sdk": IO | {"runner", "runtime", "storage", "docker.registry", "opentelemetry"},
+    # The SDK knows the backends only by their protocols. Its table of names is the exception.
+    "sdk": IO | {"runner", "runtime", "dataplane", "docker.registry"},
+    "sdk.backends.local": FACADE | {"dataplane", "storage", "docker.registry", "opentelemetry"},
+    "sdk.backends.remote": VOCABULARY | {"control", "ioutil", "model", "sdk"},
     "control": FACADE | {"storage"},
     "sdk.backends.docker": FACADE | {"docker.client", "docker.registry"},
-    "docker.server": FACADE | {"docker.client", "docker.registry", "executors", "storage", "h11"},
+    "docker.server": FACADE
+    | {"sdk.backends.local", "docker.client", "docker.registry", "executors", "storage", "h11"},
     "web": FACADE | {"cryptography", "prometheus_client"},
-    "daemon": FACADE | {"control", "docker.registry", "docker.server", "storage", "web"},
-    "cluster": FACADE | {"prometheus_client", "control", "daemon", "sdk.backends.docker", "web"},
-    "daemon_client": VOCABULARY | {"cluster", "control", "daemon", "ioutil"},
+    "daemon": FACADE
+    | {
+        "control",
+        "sdk.backends.local",
+        "sdk.backends.remote",
+        "docker.registry",
+        "docker.server",
+        "storage",
+        "web",
+    },
+    "cluster": FACADE
+    | {"prometheus_client", "daemon", "sdk.backends.docker", "sdk.backends.remote", "web"},
+    "daemon_client": VOCABULARY | {"cluster", "daemon", "ioutil", "sdk.backends.remote"},
     "blocking": {"cluster", "daemon_client", "ioutil", "sdk"},
     "testing": None,
     "cli": None,
@@ -108,6 +122,7 @@ HARMLESS = {
     "zlib",
 }
 # fmt: on
+TABLES_OF_NAMES = {"pyswarm.sdk"}  # may name anything, since they import it only on first use
 STDLIB_EXCEPTIONS = {
     ("sdk", "pyswarm.Cluster"): "for annotations only: a lease gives access to a cluster",
     ("exports", "importlib.import_module"): "names that are imported when first used",

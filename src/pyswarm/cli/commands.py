@@ -309,7 +309,7 @@ def restore(
     """
     import trio
 
-    from pyswarm.sdk.backup import restore as restored
+    from pyswarm.sdk.backends.local.backup import restore as restored
     from pyswarm.secretstore import UnlockKey
 
     if unlock_key == "-":

@@ -12,7 +12,7 @@ import signal
 import sys
 import tempfile
 import threading
-from typing import Any
+from typing import Any, cast
 
 import trio
 
@@ -21,7 +21,7 @@ from pyswarm.cluster import Cluster
 from pyswarm.ioutil.process_table import is_alive
 from pyswarm.model import Task, TaskState
 from pyswarm.node.calls import HandOver
-from pyswarm.sdk import Blocked, Drain
+from pyswarm.sdk import Blocked, Drain, Member
 from pyswarm.sdk.nodes import NodeHandle
 from pyswarm.sdk.services import ServiceHandle
 from pyswarm.sdk.tasks import TaskHandle
@@ -105,7 +105,7 @@ class Story:
         transfers its leadership."""
         with trio.fail_after(PATIENCE_S):
             while (leader := await self.swarm.leader()) is self.cluster:
-                await leader._member.call(HandOver())
+                await cast("Member", leader._backend).call(HandOver())
                 await trio.sleep(0.1)
         return leader
 

@@ -1,28 +1,19 @@
-"""The client side of the control socket.
+"""The client side of the control protocol: numbered calls and their answers, as plain data.
 
-A :class:`Connection` takes the place of the node behind ``Cluster``, its collections and handles.
-Their declared methods (:mod:`pyswarm.ioutil.operations`) pass each call to it, and the daemon runs
-the same method there. No method is written twice, so local and remote objects behave alike.
-
-A connection outlives its socket. :func:`open_connection` dials again when the next call is made,
-and :mod:`pyswarm.daemon.shared` as soon as another process has taken over the node.
+A connection outlives its socket. :meth:`Connection.run_on_demand` dials again when the next call is
+made, and :mod:`pyswarm.daemon.shared` as soon as another process has taken over the node.
 """
 
 from __future__ import annotations
 
-import functools
-import inspect
 import os
 import secrets
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, closing, suppress
-from typing import Any, cast
+from typing import Any
 
 import msgpack
 import trio
 
-from pyswarm import sdk
-from pyswarm.control.codec import Wire, peer_format
+from pyswarm.control.codec import peer_format
 from pyswarm.control.frames import (
     ANSWER_BYTES_MAX,
     CALL_BYTES,
@@ -33,21 +24,13 @@ from pyswarm.control.frames import (
     Frames,
     Op,
 )
-from pyswarm.errors import InvalidArgument, PermissionDenied, SwarmError, Unavailable, decode_error
+from pyswarm.errors import InvalidArgument, Unavailable, decode_error
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.clock import boot_time
-from pyswarm.ioutil.errorgroups import beside
-from pyswarm.ioutil.loops import TrioLoop, trio_loop
-from pyswarm.ioutil.operations import TARGETS, ApiObject, Operation, has_state
 from pyswarm.ioutil.outcomes import doubted
-from pyswarm.model import Node
 from pyswarm.model.formats import CALLS_FORMAT, FORMAT
 from pyswarm.model.limits import invalid_string
-from pyswarm.model.requests import RequestScope
 from pyswarm.model.strings import trimmed
-from pyswarm.sdk.handles import Handle, Handles
-from pyswarm.sdk.member import MAY_WRITE, READ_ONLY
-from pyswarm.sdk.streams import Stream
 from pyswarm.storage.files import checked_path
 
 SCHEME = "unix://"
@@ -71,14 +54,9 @@ class _Question:
 class Connection:
     """A client of a daemon, over one socket after another.
 
-    Handles use it as they use a ``Member`` in the node's own process. Its attributes are those that
-    the daemon last reported for its node.
-
     Calls wait for the next socket while there is none. When a socket closes, open streams raise
     ``Unavailable``. So do the calls without an answer, unless ``repeats_calls`` is set.
     """
-
-    scope: RequestScope | None = None
 
     def __init__(self, *, repeats_calls: bool = False) -> None:
         self._repeats_calls = repeats_calls
@@ -92,100 +70,14 @@ class Connection:
         if repeats_calls:
             self._greeting.append(secrets.token_hex(16))  # the daemon derives request ids from it
         self.established: trio.Event = trio.Event()
-        self._about: list[Any] | None = None
-        self.may_write = True  # whether methods that change something are sent
-        self.loop: TrioLoop = trio_loop()
-        self.remote = self
-        self.wire: Wire = Wire(self._handle, trusted=True)
-
-    # -- the node, as the daemon last reported it
+        self.about: list[Any] | None = None
+        """The node as the server last described it; None outside a swarm."""
+        self.peer_format: int = FORMAT
 
     @property
-    def is_in_swarm(self) -> bool:
-        """Whether the daemon is a node of a swarm."""
-        return self._about is not None
-
-    @property
-    def node_id(self) -> str:
-        """The node's id, "" outside a swarm."""
-        return str(self._about[0]) if self._about is not None else ""
-
-    @property
-    def addr(self) -> str:
-        """The node's address for other nodes."""
-        return str(self._about[1]) if self._about is not None else ""
-
-    @property
-    def is_manager(self) -> bool:
-        """Whether the node was a manager at the last answer."""
-        return self._about is not None and bool(self._about[2])
-
-    @property
-    def is_leader(self) -> bool:
-        """Whether the node was the leader at the last answer."""
-        return self._about is not None and bool(self._about[3])
-
-    @property
-    def own_node(self) -> Node:
-        """The node as the daemon last saw it."""
-        return Node("") if self._about is None else cast("Node", self.wire.decode(self._about[4]))
-
-    @property
-    def has_stopped(self) -> bool:
+    def is_closed(self) -> bool:
         """Whether the connection has ended, so that no further call can succeed."""
         return self._is_closed
-
-    def scoped(self, scope: RequestScope | None) -> ScopedConnection:
-        """Return a view of this connection whose requests carry ``scope``."""
-        return ScopedConnection(self, scope)
-
-    def as_member(self) -> sdk.Member:
-        """Return this connection as the ``member`` that API objects take. They use only the
-        attributes above, since the bodies of their methods run in the daemon."""
-        return cast("sdk.Member", self)
-
-    def _handle(self, target: str, state: Any) -> Any:
-        cls: Any = TARGETS[target]
-        return cls(self, state)
-
-    # -- methods
-
-    async def call(
-        self, operation: Operation, target: ApiObject, args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> Any:
-        """Run a method in the daemon and return its result."""
-        bound = _signature(operation).bind(target, *args, **kwargs)
-        if operation.prepare is not None:
-            await operation.prepare(target, bound.arguments)
-        if operation.kind == "writes" and not self.may_write:
-            raise PermissionDenied(READ_ONLY, hint=MAY_WRITE)
-        question = self._encode_call(operation, target, bound)
-        member, wire = target._member, self.wire
-        if member.scope is not None:
-            question = (*question, wire.encode(member.scope))
-            wire = wire.with_handles(functools.partial(Connection._handle, member))
-        value, state, _ = await self.answer(
-            self.ask(Op.CALL, *question, is_write=operation.kind == "writes")
-        )
-        if state is not None:
-            _refresh(target, self.wire.decode(state))
-        found = wire.decode(value)
-        is_list = isinstance(found, list) and all(isinstance(one, Handle) for one in found)
-        return Handles(found) if is_list else found
-
-    def open(
-        self, operation: Operation, target: ApiObject, args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> Stream[Any]:
-        """Open a stream in the daemon and return it. Any thread may call this."""
-        bound = _signature(operation).bind(target, *args, **kwargs)
-        return Stream(self.loop, _RemoteSource(self, self._encode_call(operation, target, bound)))
-
-    def _encode_call(
-        self, operation: Operation, target: ApiObject, bound: inspect.BoundArguments
-    ) -> tuple[Any, ...]:
-        encode = self.wire.encode
-        own = encode(target) if has_state(type(target)) else None
-        return target._target, operation.name, own, encode([*bound.args[1:]]), encode(bound.kwargs)
 
     # -- frames
 
@@ -218,7 +110,7 @@ class Connection:
         else:
             if question.sent_at is None:
                 question.sent_at = boot_time()
-            question.formats.append(self.wire.peer_format)
+            question.formats.append(self.peer_format)
             self._out.send_nowait(question.data)
 
     async def answer(self, number: int, *, takes_back: bool = True) -> list[Any]:
@@ -325,7 +217,7 @@ class Connection:
     def _take(self, frame: list[Any]) -> None:
         op, number, *content = frame
         if op == Op.DONE and len(content) == 3 and content[2] is not None:
-            self._about = content[2]
+            self.about = content[2]
         question = self._questions.get(number)
         if question is not None:
             question.answer = frame
@@ -354,35 +246,8 @@ class Connection:
                 f"the daemon speaks version {handshake[1]}, this client {VERSION}",
                 hint="use the same version of pyswarm as the daemon",
             )
-        self._about = handshake[2]
-        self.wire.peer_format = peer_format(handshake[3:])
-
-
-class ScopedConnection:
-    """A connection as the ``member`` of a ``lease.cluster`` and of its handles."""
-
-    def __init__(self, connection: Connection, scope: RequestScope | None) -> None:
-        self._connection = connection
-        self.scope = scope
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._connection, name)
-
-
-@asynccontextmanager
-async def open_connection(
-    url: str | os.PathLike[str], *, write: bool = True
-) -> AsyncIterator[Connection]:
-    """Connect to the daemon at ``unix:///path`` for the duration of the block.
-
-    Raises ``InvalidArgument`` for another address, ``Unavailable`` if no daemon answers.
-    """
-    connection = Connection()
-    connection.may_write = write
-    with closing(connection):
-        async with beside(functools.partial(connection.run_on_demand, socket_path(url))):
-            await connection.established.wait()
-            yield connection
+        self.about = handshake[2]
+        self.peer_format = peer_format(handshake[3:])
 
 
 async def _dial(path: str) -> Frames:
@@ -409,67 +274,3 @@ def socket_path(url: str | os.PathLike[str]) -> str:
         )
     checked_path(text, "the daemon's socket")
     return text
-
-
-@functools.cache
-def _signature(operation: Operation) -> inspect.Signature:
-    return inspect.signature(operation.function)
-
-
-def _refresh(handle: Any, seen: Any) -> None:
-    """Update the handle after a call, like the daemon's own handle."""
-    handle.value = seen.value
-    if hasattr(seen, "warnings"):
-        handle.warnings = seen.warnings
-
-
-class _RemoteSource:
-    """A stream from the daemon. It is requested at once, so that it begins before later calls."""
-
-    def __init__(self, connection: Connection, question: Sequence[Any]) -> None:
-        self._connection = connection
-        self._question = question
-        self._number = 0
-        self._is_asked = False
-        self._is_over = False
-        if connection.loop.is_current:
-            self._request()
-        else:
-            connection.loop.soon(self._try_request)
-
-    def _request(self) -> None:
-        self._number = self._connection.ask(Op.OPEN, *self._question)
-
-    def _try_request(self) -> None:
-        with suppress(Unavailable):  # `open` raises it to the reader
-            self._request()
-
-    async def open(self) -> None:
-        if not self._number:
-            self._request()
-        try:
-            await self._connection.answer(self._number, takes_back=False)
-        except SwarmError:
-            self._connection.tell(Op.CLOSE, self._number)
-            self._number = 0  # the next read asks again
-            raise
-
-    async def take(self) -> list[Any] | None:
-        """Return the next items. The request stays open for a cancelled reader."""
-        if not self._is_asked:
-            self._connection.ask(Op.TAKE, number=self._number)
-            self._is_asked = True
-        try:
-            (items,) = await self._connection.answer(self._number, takes_back=False)
-        except SwarmError:
-            self._is_asked = False
-            raise
-        self._is_asked = False
-        if items is None:
-            return None
-        return [self._connection.wire.decode(item) for item in items]
-
-    def close(self) -> None:
-        if self._number and not self._is_over:
-            self._is_over = True
-            self._connection.tell(Op.CLOSE, self._number)

@@ -24,7 +24,6 @@ import msgpack
 
 from pyswarm.document import Place
 from pyswarm.errors import InvalidArgument
-from pyswarm.ioutil.operations import has_state
 from pyswarm.model import wire as model_wire
 from pyswarm.model.formats import FORMAT, within
 from pyswarm.model.labels import FrozenDict
@@ -32,6 +31,7 @@ from pyswarm.scheduler import Plan
 from pyswarm.scheduler.explain import Explanation, Explanations
 from pyswarm.scheduler.scheduler import Scheduler
 from pyswarm.sdk.events import blanked
+from pyswarm.sdk.operations import has_state
 from pyswarm.store import Change
 
 DEPTH_MAX = 32  # levels of nested values; a spec has about ten
@@ -52,7 +52,9 @@ class Wire:
     daemon, whose objects were checked when they were written.
     """
 
-    def __init__(self, handle: Callable[[str, Any], Any], *, trusted: bool) -> None:
+    def __init__(
+        self, handle: Callable[[str, Any], Any], *, trusted: bool, peer_format: int = FORMAT
+    ) -> None:
         from pyswarm.control import wire_classes  # a node without a socket needs few of these
 
         self._handle = handle
@@ -60,7 +62,7 @@ class Wire:
         self._is_client = trusted
         self._model, self._others = wire_classes.MODEL, wire_classes.VALUES
         self._names = wire_classes.NAMES
-        self.peer_format: int = FORMAT
+        self.peer_format = peer_format
 
     def with_handles(self, handle: Callable[[str, Any], Any]) -> Wire:
         """Return the same codec with another function that creates handles."""

@@ -27,14 +27,15 @@ from pyswarm.errors import Internal, InvalidArgument, ResourceExhausted, SwarmEr
 from pyswarm.ioutil.errorgroups import leaves
 from pyswarm.ioutil.listener import SocketStream
 from pyswarm.ioutil.observe import log_event
-from pyswarm.ioutil.operations import TARGETS, ApiObject, has_state, remote_methods
 from pyswarm.model import Node
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.requests import RequestScope
 from pyswarm.runtime import callers
 from pyswarm.runtime.request_ids import repeatable
+from pyswarm.sdk.backends.protocols import Backend
 from pyswarm.sdk.events import EVENT_KINDS
 from pyswarm.sdk.handles import Handle
+from pyswarm.sdk.operations import ApiObject, has_state, remote_methods, target_class
 
 CALLS_MAX = 1024  # calls and streams on one connection; a web application has one per viewer
 # the total size of the calls in flight on one connection
@@ -47,7 +48,7 @@ GONE = (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError)
 
 OTHER_VERSION = "the daemon and this client may have different versions"
 
-MakeCluster = Callable[[sdk.Member], Any]
+MakeCluster = Callable[[Backend], Any]
 """Creates a member's ``pyswarm.Cluster``. It is passed in: this package must not import it."""
 
 
@@ -264,7 +265,7 @@ class _Client:
             target = "daemon"  # the host leaves, as it also wipes the disk
         if target == "daemon" and self._host_methods is None:
             raise InvalidArgument("this socket belongs to an application's node, not a daemon")
-        cls: Any = TARGETS.get(target)
+        cls: Any = target_class(target)
         if cls is None:
             raise InvalidArgument(f"there is no {target!r} here", hint=OTHER_VERSION)
         operation = remote_methods(cls).get(name)
@@ -283,7 +284,7 @@ class _Client:
         return thing, getattr(thing, name)
 
     def _handle(self, target: str, state: Any, scope: RequestScope | None = None) -> Any:
-        cls: Any = TARGETS[target]
+        cls: Any = target_class(target)
         if not has_state(cls):
             raise InvalidArgument(f"{target} is not a kind of handle")
         member = self._host.member()

@@ -20,6 +20,7 @@ from pyswarm.model import container, objects, progress, resources, specs, states
 from pyswarm.model.differences import Difference
 from pyswarm.model.requests import Fence, RequestScope
 from pyswarm.node import whatif
+from pyswarm.node.convergence import Blocked, Converged, Failed, Progress
 from pyswarm.node.stack_diff import StackChange, StackDiff
 from pyswarm.node.stacks import DeployedStack
 from pyswarm.runtime.backup import Backup
@@ -28,7 +29,6 @@ from pyswarm.scheduler.explain import Candidate, Explanation, Rejected
 from pyswarm.scheduler.rebalance import Move
 from pyswarm.scheduler.shape import Level, Needs, PluginNeed, TunnelNeed
 from pyswarm.sdk.authority import RotationProgress
-from pyswarm.sdk.convergence import Blocked, Converged, Failed, Progress
 from pyswarm.sdk.events import Event, Position
 from pyswarm.sdk.logs import TaskLine
 from pyswarm.sdk.raft_status import Follower, LogStatus

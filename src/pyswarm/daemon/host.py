@@ -68,7 +68,7 @@ from pyswarm.runtime.network import Network
 from pyswarm.runtime.recovery import Resuming
 from pyswarm.runtime.tls import TlsNetwork
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
-from pyswarm.sdk.departure import LEAVING_STOPPED_MANAGER, ManagerLeaves
+from pyswarm.sdk.backends.local.departure import LEAVING_STOPPED_MANAGER, ManagerLeaves
 from pyswarm.sdk.swarm import replace_settings
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import DirectoryInUse, FileDirectory, WrongUnlockKey

@@ -14,8 +14,8 @@ import trio
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.node.manager import MANAGERS
 from pyswarm.runtime.bootstrap import Prepare, Prepared, Settings
-from pyswarm.sdk.member import Member
-from pyswarm.sdk.startup import at_once, entered
+from pyswarm.sdk.backends.local.member import Member
+from pyswarm.sdk.backends.local.startup import at_once, entered
 
 FAILED, LEFT, STOPPED = "failed", "left", "stopped"
 """How a node's run ends: by an error, by leaving its swarm, or by request."""

@@ -11,8 +11,8 @@ from pyswarm.docker.api.host_operations import HostStatus, InitSwarm, JoinSwarm
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil.addresses import DEFAULT_LISTEN
 from pyswarm.ioutil.loops import trio_loop
-from pyswarm.ioutil.operations import ApiObject, InProcess, reads, writes
 from pyswarm.model import Availability, SwarmSpec
+from pyswarm.sdk.operations import ApiObject, InProcess, reads, writes
 
 
 class HostMethods(ApiObject, target="daemon"):
@@ -20,7 +20,7 @@ class HostMethods(ApiObject, target="daemon"):
 
     def __init__(self, host: Host) -> None:
         self._host = host
-        self._member = InProcess(trio_loop())
+        self._backend = InProcess(trio_loop())
 
     @reads
     async def state(self) -> HostStatus:

@@ -28,6 +28,7 @@ from pyswarm.ioutil.listener import Address, accept_all, listening
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.private_paths import private
 from pyswarm.runtime.bootstrap import Prepared
+from pyswarm.sdk.backends.remote import RemoteBackend
 from pyswarm.storage.directory import hold, release
 from pyswarm.storage.errors import DirectoryInUse, disk_errors
 from pyswarm.storage.files import SystemFiles
@@ -62,7 +63,7 @@ class SharedNode:
         return Path(self.settings.state_dir)
 
     @asynccontextmanager
-    async def connected(self, timeout: float | None = None) -> AsyncIterator[sdk.Member]:
+    async def connected(self, timeout: float | None = None) -> AsyncIterator[RemoteBackend]:
         """Use the node for the duration of the block, and run it whenever no other process does.
 
         Raises the errors of starting the node, and ``Unavailable`` if the process that holds the
@@ -74,7 +75,7 @@ class SharedNode:
         with _socket_path(self.directory) as path:
             async with beside(partial(self._keep_connected, connection, path, timeout)):
                 await connection.established.wait()
-                yield connection.as_member()
+                yield RemoteBackend(connection)
 
     async def _keep_connected(
         self, connection: Connection, path: str, timeout: float | None

@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
-from pyswarm.agent.abilities import ReachesTasks
+from typing import TYPE_CHECKING
+
 from pyswarm.errors import FailedPrecondition, Unavailable
 from pyswarm.ioutil.addresses import split
 from pyswarm.model import PublishMode, Replicated, Task, TaskState
-from pyswarm.sdk.member import Member
-from pyswarm.store import Store
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import StoreBackend, has_node
+
+if TYPE_CHECKING:
+    from pyswarm.store import Store
+
 
 LOOPBACK = "127.0.0.1"
 
 
-async def address(member: Member, reference: object, port: int, protocol: str) -> tuple[str, int]:
+async def address(
+    member: StoreBackend, reference: object, port: int, protocol: str
+) -> tuple[str, int]:
     """Return the host and port at which a task serves its target ``port``."""
     task: Task = await member.find("task", str(getattr(reference, "id", reference)))
     if task.state is not TaskState.RUNNING:
@@ -20,16 +27,17 @@ async def address(member: Member, reference: object, port: int, protocol: str) -
             f"task {task.name} has no address, because its state is {task.state}",
             hint="use a task of `await service.wait_converged()`",
         )
-    has_network = not member.tells_all or member.node.mesh.has_tunnels
-    is_here = member.tells_all and task.node_id == member.node_id
+    own = member if has_node(member) else None
+    has_network = own is None or own.mesh.has_tunnels
+    here = own if task.node_id == member.node_id else None
     published = _published(member.store, task, port, protocol)
     is_direct = any(one.published_port == published for one in task.port_status)
     node = member.store.node(task.node_id)
     if published and has_network and node is not None:
         return split(node.addr).host, published
-    if published and is_here and member.node.mesh.is_on and not is_direct:
+    if published and here is not None and here.mesh.is_on and not is_direct:
         return LOOPBACK, published
-    if is_here and isinstance(executor := member.node.bridge.executor, ReachesTasks):
+    if here is not None and isinstance(executor := here.executor, core.ReachesTasks):
         if found := await executor.reach(task.id, port, protocol):
             return found
         raise Unavailable(

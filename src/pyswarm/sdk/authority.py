@@ -8,25 +8,24 @@ object, the node may restart, or another rotation may replace this one.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING
 
 import attrs
 
-from pyswarm.ca import RootCA
-from pyswarm.ca.authority import apply_rotation_request
-from pyswarm.ca.rotation import check_desired_root
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock
-from pyswarm.ioutil.operations import ApiObject, reads
 from pyswarm.model import Swarm
 from pyswarm.model.requests import UpdateSwarm
 from pyswarm.model.serializable import Serializable
-from pyswarm.runtime.network import Network
-from pyswarm.runtime.tls import ExternalCA, TlsEndpoint, TlsNetwork
-from pyswarm.runtime.tls.external import probe
+from pyswarm.sdk import core
 from pyswarm.sdk.autolock import change_swarm
-from pyswarm.sdk.member import Member
-from pyswarm.store import Store
+from pyswarm.sdk.backends.protocols import Backend, NodeBackend, StoreBackend, require, require_node
+from pyswarm.sdk.operations import ApiObject, reads
+
+if TYPE_CHECKING:
+    from pyswarm.store import Store
+
 
 Pem = bytes | str  # PEM text
 
@@ -53,11 +52,9 @@ class RotationProgress(Serializable):
 class Rotation(ApiObject, target="rotation"):
     """A rotation in progress: :meth:`wait` for its end, or iterate over its steps."""
 
-    _member: Member
-
-    def __init__(self, member: Member, cert: bytes) -> None:
+    def __init__(self, member: Backend, cert: bytes) -> None:
         self.cert = cert
-        self._member = member
+        self._backend = member
 
     @property
     def _state(self) -> bytes:
@@ -87,7 +84,7 @@ class Rotation(ApiObject, target="rotation"):
             progress = self._look(store)
             return progress if progress.is_done else None
 
-        await self.progress()  # now this member's store has the beginning
+        await self.progress()  # a follower's store may not show the rotation yet
         return await self._member.wait_until(done, timeout=timeout, late=late)
 
     def __aiter__(self) -> AsyncIterator[RotationProgress]:
@@ -137,15 +134,20 @@ def progress_of(store: Store) -> RotationProgress:
     return RotationProgress(False, root.rotation.cert, total - len(behind), total, behind)
 
 
-async def rotation_progress(member: Member) -> RotationProgress:
+async def rotation_progress(member: StoreBackend) -> RotationProgress:
     """See ``cluster.ca_rotation``."""
+    require(member, "ca_rotation")
     return await member.read(progress_of)
 
 
 async def rotate_ca(
-    member: Member, cert: Pem | None = None, key: Pem | None = None, cross_signed: Pem | None = None
+    member: StoreBackend,
+    cert: Pem | None = None,
+    key: Pem | None = None,
+    cross_signed: Pem | None = None,
 ) -> Rotation:
     """See ``cluster.rotate_ca``."""
+    member = require_node(member, "ca_rotation")
     member.check_manager()
     wanted, with_key = _pem(cert, "cert"), _pem(key, "key")
     bridge = _pem(cross_signed, "cross_signed")
@@ -167,7 +169,7 @@ async def rotate_ca(
 
 
 def with_root(
-    member: Member, request: UpdateSwarm, swarm: Swarm, *, cross_signed: bytes = b""
+    member: NodeBackend, request: UpdateSwarm, swarm: Swarm, *, cross_signed: bytes = b""
 ) -> UpdateSwarm:
     """Return the request with the root that its settings ask for.
 
@@ -179,14 +181,14 @@ def with_root(
     forced = ca.force_rotate != swarm.spec.ca.force_rotate
     if not (forced or ca.signing_ca_cert or ca.signing_ca_key):
         return request
-    root = apply_rotation_request(
+    root = core.apply_rotation_request(
         swarm.root_ca,
         cert_pem=ca.signing_ca_cert,
         key_pem=ca.signing_ca_key or None,
         force=forced,
-        external=_external_ca(member) is not None,
+        external=member.external_ca is not None,
         cross_signed_pem=cross_signed,
-        now=member.node.clock.realtime(),
+        now=member.now(),
     )
     ca = attrs.evolve(ca, signing_ca_cert=b"", signing_ca_key=b"")
     return attrs.evolve(request, spec=attrs.evolve(request.spec, ca=ca), root_ca=root)
@@ -200,28 +202,16 @@ def _pem(text: Pem | None, name: str) -> bytes:
     return text.encode() if isinstance(text, str) else text
 
 
-def _external_ca(member: Member) -> ExternalCA | None:
-    endpoint = member.node.endpoint
-    return endpoint.external_ca if isinstance(endpoint, TlsEndpoint) else None
-
-
-async def check_external(member: Member, cert: bytes, key: bytes) -> None:
+async def check_external(member: NodeBackend, cert: bytes, key: bytes) -> None:
     """Check that the external CA signs for the root before the swarm depends on it."""
-    external = _external_ca(member)
-    if not cert or key or external is None:
-        return
-    swarm_id = member.node.machine.identity.swarm_id
-
-    async def check() -> None:
-        await probe(external, cert, swarm_id, member.node.clock.realtime())
-
-    await member.loop.run(check)
+    if cert and not key and member.external_ca is not None:
+        await core.probe(member.external_ca, cert, member.swarm_id, member.now())
 
 
-def given_root(cert: Pem | None, key: Pem | None, network: Network) -> RootCA | None:
+def given_root(cert: Pem | None, key: Pem | None, network: core.Network) -> core.RootCA | None:
     """Validate and return the root CA that was passed to ``Cluster.init``. Raises
     ``InvalidArgument``."""
-    is_external = isinstance(network, TlsNetwork) and network.external_ca is not None
+    is_external = isinstance(network, core.TlsNetwork) and network.external_ca is not None
     wanted, with_key = _pem(cert, "root_cert"), _pem(key, "root_key")
     if not wanted:
         if with_key:
@@ -236,4 +226,4 @@ def given_root(cert: Pem | None, key: Pem | None, network: Network) -> RootCA | 
             "a root without its key needs an external CA to sign",
             hint="root_key=…, or network=TlsNetwork(external_ca=…)",
         )
-    return check_desired_root(wanted, with_key or None, SystemClock().realtime())
+    return core.check_desired_root(wanted, with_key or None, SystemClock().realtime())

@@ -25,9 +25,7 @@ from pyswarm.model import Resource, replace
 from pyswarm.model.limits import MIB, STATUS_BYTES, truncated
 from pyswarm.model.object_codec import encode_status
 from pyswarm.model.parse import parse_duration
-from pyswarm.node.object_watch import ObjectMirror
-from pyswarm.node.objects import object_name
-from pyswarm.orchestrator.work_queue import WorkQueue
+from pyswarm.sdk import core
 from pyswarm.sdk.locks import Lease
 from pyswarm.sdk.object_requests import ObjectRequests, ObjectUpdates
 from pyswarm.sdk.objects import ObjectHandle, Objects, S
@@ -113,10 +111,10 @@ class _ActiveController(Generic[S]):
     def __init__(self, control: ControllerOptions[S], lease: Lease) -> None:
         self._control = control
         self._lease = lease
-        self._member = lease.cluster._member
-        self._requests = ObjectRequests(self._member)
-        self._mirror = ObjectMirror()
-        self._queue = WorkQueue()
+        self._backend = lease.cluster._backend
+        self._requests = ObjectRequests(self._backend)
+        self._mirror = core.ObjectMirror()
+        self._queue = core.WorkQueue()
         self._has_work = trio.Event()
         self._calls = 0
         self._finished, self._unrecorded = trio.open_memory_channel[_Outcome](math.inf)
@@ -135,7 +133,7 @@ class _ActiveController(Generic[S]):
 
     async def _follow(self, kind: str) -> None:
         objects, queue = self._mirror.objects, self._queue
-        with closing(ObjectUpdates(self._member, kind, owned=True)) as source:
+        with closing(ObjectUpdates(self._backend, kind, owned=True)) as source:
             while (updates := await source.take()) is not None:
                 for verb, content in updates:
                     before = objects.get(content.id) if verb == "put" else None
@@ -178,9 +176,9 @@ class _ActiveController(Generic[S]):
             error = truncated(f"{type(problem).__name__}: {problem}", ERROR_CHARACTERS_MAX)
             outcome = _Outcome(resource, resource.observed_generation, resource.status, error)
             if error != resource.error:
-                about = {"kind": resource.spec.kind, "object": object_name(resource)}
+                about = {"kind": resource.spec.kind, "object": core.object_name(resource)}
                 fields = {**about, "error": error, "exc": problem}
-                log_event(self._member.node_id, "controller.failed", "warning", fields)
+                log_event(self._backend.node_id, "controller.failed", "warning", fields)
         self._calls -= 1
         self._has_work.set()
         if outcome is None:
@@ -205,9 +203,9 @@ class _ActiveController(Generic[S]):
 
     def _call(self, function: Callable[..., object], resource: Resource) -> Awaitable[object]:
         cluster = self._lease._cluster_for(resource.id)
-        arguments = ObjectHandle(cluster._member, self._control.objects._codec, resource), cluster
+        arguments = ObjectHandle(cluster._backend, self._control.objects._codec, resource), cluster
         if user_loop() is None and not is_async(function):  # blocking code, in a worker thread
-            arguments = to_blocking(self._member.loop, arguments)
+            arguments = to_blocking(self._backend.loop, arguments)
         return call_user(function, *arguments)
 
     async def _record(self) -> None:
@@ -255,7 +253,7 @@ async def controller(
     kind = control.objects.kind
     if control.finalize is not None:  # before the block begins, so that no removal overtakes it
         with suppress(FailedPrecondition):  # on a worker, which stands by until it is promoted
-            await ObjectRequests(cluster._member)._set_finalizer(kind, True)
+            await ObjectRequests(cluster._backend)._set_finalizer(kind, True)
 
     async def run(lease: Lease) -> None:
         await _ActiveController(control, lease).run()

@@ -5,29 +5,25 @@ from __future__ import annotations
 import functools
 import math
 from collections.abc import Callable, Coroutine, Generator
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 import trio
 
 from pyswarm.errors import SwarmError
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.waiter import checked_timeout
-from pyswarm.node.convergence import (
-    Blocked as Blocked,
-    Converged as Converged,
-    Failed as Failed,
-    Outcome as Outcome,
-    Progress as Progress,
-    Watcher as Watcher,
-)
-from pyswarm.sdk.member import Member
-from pyswarm.store import Store
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import StoreBackend
 
-Outcomes = tuple[Outcome, ...]
+if TYPE_CHECKING:
+    from pyswarm.store import Store
+
+
+Outcomes = tuple["core.Outcome", ...]
 
 
 async def wait_stable(
-    member: Member,
+    member: StoreBackend,
     look: Callable[[Store], Outcomes | None],
     unproven_s: Callable[[Outcomes], float],
     *,
@@ -64,7 +60,7 @@ def _has_changed(
 
 
 def _running(outcomes: Outcomes) -> set[str]:
-    return {task.id for one in outcomes if isinstance(one, Converged) for task in one.tasks}
+    return {task.id for one in outcomes if isinstance(one, core.Converged) for task in one.tasks}
 
 
 class Converging(Protocol):
@@ -72,7 +68,7 @@ class Converging(Protocol):
 
     async def wait_converged(
         self, *, timeout: float | None = None, monitored: bool = False
-    ) -> Outcome: ...
+    ) -> core.Outcome: ...
 
 
 P = ParamSpec("P")
@@ -90,7 +86,7 @@ class Chained(Coroutine[object, object, None]):
 
     async def wait_converged(
         self, *, timeout: float | None = None, monitored: bool = False
-    ) -> Outcome:
+    ) -> core.Outcome:
         """Await the call, then wait as :meth:`ServiceHandle.wait_converged` does."""
         await self._call
         return await self._service.wait_converged(timeout=timeout, monitored=monitored)

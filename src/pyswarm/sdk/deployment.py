@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, get_args
+from typing import Any, Literal, get_args
 
 import attrs
 import trio
@@ -22,7 +22,6 @@ from pyswarm.docker.registry.dockerconfig import docker_credentials
 from pyswarm.docker.registry.resolver import keep_pinned
 from pyswarm.document.reader import SIZE_MAX
 from pyswarm.errors import InvalidArgument, NotFound
-from pyswarm.exports import LazyModule
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.model import ServiceSpec
 from pyswarm.model.differences import Difference
@@ -47,17 +46,11 @@ from pyswarm.node.stacks import (
     versions,
     with_chosen_versions,
 )
-from pyswarm.sdk.member import ComparesSecrets, Member
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import ComparesSecrets, StoreBackend, supports
 from pyswarm.sdk.pinning import pin_image
 from pyswarm.secretstore import Kind
 from pyswarm.store import Reader
-
-if TYPE_CHECKING:
-    from pyswarm.compose import normalize
-    from pyswarm.node import stack_rules
-else:  # these load the whole compose reader
-    normalize = LazyModule("pyswarm.compose.normalize")
-    stack_rules = LazyModule("pyswarm.node.stack_rules")
 
 REGISTRY_QUESTIONS_MAX = 8  # images that registries are asked about at once
 ONE_FILE = (str, os.PathLike)
@@ -82,7 +75,7 @@ async def read_stack(
                 "the stack has been read already, so dialect and profiles cannot be applied",
                 hint="pass them to load_stack",
             )
-        compose.check_stack(files, stack_rules.RULES)
+        compose.check_stack(files, core.stack_rules.RULES)
         return files
     paths = [os.fspath(one) for one in ([files] if isinstance(files, ONE_FILE) else files)]
     variables = dict(os.environ if env is None else env)
@@ -108,7 +101,7 @@ def _load(
         env=env,
         read=read,
         folder=folder,
-        rules=stack_rules.RULES,
+        rules=core.stack_rules.RULES,
         dialect=dialect,
         profiles=profiles,
     )
@@ -170,7 +163,7 @@ def _keeping_auth(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
 
 
 async def draft_deployment(
-    member: Member, stack: Stack, *, prune: bool, resolve_image: ResolveImage = "changed"
+    member: StoreBackend, stack: Stack, *, prune: bool, resolve_image: ResolveImage = "changed"
 ) -> StackDraft:
     """Return the steps from the swarm's current state to ``stack``. Raises ``NotFound`` for missing
     external objects, ``InvalidArgument`` for invalid payloads.
@@ -245,15 +238,15 @@ def _keeping_dockers_reading(
             services[name] = spec
             warnings.append(
                 f"{name} stays as docker stack deploy created it, without the keys that it drops "
-                f"({', '.join(normalize.DROPPED_BY_DOCKER)}); to apply them now, {USE_COMPOSE}"
+                f"({', '.join(core.normalize.DROPPED_BY_DOCKER)}); to apply them now, {USE_COMPOSE}"
             )
     return attrs.evolve(stack, services=services, warnings=tuple(warnings))
 
 
-def _unordered(member: Member, stack: Stack) -> Iterator[str]:
+def _unordered(member: StoreBackend, stack: Stack) -> Iterator[str]:
     """Yield a warning for each service that should start after others, if the swarm cannot do
     that."""
-    for name in stack.after if not member.tells_all else ():
+    for name in () if supports(member, "start_order") else stack.after:
         place = stack.places.get(("service", name))
         problem = f"{name} starts at once: a Docker swarm does not let services wait for others"
         yield place.refuse(problem).message if place is not None else problem
@@ -279,7 +272,7 @@ def _check_external(view: Reader, stack: Stack) -> None:
 # -- which version of each secret and config
 
 
-async def _choose(member: Member, stack: Stack) -> dict[tuple[Kind, str], ChosenVersion]:
+async def _choose(member: StoreBackend, stack: Stack) -> dict[tuple[Kind, str], ChosenVersion]:
     chosen = {}
     for kind in PAYLOAD_KINDS:
         specs: Mapping[str, Any] = stack.secrets if kind == "secret" else stack.configs
@@ -295,10 +288,10 @@ async def _choose(member: Member, stack: Stack) -> dict[tuple[Kind, str], Chosen
 
 
 async def _version(
-    member: Member, kind: Kind, spec: Any, payload: bytes | None, taken: list[str]
+    member: StoreBackend, kind: Kind, spec: Any, payload: bytes | None, taken: list[str]
 ) -> ChosenVersion:
     """Return the latest version with the same payload, or a new version."""
-    stack_rules.check_content(kind, spec, payload)
+    core.stack_rules.check_content(kind, spec, payload)
     for one in await member.read(lambda view: versions(view, kind, spec.name, taken)):
         if await _is_same(member, one, spec, payload):
             return ChosenVersion(one.spec.name)
@@ -307,7 +300,9 @@ async def _version(
     return ChosenVersion(name, is_new=True, sealed=sealed)
 
 
-async def _is_same(member: Member, present: Payload, spec: Any, payload: bytes | None) -> bool:
+async def _is_same(
+    member: StoreBackend, present: Payload, spec: Any, payload: bytes | None
+) -> bool:
     """Return whether a version has this payload and reaches tasks in the same way."""
     if attrs.evolve(present.spec, name=spec.name, labels=spec.labels) != spec:
         return False
@@ -316,7 +311,7 @@ async def _is_same(member: Member, present: Payload, spec: Any, payload: bytes |
     return await member.has_payload(present, payload)
 
 
-async def compare_secrets(member: Member, stack: Stack) -> None:
+async def compare_secrets(member: StoreBackend, stack: Stack) -> None:
     """Have a swarm that does not show secrets compare its own with the stack's, so that unchanged
     ones are recognized."""
     if not isinstance(member, ComparesSecrets):
@@ -327,7 +322,7 @@ async def compare_secrets(member: Member, stack: Stack) -> None:
                 break
 
 
-async def unknown_secrets(member: Member, stack: Stack) -> tuple[str, ...]:
+async def unknown_secrets(member: StoreBackend, stack: Stack) -> tuple[str, ...]:
     """Return a warning for each secret of which reading cannot tell whether it changes."""
     if not isinstance(member, ComparesSecrets):
         return ()

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection
 from contextlib import closing
-from typing import Any, Literal, cast, get_args
+from typing import TYPE_CHECKING, Any, Literal, cast, get_args
 
 import attrs
 
@@ -32,11 +32,13 @@ from pyswarm.model import (
     Volume,
 )
 from pyswarm.model.serializable import Json, Serializable, to_json
-from pyswarm.node.locks import RENEWED
-from pyswarm.orchestrator.reasons import sentence
-from pyswarm.sdk.member import Member
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import StoreBackend
 from pyswarm.sdk.streams import Stream
-from pyswarm.store import Change, Commit, Store, Watch
+
+if TYPE_CHECKING:
+    from pyswarm.store import Commit, Store
+
 
 _FORM = re.compile(r"([0-9a-f]{1,16})-([0-9]{1,19})\Z")
 
@@ -138,7 +140,7 @@ class Event(Serializable):
     @property
     def reason(self) -> str:
         """The reason in words."""
-        return sentence(self.because)
+        return core.sentence(self.because)
 
     @property
     def caller(self) -> Caller | None:
@@ -181,13 +183,13 @@ def events_of(commit: Commit, epoch: int = 0) -> list[Event]:
     changes = [
         change
         for change in commit.changes
-        if change.kind != "request" and change.because.code != RENEWED
+        if change.kind != "request" and change.because.code != core.RENEWED
     ]
     last = len(changes) - 1
     return [_event(commit, change, place == last, epoch) for place, change in enumerate(changes)]
 
 
-def _event(commit: Commit, change: Change, is_last: bool, epoch: int) -> Event:
+def _event(commit: Commit, change: core.Change, is_last: bool, epoch: int) -> Event:
     action: Action = "update"
     if change.old is None:
         action = "create"
@@ -245,7 +247,11 @@ class _Watching:
     """A watch in the node's loop: the source of a stream of events."""
 
     def __init__(
-        self, member: Member, after: After, kinds: Collection[str], called_at: float | None = None
+        self,
+        member: StoreBackend,
+        after: After,
+        kinds: Collection[str],
+        called_at: float | None = None,
     ) -> None:
         self._member = member
         self._called_at = called_at
@@ -253,7 +259,7 @@ class _Watching:
         self._caught_up = 0  # the store's version once it had everything from before the call
         self._after = after
         self._kinds = kinds
-        self._watch: Watch | None = None
+        self._watch: core.Watch | None = None
         self._store: Any = None
         self._epoch = 0
 
@@ -287,7 +293,7 @@ class _Watching:
             await member.wait_changed()
         return [event for commit in commits for event in events_of(commit, self._epoch)]
 
-    def _take_new(self, watch: Watch) -> list[Commit]:
+    def _take_new(self, watch: core.Watch) -> list[Commit]:
         while taken := watch.take():
             if commits := list(filter(self._is_new, taken)):
                 return commits
@@ -299,7 +305,7 @@ class _Watching:
             self._watch.close()
 
 
-def events(member: Member, after: After, kinds: Collection[str] | None) -> Stream[Event]:
+def events(member: StoreBackend, after: After, kinds: Collection[str] | None) -> Stream[Event]:
     """Yield every change after ``after`` (None: after this call) of objects of ``kinds``."""
     if isinstance(after, str):
         after = Position.parse(after)

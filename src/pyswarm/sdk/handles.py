@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, Unpack
 
 from pyswarm.errors import OutOfSequence, SwarmError
 from pyswarm.exports import exported_by
-from pyswarm.ioutil.operations import ApiObject, reads
 from pyswarm.model import StoreObject
 from pyswarm.model.serializable import Json
-from pyswarm.node.stacks import DeployedStack
 from pyswarm.notebook import table
-from pyswarm.sdk.member import Member, with_timeout
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import Backend, with_timeout
+from pyswarm.sdk.operations import ApiObject, reads
 from pyswarm.sdk.options import ListFilters
 
-T = TypeVar("T", bound=StoreObject | DeployedStack)
+T = TypeVar("T", bound="StoreObject | core.DeployedStack")
 V = TypeVar("V")
 
 CHANGE_TRIES = 10
@@ -50,10 +50,9 @@ class Handle(ApiObject, Generic[T]):
     """One object of the swarm. ``value`` is the object as this handle last read it."""
 
     kind: ClassVar[str]
-    _member: Member
 
-    def __init__(self, member: Member, value: T) -> None:
-        self._member = member
+    def __init__(self, member: Backend, value: T) -> None:
+        self._backend = member
         self.value: T = value
 
     @property
@@ -148,13 +147,12 @@ class Collection(ApiObject, Generic[H]):
     """All objects of one kind. Reads are linearizable, unless ``stale`` is set."""
 
     handle: ClassVar[type[Handle[Any]]]
-    _member: Member
 
-    def __init__(self, member: Member) -> None:
-        self._member = member
+    def __init__(self, member: Backend) -> None:
+        self._backend = member
 
     def _wrap(self, value: Any) -> H:
-        return self.handle(self._member, value)  # type: ignore[return-value]
+        return self.handle(self._backend, value)  # type: ignore[return-value]
 
     @reads
     async def get(self, reference: str, *, stale: bool = False) -> H:

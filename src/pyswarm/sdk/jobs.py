@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
 
 import attrs
 
-from pyswarm.env import system_entropy
 from pyswarm.errors import (
     DeadlineExceeded,
     FailedPrecondition,
@@ -24,11 +23,9 @@ from pyswarm.errors import (
     RemoteError,
     TaskLost,
     Unavailable,
-    Unimplemented,
     shown,
 )
 from pyswarm.exports import exported_by
-from pyswarm.ioutil.operations import ApiObject, local
 from pyswarm.keywords import checks_keywords
 from pyswarm.model import Task, TaskState
 from pyswarm.model.backoff import NODE_RESTARTED
@@ -36,14 +33,15 @@ from pyswarm.model.build import ServiceOptions
 from pyswarm.model.functions import ARGUMENTS_FILE, CALL, RUNNER, function_name
 from pyswarm.model.limits import KIB, MIB, Limit
 from pyswarm.model.serializable import Serializable
-from pyswarm.runner import calls, values
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import StoreBackend, require, with_timeout
 from pyswarm.sdk.locks import held
-from pyswarm.sdk.member import Member, with_timeout
+from pyswarm.sdk.operations import ApiObject, local
 from pyswarm.sdk.tasks import TaskHandle
-from pyswarm.store import Store
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
+    from pyswarm.store import Store
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -110,12 +108,7 @@ class Job:
 
 async def run_job(cluster: Cluster, job: Job) -> CompletedRun:
     """Run a job to its end; see :meth:`Cluster.run`."""
-    member = cluster._member
-    if member.remote is None and not member.tells_all:
-        raise Unimplemented(
-            "a Docker swarm cannot remove a job whose caller has died, so it has no run or call",
-            hint='use services.create(mode="replicated-job")',
-        )
+    require(cluster._backend, "jobs")
     if not job.command or isinstance(job.command, str):
         raise InvalidArgument(
             f"expected a list of a program and its arguments, not {shown(job.command)}",
@@ -147,9 +140,8 @@ class _Attempt:
     obstacle: str = ""
 
     async def run(self) -> CompletedRun:
-        member, job = self.cluster._member, self.job
-        entropy = member.node.entropy if member.remote is None else system_entropy
-        name = f"run-{entropy(8).hex()}"
+        backend, job = self.cluster._backend, self.job
+        name = f"run-{backend.entropy(8).hex()}"
         options = {**job.options, "command": job.command, "log_driver": "json-file"}
         options |= {"mode": "replicated-job", "restart_condition": "none"}
         async with held(self.cluster, name, LEASE_S, None) as lease:
@@ -163,12 +155,12 @@ class _Attempt:
                 task, node = await owned._wait_for_job(service.id, service.version, self.obstacle)
                 if _is_over(task):
                     self.obstacle = ""
-                    return await _result(TaskHandle(member, task), node)
+                    return await _result(TaskHandle(backend, task), node)
                 self.obstacle = task.err
 
 
 async def wait_for_task(
-    member: Member, service_id: str, version: int, error: str
+    member: StoreBackend, service_id: str, version: int, error: str
 ) -> tuple[Task, str]:
     """Wait until the task of the job that ``version`` created is over, or has an error other than
     ``error``. Return the task and the name of its node."""
@@ -238,10 +230,8 @@ class _Tail:
 class FunctionCaller(ApiObject):
     """``cluster.call``, which runs a Python function on some node and returns its result."""
 
-    _member: Member
-
     def __init__(self, cluster: Cluster) -> None:
-        self._member = cluster._member
+        self._backend = cluster._backend
         self._cluster = cluster
         self._job = Job((), {})
 
@@ -300,33 +290,37 @@ def _importable(function: Callable[..., Any], name: str) -> Callable[..., Any]:
 
 
 def _packed_arguments(
-    name: str, function: values.Function, args: Sequence[object], kwargs: Mapping[str, object]
+    name: str, function: core.values.Function, args: Sequence[object], kwargs: Mapping[str, object]
 ) -> bytes:
     try:
-        packed = values.pack(values.convert_arguments(function, args, kwargs, values.to_data))
+        packed = core.values.pack(
+            core.values.convert_arguments(function, args, kwargs, core.values.to_data)
+        )
         if len(packed) <= ARGUMENT_BYTES.maximum:  # fail here, rather than on the node
-            args, kwargs = values.unpack(packed)
-            values.convert_arguments(function, args, kwargs, values.from_data)
+            args, kwargs = core.values.unpack(packed)
+            core.values.convert_arguments(function, args, kwargs, core.values.from_data)
     except (TypeError, ValueError) as error:
         raise InvalidArgument(f"invalid arguments for {name}: {error}") from None
     ARGUMENT_BYTES.check(len(packed))
     return packed
 
 
-def _returned(name: str, function: values.Function, done: CompletedRun) -> object:
+def _returned(name: str, function: core.values.Function, done: CompletedRun) -> object:
     """Return the result in the reply of a call, or raise its exception."""
     place = f"{name} on node {done.node}"
     try:
-        packed = calls.reply_in(done.stdout)
+        packed = core.calls.reply_in(done.stdout)
         if done.exit_code or not packed:
             why, end = done.error or "exit code 0", done.stderr[-ERROR_CHARACTERS:]
             raise RemoteError.of(f"{place} ended without a result: {why}", traceback=end)
-        reply = values.unpack(packed)
+        reply = core.values.unpack(packed)
         if "error" not in reply:
-            return values.from_data(reply["result"], values.result_hint(function))
+            return core.values.from_data(reply["result"], core.values.result_hint(function))
         kind, message, traceback = map(str, reply["error"])
     except RemoteError:
         raise
     except Exception as error:  # also from the validators of the result's class
-        raise RemoteError.of(f"{place} sent an invalid result: {values.describe(error)}") from error
+        raise RemoteError.of(
+            f"{place} sent an invalid result: {core.values.describe(error)}"
+        ) from error
     raise RemoteError.of(f"{place} raised {kind}: {message}", kind, message, traceback)

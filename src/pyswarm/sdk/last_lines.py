@@ -14,34 +14,34 @@ from pyswarm.errors import DeadlineExceeded, SwarmError
 from pyswarm.model import NodeState, Task, TaskState
 from pyswarm.model.limits import truncated
 from pyswarm.model.strings import printable_lines
-from pyswarm.orchestrator.task import tasks_of_slot
-from pyswarm.runtime.log_broker import Lines, LogQuery
-from pyswarm.scheduler.explain import Explanation
-from pyswarm.sdk.convergence import Failed, Outcomes
-from pyswarm.sdk.member import Member
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import StoreBackend, supports
+from pyswarm.sdk.convergence import Outcomes
 
 LINES = 10
 LINE_CHARACTERS = 500
 TIMEOUT_S = 2.0  # the lines are an extra, so a silent node must not hold up the answer
 
 
-async def last_lines(member: Member, task: Task | None) -> tuple[str, ...]:
+async def last_lines(member: StoreBackend, task: Task | None) -> tuple[str, ...]:
     """Return the end of a failed task's log; nothing if it cannot be read."""
-    if task is None or task.state is not TaskState.FAILED or not member.tells_all:
+    if task is None or task.state is not TaskState.FAILED or not supports(member, "last_lines"):
         return ()
     found: list[str] = []
 
-    async def put(lines: Lines) -> None:
+    async def put(lines: core.Lines) -> None:
         found.extend(truncated(one.data.decode(errors="replace"), LINE_CHARACTERS) for one in lines)
 
     node = member.store.node(task.node_id)
     if node is not None and node.state is not NodeState.DOWN:
         with trio.move_on_after(TIMEOUT_S), suppress(SwarmError):
-            await member.log_broker.fetch(node.id, node.addr, LogQuery(task.id, tail=LINES), put)
+            await member.log_broker.fetch(
+                node.id, node.addr, core.LogQuery(task.id, tail=LINES), put
+            )
     return tuple(found[-LINES:])
 
 
-async def with_last_lines(member: Member, explanation: Explanation) -> Explanation:
+async def with_last_lines(member: StoreBackend, explanation: core.Explanation) -> core.Explanation:
     """Add the output of the explained task if it failed, or of the failed one that it replaces."""
     store = member.store
     task = store.task(explanation.task_id)
@@ -49,26 +49,26 @@ async def with_last_lines(member: Member, explanation: Explanation) -> Explanati
     # In a crash loop the replacement runs for a moment, and its note mentions the failure.
     last = TaskState.RUNNING if explanation.note else TaskState.STARTING
     if task is not None and service is not None and task.state <= last:
-        slot = tasks_of_slot(store, service, task.slot, task.node_id)
+        slot = core.tasks_of_slot(store, service, task.slot, task.node_id)
         ended = [one for one in slot if one.state > TaskState.RUNNING]
         task = max(ended, key=lambda one: one.created_at, default=None)
     lines = await last_lines(member, task)
     return attrs.evolve(explanation, last_lines=lines) if lines else explanation
 
 
-async def outcomes_with_last_lines(member: Member, outcomes: Outcomes) -> Outcomes:
+async def outcomes_with_last_lines(member: StoreBackend, outcomes: Outcomes) -> Outcomes:
     """Add the output of a failed task to as many ``Failed`` outcomes as time allows."""
     found = list(outcomes)
     with trio.move_on_after(TIMEOUT_S):
         for position, one in enumerate(outcomes):
-            if isinstance(one, Failed) and one.tasks:
+            if isinstance(one, core.Failed) and one.tasks:
                 lines = await last_lines(member, one.tasks[0])
                 found[position] = attrs.evolve(one, last_lines=lines)
     return tuple(found)
 
 
 async def late_with_last_lines(
-    member: Member, service_id: str, late: DeadlineExceeded
+    member: StoreBackend, service_id: str, late: DeadlineExceeded
 ) -> DeadlineExceeded:
     """Return the timeout of a wait for a service, with the output of its latest failed task."""
     service = member.store.service(service_id)
@@ -86,8 +86,8 @@ async def late_with_last_lines(
 
 
 async def all_with_last_lines(
-    member: Member, explanations: tuple[Explanation, ...]
-) -> tuple[Explanation, ...]:
+    member: StoreBackend, explanations: tuple[core.Explanation, ...]
+) -> tuple[core.Explanation, ...]:
     """Apply :func:`with_last_lines` to as many explanations as time allows."""
     found = list(explanations)
     with trio.move_on_after(TIMEOUT_S):

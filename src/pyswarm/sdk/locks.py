@@ -17,31 +17,23 @@ from typing import TYPE_CHECKING
 import attrs
 import trio
 
-from pyswarm.env import system_entropy
-from pyswarm.errors import (
-    Cancelled,
-    DeadlineExceeded,
-    LeaseLost,
-    SwarmError,
-    Unavailable,
-    Unimplemented,
-)
+from pyswarm.errors import Cancelled, DeadlineExceeded, LeaseLost, SwarmError, Unavailable
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.errorgroups import plain_errors, prevailing
 from pyswarm.ioutil.observe import log_event
-from pyswarm.ioutil.operations import ApiObject, reads, writes
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Lock
 from pyswarm.model.limits import truncated
 from pyswarm.model.parse import parse_duration
 from pyswarm.model.requests import AcquireLock, Fence, ReleaseLock, RenewLock, RequestScope
-from pyswarm.node.locks import ERROR_CHARACTERS_MAX, HELD_SHARE, RENEW_SHARE, check_lock
-from pyswarm.sdk.member import Member, with_timeout
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import Backend, require, with_timeout
 from pyswarm.sdk.object_requests import check_not_worker
-from pyswarm.store import Store
+from pyswarm.sdk.operations import ApiObject, reads, writes
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
+    from pyswarm.store import Store
 
 RETRY_S = 0.1
 """The pause before a request is repeated while the swarm has no leader."""
@@ -59,10 +51,8 @@ RENEWAL_HINT = (
 class Locks(ApiObject, target="locks"):
     """The swarm's locks. :meth:`Cluster.lock` acquires one."""
 
-    _member: Member
-
-    def __init__(self, member: Member) -> None:
-        self._member = member
+    def __init__(self, member: Backend) -> None:
+        self._backend = member
 
     @reads
     async def list(self, name: str | None = None, *, stale: bool = False) -> builtins.list[Lock]:
@@ -71,7 +61,7 @@ class Locks(ApiObject, target="locks"):
         The result is sorted by name. A lock's holder comes first, followed by its waiters in order
         of arrival. A lock that nobody holds is not listed.
         """
-        _check_supported(self._member)
+        require(self._backend, "locks")
         check_not_worker(self._member, "locks")
 
         def look(store: Store) -> builtins.list[Lock]:
@@ -117,12 +107,11 @@ class Lease(ApiObject):
     """A lock that this process holds. It is renewed in the background until its block ends."""
 
     def __init__(self, cluster: Cluster, name: str, ttl: float) -> None:
-        self._member = cluster._member
+        self._backend = cluster._backend
         self._cluster = cluster
         self._name = name
         self._ttl = ttl
-        entropy = self._member.node.entropy if self._member.remote is None else system_entropy
-        self._id = entropy(12).hex()
+        self._id = self._backend.entropy(12).hex()
         self._token = 0
         self._clock = trio.lowlevel.current_clock()
         self._renewed_at = self._clock.current_time()
@@ -158,12 +147,12 @@ class Lease(ApiObject):
         """Wait until :attr:`is_held` becomes false, for at most ``timeout`` seconds, and return
         whether it has. A blocking singleton sleeps with ``while not lease.wait_lost(60):``."""
         with suppress(Cancelled):  # the cluster was closed
-            await self._member.loop.run(self._wait_ended, timeout)
+            await self._backend.loop.run(self._wait_ended, timeout)
         return not self.is_held
 
     def _blocking_wait_lost(self, timeout: float | None = None) -> bool:
         with suppress(Cancelled):
-            self._member.loop.call(self._wait_ended, timeout)
+            self._backend.loop.call(self._wait_ended, timeout)
         return not self.is_held
 
     async def _wait_ended(self, timeout: float | None) -> None:
@@ -182,19 +171,19 @@ class Lease(ApiObject):
 
     @property
     def _outer_scope(self) -> RequestScope:
-        return self._member.scope or RequestScope()
+        return self._backend.scope or RequestScope()
 
     def _cluster_for(self, owner: str) -> Cluster:
         """Return the fenced cluster, whose new objects belong to ``owner``."""
         fences = (*self._outer_scope.fences, Fence(self._name, self._token))
         scope = attrs.evolve(self._outer_scope, fences=fences, owner=owner)
-        cluster = type(self._cluster)(self._member.scoped(scope))
+        cluster = type(self._cluster)(self._backend.scoped(scope))
         cluster._closed = self._cluster._closed
         return cluster
 
     @property
     def _deadline(self) -> float:
-        return self._renewed_at + self._ttl * HELD_SHARE
+        return self._renewed_at + self._ttl * core.HELD_SHARE
 
     def _has_expired(self) -> bool:
         if self._clock.current_time() >= self._deadline or self._cluster._closed.is_set():
@@ -203,7 +192,7 @@ class Lease(ApiObject):
 
     def _lost_error(self) -> LeaseLost:
         reason, hint = self._loss
-        if self._cluster._closed.is_set() or self._member.has_stopped:
+        if self._cluster._closed.is_set() or self._backend.has_stopped:
             reason, hint = "its cluster has stopped", "leave the lock before the cluster is closed"
         return LeaseLost(
             f"lock {self._name} was lost: {reason}",
@@ -217,18 +206,10 @@ class Lease(ApiObject):
 
 def checked_ttl(cluster: Cluster, name: str, ttl: float | str) -> float:
     """Check the arguments of a lock or singleton, and return ``ttl`` in seconds."""
-    _check_supported(cluster._member)
+    require(cluster._backend, "locks")
     seconds = parse_duration(ttl)
-    check_lock(name, seconds)
+    core.check_lock(name, seconds)
     return seconds
-
-
-def _check_supported(member: Member) -> None:
-    if member.remote is None and not member.tells_all:
-        raise Unimplemented(
-            "a Docker swarm has no locks",
-            hint="run a pyswarm node in the application, or connect to a pyswarm daemon",
-        )
 
 
 @asynccontextmanager
@@ -238,8 +219,8 @@ async def held(
     """Hold a lock during this block; see :meth:`Cluster.lock`. With ``reports_errors``, the event
     of the release names the exception that ended the block."""
     # Renewals and the release must also work after an enclosing lease has been lost.
-    member = cluster._member
-    locks = Locks(member if member.scope is None else member.scoped(None))
+    backend = cluster._backend
+    locks = Locks(backend if backend.scope is None else backend.scoped(None))
     lease = await _acquire(cluster, locks, name, ttl, timeout)
     block, error = trio.CancelScope(), ""
     async with _renewing(locks, lease, block) as renewing:
@@ -250,7 +231,7 @@ async def held(
             if lease._has_expired() and prevailing(problem, lost := lease._lost_error()) is lost:
                 raise lost from problem
             if reports_errors:
-                error = truncated(f"{type(problem).__name__}: {problem}", ERROR_CHARACTERS_MAX)
+                error = truncated(f"{type(problem).__name__}: {problem}", core.ERROR_CHARACTERS_MAX)
             raise
         finally:
             renewing.cancel()  # its task ends while the release is committed
@@ -259,7 +240,7 @@ async def held(
             if is_lost:
                 # A caller in another thread may still be in its block, so the lease must expire.
                 fields = {"lock": name, "token": lease.token}
-                log_event(member.node_id, "lock.lost", "warning", fields)
+                log_event(backend.node_id, "lock.lost", "warning", fields)
             else:
                 await _release(locks, lease, error)
     if is_lost:
@@ -283,7 +264,7 @@ async def _acquire(
             except (Unavailable, DeadlineExceeded) as error:
                 if isinstance(error, Unavailable) or "outcome" in error.details:
                     await _release(locks, lease)
-                if not wait or locks._member.has_stopped:
+                if not wait or locks._backend.has_stopped:
                     raise
                 await trio.sleep(RETRY_S)
             except BaseException:
@@ -346,13 +327,13 @@ async def _renewing(
 
 async def _renew_until_lost(locks: Locks, lease: Lease, block: trio.CancelScope) -> None:
     while True:
-        with trio.move_on_at(lease._renewed_at + lease.ttl * RENEW_SHARE):
+        with trio.move_on_at(lease._renewed_at + lease.ttl * core.RENEW_SHARE):
             await lease._cluster._closed.wait()
             return
         sent_at = trio.current_time()
         try:
             # A request can be lost without notice, so one attempt must not use up the lease.
-            with trio.move_on_at(min(lease._deadline, sent_at + lease.ttl * RENEW_SHARE * 2)):
+            with trio.move_on_at(min(lease._deadline, sent_at + lease.ttl * core.RENEW_SHARE * 2)):
                 await locks._renew(lease._id)
                 if not lease._has_expired():
                     lease._renewed_at = sent_at
@@ -360,7 +341,7 @@ async def _renew_until_lost(locks: Locks, lease: Lease, block: trio.CancelScope)
         except LeaseLost:
             return
         except SwarmError:
-            if locks._member.has_stopped:
+            if locks._backend.has_stopped:
                 return
             await trio.sleep(RETRY_S)
         if lease._has_expired():

@@ -8,21 +8,23 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
-from typing import Any, TypedDict
+from typing import TYPE_CHECKING, Any, TypedDict
 
 import attrs
 import trio
 
-from pyswarm.agent import LogLine
 from pyswarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable, Unimplemented
 from pyswarm.exports import exported_by
 from pyswarm.model import NodeState, Task, TaskState, parse_duration
 from pyswarm.model.objects import NO_READING
 from pyswarm.model.serializable import Json, Serializable
-from pyswarm.runtime.log_broker import Lines, LogQuery
-from pyswarm.sdk.member import Member
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import StoreBackend
 from pyswarm.sdk.streams import Stream
-from pyswarm.store import Store
+
+if TYPE_CHECKING:
+    from pyswarm.store import Store
+
 
 Since = float | str | datetime
 """Seconds since the epoch, a date and time (``2026-11-22T21:00Z``), or how long ago (``10m``)."""
@@ -37,11 +39,11 @@ def log_query(
     since: Since = 0.0,
     stdout: bool = True,
     stderr: bool = True,
-) -> LogQuery:
+) -> core.LogQuery:
     """Return the query for a task's lines. Raises ``InvalidArgument``."""
     if not (stdout or stderr):
         raise InvalidArgument("you must choose at least one stream")
-    return LogQuery(task_id, since_time(since, now), follow, tail_lines(tail), stdout, stderr)
+    return core.LogQuery(task_id, since_time(since, now), follow, tail_lines(tail), stdout, stderr)
 
 
 def tail_lines(tail: int | str | None) -> int | None:
@@ -89,7 +91,7 @@ def rfc3339(time: float) -> str:
     return f"{stamp}.{nanoseconds:09d}Z"
 
 
-Which = Callable[[Store], Iterable[Task]]
+Which = Callable[["Store"], Iterable[Task]]
 """Returns the tasks whose lines are wanted, as of now; raises ``NotFound`` once no more can
 come."""
 
@@ -142,7 +144,12 @@ class _Reading:
     """One ``async for`` over logs: its sources run in the node's loop."""
 
     def __init__(
-        self, member: Member, which: Which, query: LogQuery, is_one: bool, shown: dict[str, bool]
+        self,
+        member: StoreBackend,
+        which: Which,
+        query: core.LogQuery,
+        is_one: bool,
+        shown: dict[str, bool],
     ) -> None:
         self._member = member
         self._which = which
@@ -197,7 +204,7 @@ class _Reading:
             await member.wait_changed()
 
     async def _read(self, task: Task) -> None:
-        async def put(lines: Lines) -> None:
+        async def put(lines: core.Lines) -> None:
             await self._send.send([self._line(task, line) for line in lines])
 
         node = self._member.store.node(task.node_id)
@@ -215,7 +222,7 @@ class _Reading:
             if self._is_one:
                 self._problem = problem
 
-    def _line(self, task: Task, line: LogLine) -> TaskLine:
+    def _line(self, task: Task, line: core.LogLine) -> TaskLine:
         return TaskLine(
             task.id,
             task.name,
@@ -268,7 +275,7 @@ class LogOptions(TypedDict, total=False):
 
 
 def read_logs(
-    member: Member, which: Which, options: LogOptions, *, task_id: str = ""
+    member: StoreBackend, which: Which, options: LogOptions, *, task_id: str = ""
 ) -> Stream[TaskLine]:
     """Yield the lines of the tasks that ``which`` finds, as they arrive; of a single task if
     ``task_id`` is set.

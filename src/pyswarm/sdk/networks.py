@@ -5,21 +5,23 @@ from __future__ import annotations
 import builtins
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import ClassVar, Unpack
+from typing import TYPE_CHECKING, ClassVar, Unpack
 
 import attrs
 
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, SwarmError
 from pyswarm.exports import exported_by
-from pyswarm.ioutil.operations import reads, writes
 from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec
 from pyswarm.model.requests import CreateNetwork, RemoveNetwork
 from pyswarm.model.strings import trimmed
-from pyswarm.orchestrator.address_usage import awaits_subnets
-from pyswarm.runtime.node import REQUEST_TIMEOUT_S
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import supports
 from pyswarm.sdk.handles import Collection, Handle
+from pyswarm.sdk.operations import reads, writes
 from pyswarm.sdk.options import NetworkFilters, NetworkOptions
-from pyswarm.store import Store
+
+if TYPE_CHECKING:
+    from pyswarm.store import Store
 
 
 @exported_by("pyswarm")
@@ -84,7 +86,7 @@ class Networks(Collection[NetworkHandle], target="networks"):
         """
         spec = network_spec(spec, subnet, gateway, ip_range, fields)
         network = await self._member.request(CreateNetwork(spec))
-        if self._member.tells_all and awaits_subnets(network):
+        if supports(self._backend, "own_store") and core.awaits_subnets(network):
             network = await self._with_subnets(network.id, spec.name)
         handle = self._wrap(network)
         handle.warnings = self._member.ignored_settings(spec)
@@ -101,7 +103,7 @@ class Networks(Collection[NetworkHandle], target="networks"):
 
         try:
             await self._member.barrier()
-            return await self._member.wait_until(answered, timeout=REQUEST_TIMEOUT_S)
+            return await self._member.wait_until(answered, timeout=core.REQUEST_TIMEOUT_S)
         except (FailedPrecondition, DeadlineExceeded):
             with suppress(SwarmError):
                 await self._member.request(RemoveNetwork(network_id))

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Callable, Mapping
-from typing import Any, ClassVar, Unpack
+from typing import TYPE_CHECKING, Any, ClassVar, Unpack
 
 import attrs
 
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.exports import exported_by
-from pyswarm.ioutil.operations import reads, writes
 from pyswarm.model import (
     Availability,
     Certificate,
@@ -27,15 +26,15 @@ from pyswarm.model import (
 from pyswarm.model.draining import DRAIN_ORDER
 from pyswarm.model.policies import TAINT_PREFIX, taint_name
 from pyswarm.model.requests import RemoveNode, UpdateNode
-from pyswarm.node.waiting import lasting_obstacles
-from pyswarm.orchestrator.moves import successors
-from pyswarm.orchestrator.task import is_unplaced, is_wanted, may_hold_node, waits_for_successor
-from pyswarm.scheduler import Scheduler
-from pyswarm.scheduler.policy import MakeScheduler
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import require
 from pyswarm.sdk.handles import Collection, Handle
+from pyswarm.sdk.operations import reads, writes
 from pyswarm.sdk.options import NodeChanges, NodeFilters, TaskFilters
 from pyswarm.sdk.tasks import TaskHandle, Tasks
-from pyswarm.store import Reader
+
+if TYPE_CHECKING:
+    from pyswarm.store import Reader
 
 
 @exported_by("pyswarm")
@@ -105,8 +104,8 @@ class NodeHandle(Handle[Node], target="node"):
         """
         if timeout is not None and not wait:
             raise InvalidArgument("drain: timeout requires wait=True")
-        if order is not None and not self._member.tells_all:
-            raise FailedPrecondition("Docker's managers stop the tasks of a drained node at once")
+        if order is not None:
+            require(self._backend, "drain_order")
         order_label = {} if order is None else {DRAIN_ORDER: str(order)}
 
         await self._put(
@@ -213,7 +212,7 @@ SHOWN_MAX = 5  # tasks that an error names
 class DrainWatcher:
     """Watches one drained node. Call :meth:`look` after each commit until it returns True."""
 
-    def __init__(self, node: Node, make_scheduler: MakeScheduler = Scheduler) -> None:
+    def __init__(self, node: Node, make_scheduler: core.MakeScheduler) -> None:
         self._make_scheduler = make_scheduler
         self._id = node.id
         self._version = node.version
@@ -234,8 +233,10 @@ class DrainWatcher:
         if node.spec.availability is not Availability.DRAIN:
             raise FailedPrecondition(f"node {self._name} is {node.spec.availability}, not drained")
         is_down = node.state is NodeState.DOWN
-        tasks = [task for task in view.tasks_of_node(self._id) if may_hold_node(task)]
-        tasks = [task for task in tasks if task.service_id and (is_wanted(task) or not is_down)]
+        tasks = [task for task in view.tasks_of_node(self._id) if core.may_hold_node(task)]
+        tasks = [
+            task for task in tasks if task.service_id and (core.is_wanted(task) or not is_down)
+        ]
         if not tasks:
             return True
         stuck = _obstacles(view, node, tasks, self._make_scheduler)
@@ -265,17 +266,21 @@ class DrainWatcher:
 
 
 def _obstacles(
-    view: Reader, node: Node, tasks: list[Task], make_scheduler: MakeScheduler
+    view: Reader, node: Node, tasks: list[Task], make_scheduler: core.MakeScheduler
 ) -> dict[str, str]:
     """Return, by task id, why tasks stay on a drained node until somebody acts."""
     waiting: dict[str, list[Task]] = {}  # successors without a place, by service
     for task in tasks:
         service = view.service(task.service_id)
-        if service is not None and waits_for_successor(view, service, task, node):
-            waiting.setdefault(service.id, []).extend(filter(is_unplaced, successors(view, task)))
+        if service is not None and core.waits_for_successor(view, service, task, node):
+            waiting.setdefault(service.id, []).extend(
+                filter(core.is_unplaced, core.successors(view, task))
+            )
     found = {}
     for unplaced in filter(None, waiting.values()):
-        if reasons := [one.reason for one in lasting_obstacles(view, unplaced, make_scheduler)]:
+        if reasons := [
+            one.reason for one in core.lasting_obstacles(view, unplaced, make_scheduler)
+        ]:
             text = f"stays, as its replacement cannot be placed: {'; '.join(reasons)}"
             found.update({one.takes_over: text for one in unplaced})
     return found

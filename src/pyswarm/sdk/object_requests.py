@@ -23,7 +23,6 @@ from pyswarm.errors import (
     Unavailable,
 )
 from pyswarm.ioutil.observe import log_event
-from pyswarm.ioutil.operations import ApiObject, reads, streams, writes
 from pyswarm.model import Resource
 from pyswarm.model.requests import (
     CreateObject,
@@ -32,16 +31,15 @@ from pyswarm.model.requests import (
     SetFinalizer,
     UpdateObject,
 )
-from pyswarm.node.lookup import has_label
-from pyswarm.node.object_watch import Bookmark, ObjectCursor, Update
-from pyswarm.node.objects import RESERVED_PREFIX, find_object, objects_of
-from pyswarm.sdk.member import Member
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import Backend, StoreBackend, forwards
+from pyswarm.sdk.operations import ApiObject, reads, streams, writes
 from pyswarm.sdk.streams import Stream
 
 REOPEN_FIRST_S, REOPEN_MAX_S = 0.05, 2.0  # the pauses before a watch that failed is opened again
 
 
-def check_not_worker(member: Member, feature: str) -> None:
+def check_not_worker(member: StoreBackend, feature: str) -> None:
     """Raise ``FailedPrecondition`` on a worker. Every replica of an application runs the same code,
     so its author may not know that some of them are workers."""
     if not member.is_manager:
@@ -55,29 +53,29 @@ def check_not_worker(member: Member, feature: str) -> None:
 class ObjectRequests(ApiObject, target="objects"):
     """Reads and writes objects as resources."""
 
-    _member: Member
-
-    def __init__(self, member: Member) -> None:
-        self._member = member
+    def __init__(self, member: Backend) -> None:
+        self._backend = member
 
     @reads
     async def _find(self, kind: str, name: str, stale: bool = False) -> Resource | None:
         check_not_worker(self._member, "objects")
-        return await self._member.read(lambda store: find_object(store, kind, name), stale=stale)
+        return await self._member.read(
+            lambda store: core.find_object(store, kind, name), stale=stale
+        )
 
     @reads
     async def _list(self, kind: str, labels: Sequence[str], stale: bool) -> list[Resource]:
         check_not_worker(self._member, "objects")
-        found = await self._member.read(lambda store: objects_of(store, kind), stale=stale)
+        found = await self._member.read(lambda store: core.objects_of(store, kind), stale=stale)
         if not labels:
             return found
-        return [one for one in found if any(has_label(one.spec.labels, it) for it in labels)]
+        return [one for one in found if any(core.has_label(one.spec.labels, it) for it in labels)]
 
     @reads
     async def _list_all(self, stale: bool = False) -> list[Resource]:
         """Return the objects of every kind, except the kinds that pyswarm itself stores."""
         found = await self._member.read(lambda store: list(store.all("resource")), stale=stale)
-        return [one for one in found if not one.spec.kind.startswith(RESERVED_PREFIX)]
+        return [one for one in found if not one.spec.kind.startswith(core.RESERVED_PREFIX)]
 
     @writes
     async def _create(
@@ -111,15 +109,15 @@ class ObjectRequests(ApiObject, target="objects"):
         await self._member.request(RecordOutcomes(tuple(outcomes)))
 
     @streams
-    def _updates(self, kind: str, owned: bool, after: Bookmark | None = None) -> Stream[Any]:
-        cursor = ObjectCursor(kind, owned=owned, after=after)
+    def _updates(self, kind: str, owned: bool, after: core.Bookmark | None = None) -> Stream[Any]:
+        cursor = core.ObjectCursor(kind, owned=owned, after=after)
         return Stream(self._member.loop, _StoreUpdates(self._member, cursor))
 
 
 class _StoreUpdates:
     """The updates of one kind in this node's store."""
 
-    def __init__(self, member: Member, cursor: ObjectCursor) -> None:
+    def __init__(self, member: StoreBackend, cursor: core.ObjectCursor) -> None:
         self._member = member
         self._cursor = cursor
 
@@ -127,7 +125,7 @@ class _StoreUpdates:
         check_not_worker(self._member, "objects")
         await self._member.barrier()
 
-    async def take(self) -> list[Update] | None:
+    async def take(self) -> list[core.Update] | None:
         member = self._member
         while not member.has_stopped:
             member.check_manager()
@@ -147,37 +145,37 @@ class ObjectUpdates:
     in the middle of a batch repeats nothing.
     """
 
-    def __init__(self, member: Member, kind: str, *, owned: bool = False) -> None:
-        self._member = member
+    def __init__(self, backend: Backend, kind: str, *, owned: bool = False) -> None:
+        self._backend = backend
         self._kind = kind
-        self._open = partial(ObjectRequests(member)._updates, kind, owned)
-        self._stream: Stream[Update] | None = None
-        self._bookmark: Bookmark | None = None
-        self._batch: list[Update] = []
+        self._open = partial(ObjectRequests(backend)._updates, kind, owned)
+        self._stream: Stream[core.Update] | None = None
+        self._bookmark: core.Bookmark | None = None
+        self._batch: list[core.Update] = []
 
-    async def take(self) -> list[Update] | None:
+    async def take(self) -> list[core.Update] | None:
         """Return the next updates, or None once this process's node has stopped.
 
         Raises ``Unavailable`` once the connection to a daemon was closed.
         """
-        member, pauses, reason = self._member, backoffs(REOPEN_FIRST_S, REOPEN_MAX_S), ""
+        backend, pauses, reason = self._backend, backoffs(REOPEN_FIRST_S, REOPEN_MAX_S), ""
         while True:
             try:
                 if (batch := await self._take_batch()) is not None:
                     return batch
             except SwarmError as error:
-                if member.has_stopped or not self._may_pass(error):
+                if backend.has_stopped or not self._may_pass(error):
                     raise
                 if error.message != reason:
                     reason = error.message
                     fields = {"kind": self._kind, "reason": reason}
-                    log_event(member.node_id, "watch.waiting", "warning", fields)
+                    log_event(backend.node_id, "watch.waiting", "warning", fields)
             self.close()
-            if member.remote is None and member.has_stopped:
+            if not forwards(backend) and backend.has_stopped:
                 return None
             await trio.sleep(next(pauses))
 
-    async def _take_batch(self) -> list[Update] | None:
+    async def _take_batch(self) -> list[core.Update] | None:
         self._stream = stream = self._stream or self._open(self._bookmark)
         while (updates := await stream.take(1000)) is not None:
             self._batch += updates
@@ -190,7 +188,7 @@ class ObjectUpdates:
         """Return whether to wait for the cause of ``error`` to go away. A daemon that restarts is
         locked, or not a manager, for a while; a first attempt reports that to the caller."""
         if isinstance(error, FailedPrecondition | Locked):
-            return self._member.remote is not None and self._bookmark is not None
+            return forwards(self._backend) and self._bookmark is not None
         return isinstance(error, Unavailable | DeadlineExceeded | Cancelled)
 
     def close(self) -> None:

@@ -15,16 +15,15 @@ from typing import Generic, Literal, TypeVar
 from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequence
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.observe import log_event
-from pyswarm.ioutil.operations import ApiObject, local, local_stream
 from pyswarm.model import Resource
 from pyswarm.model.object_codec import ObjectCodec
 from pyswarm.model.serializable import Json
 from pyswarm.model.strings import trimmed
-from pyswarm.node.object_watch import ObjectMirror
-from pyswarm.node.objects import check_kind, object_name
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import Backend
 from pyswarm.sdk.handles import retry_on_conflict
-from pyswarm.sdk.member import Member
 from pyswarm.sdk.object_requests import ObjectRequests, ObjectUpdates
+from pyswarm.sdk.operations import ApiObject, local, local_stream
 from pyswarm.sdk.streams import Stream
 
 S = TypeVar("S")
@@ -34,8 +33,8 @@ S = TypeVar("S")
 class ObjectHandle(ApiObject, Generic[S]):
     """One object of an application's own kind, as this handle last read it."""
 
-    def __init__(self, member: Member, codec: ObjectCodec[S], resource: Resource) -> None:
-        self._member = member
+    def __init__(self, member: Backend, codec: ObjectCodec[S], resource: Resource) -> None:
+        self._backend = member
         self._codec = codec
         self._resource = resource
 
@@ -52,7 +51,7 @@ class ObjectHandle(ApiObject, Generic[S]):
     @property
     def name(self) -> str:
         """The object's name, which is unique within its kind."""
-        return object_name(self._resource)
+        return core.object_name(self._resource)
 
     @property
     def spec(self) -> S:
@@ -121,7 +120,7 @@ class ObjectHandle(ApiObject, Generic[S]):
     @local
     async def refresh(self, *, stale: bool = False) -> None:
         """Read the object again. Raises ``NotFound`` if it was removed."""
-        found = await ObjectRequests(self._member)._find(self.kind, self.name, stale)
+        found = await ObjectRequests(self._backend)._find(self.kind, self.name, stale)
         if found is None or found.id != self.id:
             raise NotFound(f"{self.kind} {self.name} not found", hint="it was removed")
         self._resource = found
@@ -136,7 +135,7 @@ class ObjectHandle(ApiObject, Generic[S]):
         object. A new status is no conflict.
         """
         change = self._change(spec, labels)
-        self._resource = await ObjectRequests(self._member)._update(*change)
+        self._resource = await ObjectRequests(self._backend)._update(*change)
 
     def _change(
         self, spec: S | None, labels: Mapping[str, str] | None
@@ -152,7 +151,7 @@ class ObjectHandle(ApiObject, Generic[S]):
         If its controller has a ``finalize`` function, the object stays, with ``pending_delete``,
         until that has succeeded. ``force`` removes it without waiting for that.
         """
-        await ObjectRequests(self._member)._remove(self.id, force)
+        await ObjectRequests(self._backend)._remove(self.id, force)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, ObjectHandle) and self.id == other.id
@@ -180,15 +179,15 @@ class Objects(ApiObject, Generic[S]):
     """``cluster.objects(cls)``: all objects of one kind. Reads are linearizable, unless ``stale``
     is set. Names ignore case."""
 
-    def __init__(self, member: Member, cls: type[S], kind: str | None = None) -> None:
-        self._member = member
+    def __init__(self, member: Backend, cls: type[S], kind: str | None = None) -> None:
+        self._backend = member
         self._codec = ObjectCodec(cls)
         self._requests = ObjectRequests(member)
         self.kind: str = cls.__name__ if kind is None else kind
-        check_kind(self.kind)
+        core.check_kind(self.kind)
 
     def _wrap(self, resource: Resource) -> ObjectHandle[S]:
-        return ObjectHandle(self._member, self._codec, resource)
+        return ObjectHandle(self._backend, self._codec, resource)
 
     @local
     async def create(
@@ -243,7 +242,7 @@ class Objects(ApiObject, Generic[S]):
         continues across elections, log compaction and restarts of a daemon, and never repeats a
         change. If changes are no longer available, it resynchronizes and sets ``after_gap``.
         """
-        return Stream(self._member.loop, _Changes(self), opens_on_entry=True)
+        return Stream(self._backend.loop, _Changes(self), opens_on_entry=True)
 
     def __repr__(self) -> str:
         return f"<Objects {self.kind}>"
@@ -268,8 +267,8 @@ class _Changes(Generic[S]):
 
     def __init__(self, objects: Objects[S]) -> None:
         self._objects = objects
-        self._updates = ObjectUpdates(objects._member, objects.kind)
-        self._mirror = ObjectMirror()
+        self._updates = ObjectUpdates(objects._backend, objects.kind)
+        self._mirror = core.ObjectMirror()
         self._changes: list[ObjectChange[S]] = []
         self._has_listed = self._is_resyncing = self._has_unreported_gap = False
 
@@ -287,15 +286,15 @@ class _Changes(Generic[S]):
     async def _receive(self) -> bool:
         """Turn the next updates into changes; return False at the end."""
         updates = await self._updates.take()
-        member, kind = self._objects._member, self._objects.kind
+        backend, kind = self._objects._backend, self._objects.kind
         for update in updates or ():
             if update[0] == "at":
                 self._has_listed, self._is_resyncing = True, False
             elif update[0] == "list" and self._has_listed:
                 self._is_resyncing = self._has_unreported_gap = True
-                log_event(member.node_id, "watch.resynchronized", "warning", {"kind": kind})
+                log_event(backend.node_id, "watch.resynchronized", "warning", {"kind": kind})
             for action, resource in self._mirror.apply(update):
-                change = ObjectChange(member, self._objects._codec, resource)
+                change = ObjectChange(backend, self._objects._codec, resource)
                 change.action = action
                 change.after_gap = self._is_resyncing or self._has_unreported_gap
                 self._has_unreported_gap = False

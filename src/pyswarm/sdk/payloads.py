@@ -11,7 +11,6 @@ from typing import Any, ClassVar
 
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.exports import exported_by
-from pyswarm.ioutil.operations import reads, writes
 from pyswarm.model import Config, ConfigSpec, Driver, Sealed, Secret, SecretSpec
 from pyswarm.model.labels import no_labels
 from pyswarm.model.requests import (
@@ -23,12 +22,12 @@ from pyswarm.model.requests import (
     UpdateSecret,
 )
 from pyswarm.model.strings import trimmed
-from pyswarm.runtime.secret_drivers import DriverFunction
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import require_node
 from pyswarm.sdk.handles import Collection, H, Handle
+from pyswarm.sdk.operations import reads, writes
 from pyswarm.sdk.rotation import rotate
 from pyswarm.sdk.sources import Source, read_payload
-from pyswarm.secretstore import check_name, check_payload_size
-from pyswarm.templating import check_payload
 
 
 @exported_by("pyswarm")
@@ -102,17 +101,12 @@ class _Payloads(Collection[H]):
     spec_class: ClassVar[type[SecretSpec] | type[ConfigSpec]]
     create_class: ClassVar[type[CreateSecret] | type[CreateConfig]]
 
-    def register_driver(self, name: str, function: DriverFunction) -> None:
+    def register_driver(self, name: str, function: core.DriverFunction) -> None:
         """Register a function that supplies payloads: see :mod:`pyswarm.runtime.secret_drivers`.
 
         The leader calls it, so register it on every manager, under the same name.
         """
-        if self._member.remote is not None:
-            raise FailedPrecondition(
-                "a driver function cannot be sent to a daemon",
-                hint="call this method in the process that runs the manager",
-            )
-        self._member.drivers.register(name, function)
+        require_node(self._backend, "driver_functions").drivers.register(name, function)
 
     @writes(prepare=_read_data)
     async def create(
@@ -133,7 +127,7 @@ class _Payloads(Collection[H]):
         ``NotFound`` (the driver).
         """
         name = trimmed(name)
-        check_name(name)
+        core.check_name(name)
         chosen = Driver(driver, driver_options or {}) if driver else None
         spec = self.spec_class(
             name=name, labels=labels or no_labels, templating=templating, driver=chosen
@@ -142,7 +136,7 @@ class _Payloads(Collection[H]):
         if chosen is not None:
             if data is not None:
                 raise InvalidArgument("pass either a payload or a driver, not both")
-            self._member.drivers.check(driver)
+            self._member.check_driver(driver)
         else:
             if data is None:
                 raise InvalidArgument(f"{self.handle.kind} needs a payload, or a driver")
@@ -153,8 +147,8 @@ class _Payloads(Collection[H]):
     async def _sealed(self, data: Source, templating: str = "") -> Sealed:
         kind: Any = self.handle.kind
         plain = await read_payload(kind, data)
-        check_payload_size(kind, len(plain))
-        check_payload(plain, templating)
+        core.check_payload_size(kind, len(plain))
+        core.check_payload(plain, templating)
         return await self._member.seal(plain)
 
     @writes(prepare=_read_data)

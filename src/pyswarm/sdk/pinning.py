@@ -5,16 +5,16 @@ Both happen here, in the runtime of the manager that takes the request, before t
 
 from __future__ import annotations
 
-from pyswarm.docker.registry.resolver import keep_pinned, pin
 from pyswarm.model import ServiceSpec
 from pyswarm.model.auth import auth_text, sealed_auth
 from pyswarm.model.limits import check_spec
 from pyswarm.model.references import with_container
-from pyswarm.sdk.member import Member
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import StoreBackend
 
 
 async def pin_image(
-    member: Member,
+    member: StoreBackend,
     spec: ServiceSpec,
     *,
     current: ServiceSpec | None = None,
@@ -32,11 +32,11 @@ async def pin_image(
     if sealed is not None:
         auth = (await member.open_sealed(sealed)).decode("utf-8", "replace")
     warning = ""
-    kept = keep_pinned(spec, current) if current is not None and not anew else None
+    kept = core.keep_pinned(spec, current) if current is not None and not anew else None
     if kept is not None:
         spec = kept
     elif asks and (current is None or anew or _image(spec) != _image(current)):
-        spec, warning = await pin(member.images, spec, auth=auth)
+        spec, warning = await core.pin(member.images, spec, auth=auth)
     if auth and sealed is None:
         spec = await _sealed(member, spec, current, auth)
     return spec, (*([warning] if warning else []), *member.ignored_settings(spec))
@@ -47,7 +47,7 @@ def _image(spec: ServiceSpec) -> str:
 
 
 async def _sealed(
-    member: Member, spec: ServiceSpec, current: ServiceSpec | None, auth: str
+    member: StoreBackend, spec: ServiceSpec, current: ServiceSpec | None, auth: str
 ) -> ServiceSpec:
     """Return ``spec`` with sealed credentials, as the same text if ``current`` has the same."""
     container = spec.task.container

@@ -7,9 +7,6 @@ import attrs
 from pyswarm.durations import Histogram
 from pyswarm.exports import exported_by
 from pyswarm.model.serializable import Serializable
-from pyswarm.node.membership import holder
-from pyswarm.raft import Status as RaftStatus
-from pyswarm.runtime.node import RunningNode
 
 
 @exported_by("pyswarm")
@@ -61,51 +58,3 @@ class LogStatus(Serializable):
     """How long each group of writes and its sync took, since the start; None in memory."""
     disk_error: str
     """Why this member cannot write now, so neither leads nor votes; "" if it can."""
-
-
-def log_status(node: RunningNode) -> LogStatus | None:
-    """Return the status of the log; None on a worker."""
-    manager = node.machine.manager
-    if manager is None:
-        return None
-    raft = manager.replica.status()
-    return LogStatus(
-        member_id=raft.id,
-        epoch=raft.epoch,
-        role=raft.role.name.lower(),
-        term=raft.term,
-        elections=raft.elections,
-        voters=len(raft.configuration.voters),
-        learners=len(raft.configuration.learners),
-        first_index=raft.first_index,
-        last_index=raft.last_index,
-        stable_index=raft.stable_index,
-        commit_index=raft.commit_index,
-        applied_index=raft.applied_index,
-        snapshot_index=raft.snapshot_index,
-        snapshots=manager.snapshots.count,
-        followers=_followers(raft, node.machine.config.tick_s),
-        disk=times.histogram() if (times := node.sync_times) is not None else None,
-        disk_error=manager.disk_error,
-    )
-
-
-def _followers(raft: RaftStatus, tick_s: float) -> tuple[Follower, ...]:
-    found = []
-    for one in raft.followers:
-        member = raft.configuration.get(one.id)
-        if member is None:
-            continue
-        place, ago = holder(member), one.heard_ticks_ago
-        found.append(
-            Follower(
-                place.node_id,
-                place.addr,
-                one.voter,
-                one.state.name.lower(),
-                one.lag,
-                one.reachability.name.lower(),
-                None if ago is None else ago * tick_s,
-            )
-        )
-    return tuple(found)

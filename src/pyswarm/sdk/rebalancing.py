@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 import attrs
 
@@ -13,14 +14,11 @@ from pyswarm.model import TaskState
 from pyswarm.model.requests import MoveTasks
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.strings import printable_lines
-from pyswarm.node.rebalancing import better_places
-from pyswarm.node.waiting import lasting_obstacles
-from pyswarm.orchestrator.moves import successors
-from pyswarm.orchestrator.task import is_wanted
-from pyswarm.scheduler import Scheduler
-from pyswarm.scheduler.rebalance import Move
-from pyswarm.sdk.member import Member
-from pyswarm.store import Reader, Store
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import StoreBackend
+
+if TYPE_CHECKING:
+    from pyswarm.store import Reader, Store
 
 
 @exported_by("pyswarm")
@@ -31,8 +29,8 @@ class Rebalanced(Serializable):
     ``failure`` says why it stopped early; it is "" if it did not. After a dry run nothing was made.
     """
 
-    moves: tuple[Move, ...]
-    made: tuple[Move, ...] = ()
+    moves: tuple[core.Move, ...]
+    made: tuple[core.Move, ...] = ()
     failure: str = ""
 
     def __str__(self) -> str:
@@ -48,10 +46,10 @@ class Rebalanced(Serializable):
 class RebalanceWatcher:
     """Watches the moves. Call :meth:`look` after each commit until it returns the result."""
 
-    def __init__(self, moves: tuple[Move, ...], version: int) -> None:
+    def __init__(self, moves: tuple[core.Move, ...], version: int) -> None:
         self._moves = moves
         self._version = version
-        self._made: dict[Move, None] = {}
+        self._made: dict[core.Move, None] = {}
         self._failure = ""
 
     def look(self, view: Store) -> Rebalanced | None:
@@ -63,27 +61,27 @@ class RebalanceWatcher:
             return None
         return Rebalanced(self._moves, tuple(self._made), self._failure)
 
-    def _lacks_addresses(self, view: Reader, moving: list[Move]) -> bool:
+    def _lacks_addresses(self, view: Reader, moving: list[core.Move]) -> bool:
         """Return whether all successors in progress wait for addresses that no task will
         release."""
         olds = filter(None, (view.task(move.task_id) for move in moving))
-        coming = [one for old in olds for one in successors(view, old) if is_wanted(one)]
+        coming = [one for old in olds for one in core.successors(view, old) if core.is_wanted(one)]
         if not coming or any(one.state is not TaskState.NEW for one in coming):
             return False
-        found = [lasting_obstacles(view, [one], Scheduler) for one in coming]
+        found = [core.lasting_obstacles(view, [one], core.Scheduler) for one in coming]
         if all(found):
             name = f"{coming[0].service_name}.{coming[0].slot}"
             self._failure = f"{name} moves once an address is free: {found[0][0].reason}"
         return all(found)
 
-    def _is_moving(self, view: Reader, move: Move) -> bool:
+    def _is_moving(self, view: Reader, move: core.Move) -> bool:
         old = view.task(move.task_id)
-        if old is None or not is_wanted(old):
-            if old is not None and any(one.running_at for one in successors(view, old)):
+        if old is None or not core.is_wanted(old):
+            if old is not None and any(one.running_at for one in core.successors(view, old)):
                 self._made[move] = None
             return False
-        tried = successors(view, old)
-        if any(map(is_wanted, tried)):
+        tried = core.successors(view, old)
+        if any(map(core.is_wanted, tried)):
             return True
         if tried and not self._failure:
             reason = tried[-1].err or tried[-1].message
@@ -99,7 +97,7 @@ class RebalanceWatcher:
 
 
 async def rebalanced(
-    member: Member,
+    member: StoreBackend,
     services: str | Sequence[str] | None,
     max_moves: int | None,
     *,
@@ -109,7 +107,7 @@ async def rebalanced(
     """Move tasks to better nodes, as :meth:`Cluster.rebalance` says."""
     names = (services,) if isinstance(services, str) else tuple(services or ())
     now, make = SystemClock().realtime(), member.make_scheduler
-    moves = await member.read(lambda store: better_places(store, names, max_moves, now, make))
+    moves = await member.read(lambda store: core.better_places(store, names, max_moves, now, make))
     if dry_run or not moves:
         return Rebalanced(moves)
     await member.request(MoveTasks(tuple((one.task_id, one.target_id) for one in moves)))

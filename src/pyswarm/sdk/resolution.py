@@ -9,20 +9,22 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from difflib import get_close_matches
 from itertools import islice
+from typing import TYPE_CHECKING
 
 import attrs
 
-from pyswarm.dispatch.network_table import service_on, task_on
 from pyswarm.errors import NotFound, Unavailable
 from pyswarm.exports import exported_by
 from pyswarm.model import Service
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.session import NetworkNews
 from pyswarm.model.strings import trimmed
-from pyswarm.network import Asker, Names, NetworksView, answer
-from pyswarm.network.answers import TASKS
-from pyswarm.sdk.member import Member
-from pyswarm.store import Reader
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import StoreBackend, require_node
+
+if TYPE_CHECKING:
+    from pyswarm.store import Reader
+
 
 COMPARED_MAX = 1000  # names that are compared with a wrong one
 
@@ -55,42 +57,39 @@ class Resolved(Serializable):
         return f"<{self.name}: {shown}{'' if self.is_reachable else ' (not reachable from here)'}>"
 
 
-async def resolve(member: Member, name: str) -> Resolved:
+async def resolve(member: StoreBackend, name: str) -> Resolved:
     """Find the addresses of ``name``. Raises ``NotFound``, which names the nearest name."""
+    member = require_node(member, "resolve")
     wanted = trimmed(name).rstrip(".").lower()
-    own, id = member.node.names.names, member.node_id
+    own, id = member.names, member.node_id
     if member.is_manager:
         return await member.read(
             lambda store: _found(candidate_names(store, wanted), own, id, wanted, store)
         )
-
-    async def look_up() -> Resolved:  # a worker has no store to read
-        member.check_alive()
-        return _found(own, own, id, wanted, None)
-
-    return await member.loop.run(look_up)
+    member.check_alive()
+    return _found(own, own, id, wanted, None)  # a worker has no store to read
 
 
-def candidate_names(store: Reader, name: str) -> Names:
+def candidate_names(store: Reader, name: str) -> core.Names:
     """Return the names of the services that ``name`` may mean, on all their networks."""
-    view = NetworksView()
+    view = core.NetworksView()
     updates: dict[str, NetworkNews] = {}
     for service in _candidates(store, name):
         for id in dict.fromkeys([one.target for one in service.spec.task.networks]):
             before = updates.get(id) or NetworkNews(id, store.network(id))
-            there = service_on(id, service)
-            tasks = [task_on(id, one, store) for one in store.tasks_of_service(service.id)]
+            there = core.service_on(id, service)
+            tasks = [core.task_on(id, one, store) for one in store.tasks_of_service(service.id)]
             updates[id] = attrs.evolve(
                 before,
                 services=(*before.services, *([there] if there is not None else [])),
                 members=(*before.members, *[one for one in tasks if one is not None]),
             )
     view.learn(updates.values(), full=True)
-    return Names(view)
+    return core.Names(view)
 
 
 def _candidates(store: Reader, name: str) -> list[Service]:
-    base = name.removeprefix(TASKS)
+    base = name.removeprefix(core.TASKS)
     if (found := store.by_name("service", base)) is not None:
         return [found]
     labels = base.split(".")
@@ -107,13 +106,15 @@ def _names_of(service: Service) -> Iterator[str]:
         yield from [alias.lower() for alias in config.aliases]
 
 
-def _found(names: Names, own: Names, node_id: str, name: str, store: Reader | None) -> Resolved:
+def _found(
+    names: core.Names, own: core.Names, node_id: str, name: str, store: Reader | None
+) -> Resolved:
     for id in names.view.networks:
         there = own.view.networks.get(id)
         node = there.members.get(node_id) if there is not None else None
         # The addresses of a kernel overlay network are only reachable from tasks' namespaces.
         is_here = there is not None and (node is None or not node.host)
-        found = answer(names, Asker((id,), on_loopback=is_here), name)
+        found = core.answer(names, core.Asker((id,), on_loopback=is_here), name)
         if found is not None and found.exists:
             records = found.more or found.records
             addresses = tuple([one.value for one in records if one.is_address])
@@ -121,7 +122,7 @@ def _found(names: Names, own: Names, node_id: str, name: str, store: Reader | No
     raise _unknown(name, own, store)
 
 
-def _unknown(name: str, own: Names, store: Reader | None) -> NotFound:
+def _unknown(name: str, own: core.Names, store: Reader | None) -> NotFound:
     service = store.by_name("service", name) if store is not None else None
     if service is not None:
         ports = service.endpoint.ports if service.endpoint is not None else ()

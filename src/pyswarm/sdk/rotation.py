@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import attrs
 import trio
@@ -29,29 +29,28 @@ from pyswarm.model.requests import (
     RemoveSecret,
     UpdateService,
 )
-from pyswarm.node.stacks import Payload, next_name, versions
-from pyswarm.orchestrator.task import is_wanted
-from pyswarm.sdk.convergence import Converged, Watcher
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import StoreBackend, with_timeout
 from pyswarm.sdk.handles import retry_on_conflict
-from pyswarm.sdk.member import Member, with_timeout
-from pyswarm.secretstore import Kind, check_name, version_of
-from pyswarm.store import Reader
+
+if TYPE_CHECKING:
+    from pyswarm.store import Reader
 
 
-def old_and_next(view: Reader, kind: Kind, name: str) -> tuple[list[Payload], str]:
+def old_and_next(view: Reader, kind: core.Kind, name: str) -> tuple[list[core.Payload], str]:
     """Return the versions to replace (the named one first, then the later ones) and the name of
     their successor. Raises ``NotFound``.
     """
     old = view.by_name(kind, name) or next(
-        iter(versions(view, kind, version_of(name)[0], ())), None
+        iter(core.versions(view, kind, core.version_of(name)[0], ())), None
     )
     if old is None:
         raise NotFound(f"{kind} {name} not found")
     name = old.spec.name
-    return versions(view, kind, name, ())[::-1], next_name(view, kind, name, ())
+    return core.versions(view, kind, name, ())[::-1], core.next_name(view, kind, name, ())
 
 
-def with_new(spec: ServiceSpec, old: Collection[str], new: Payload) -> ServiceSpec:
+def with_new(spec: ServiceSpec, old: Collection[str], new: core.Payload) -> ServiceSpec:
     """Return ``spec`` with the new version in place of the old ids, under the same targets."""
 
     def change(reference: Reference) -> Any:
@@ -61,19 +60,19 @@ def with_new(spec: ServiceSpec, old: Collection[str], new: Payload) -> ServiceSp
     return attrs.evolve(spec, task=with_references(spec.task, change))
 
 
-def kind_of(thing: Payload) -> Kind:
+def kind_of(thing: core.Payload) -> core.Kind:
     return "secret" if isinstance(thing, Secret) else "config"
 
 
 async def rotate(
-    member: Member,
-    kind: Kind,
+    member: StoreBackend,
+    kind: core.Kind,
     name: str,
     sealed: Sealed,
     *,
     timeout: float | None = None,
     remove_old: bool = True,
-) -> Payload:
+) -> core.Payload:
     """See ``cluster.secrets.rotate``."""
 
     def late() -> DeadlineExceeded:
@@ -87,18 +86,18 @@ async def rotate(
 
 
 async def _rotated(
-    member: Member, kind: Kind, name: str, sealed: Sealed, remove_old: bool
-) -> Payload:
+    member: StoreBackend, kind: core.Kind, name: str, sealed: Sealed, remove_old: bool
+) -> core.Payload:
     versions, next_name = await member.read(lambda view: old_and_next(view, kind, name))
     old, ids = versions[0], tuple(version.id for version in versions)
-    check_name(next_name)
+    core.check_name(next_name)
     if old.spec.driver is not None:
         raise InvalidArgument(
             f"{kind} {old.spec.name} is supplied by a driver: rotate it in the driver's backend"
         )
     spec = attrs.evolve(old.spec, name=next_name)
     create: Any = CreateSecret if kind == "secret" else CreateConfig
-    new: Payload = await member.request(create(spec, sealed))
+    new: core.Payload = await member.request(create(spec, sealed))
     users = await member.read(lambda view: _users(view, kind, ids))
     # A later version that nobody uses may have been made by hand, for later use.
     left = [
@@ -121,14 +120,18 @@ async def _rotated(
     return new
 
 
-def _users(view: Reader, kind: Kind, ids: Iterable[str]) -> list[Service]:
+def _users(view: Reader, kind: core.Kind, ids: Iterable[str]) -> list[Service]:
     """Return the services that use one of these versions, each once."""
     found = {one.id: one for id in ids for one in view.services_using(kind, id)}
     return list(found.values())
 
 
 async def _move(
-    member: Member, service_id: str, old: Collection[str], new: Payload, results: dict[str, str]
+    member: StoreBackend,
+    service_id: str,
+    old: Collection[str],
+    new: core.Payload,
+    results: dict[str, str],
 ) -> None:
     """Update one service and wait for the outcome; a failure is added to ``results``."""
     try:
@@ -140,18 +143,18 @@ async def _move(
         return
     update = service.spec.update
     careful = update is not None and update.failure_action is FailureAction.ROLLBACK
-    watcher = Watcher(service, member.make_scheduler, monitored=careful)
+    watcher = core.Watcher(service, member.make_scheduler, monitored=careful)
     try:
         await member.read(lambda view: None)  # now this member's store has the update
         outcome: Any = await member.wait_until(watcher.look)
     except NotFound:
         return  # removed meanwhile: it uses nothing
-    if not isinstance(outcome, Converged):
+    if not isinstance(outcome, core.Converged):
         results[service_id] = f"{service.spec.name}: {outcome.reason}"
 
 
 async def _update(
-    member: Member, service_id: str, old: Collection[str], new: Payload
+    member: StoreBackend, service_id: str, old: Collection[str], new: core.Payload
 ) -> Service | None:
     async def once() -> Any:
         current = await member.read(lambda view: view.service(service_id))
@@ -166,7 +169,7 @@ async def _update(
     return None
 
 
-async def _remove(member: Member, kind: Kind, old: Payload) -> None:
+async def _remove(member: StoreBackend, kind: core.Kind, old: core.Payload) -> None:
     """Remove the old version once no task needs it. It stays if a service uses it again."""
 
     def is_free(view: Reader) -> bool | None:
@@ -181,9 +184,9 @@ async def _remove(member: Member, kind: Kind, old: Payload) -> None:
             return  # somebody uses it again, or removed it first
 
 
-def _needs(task: Task, old: Payload) -> bool:
-    return is_wanted(task) and _refers(task.spec, old)
+def _needs(task: Task, old: core.Payload) -> bool:
+    return core.is_wanted(task) and _refers(task.spec, old)
 
 
-def _refers(spec: TaskSpec, old: Payload) -> bool:
+def _refers(spec: TaskSpec, old: core.Payload) -> bool:
     return (kind_of(old), old.id) in names_in(spec)

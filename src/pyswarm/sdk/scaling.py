@@ -19,16 +19,10 @@ from pyswarm.exports import exported_by
 from pyswarm.ioutil.errorgroups import beside
 from pyswarm.ioutil.loops import call_user
 from pyswarm.ioutil.observe import log_event
-from pyswarm.ioutil.operations import ApiObject, local
 from pyswarm.model import Replicated
 from pyswarm.model.parse import parse_duration
-from pyswarm.orchestrator.autoscale import (
-    Load as Load,
-    Rule as Rule,
-    ScalingLimits,
-    by_cpu as by_cpu,
-    load_of,
-)
+from pyswarm.sdk import core
+from pyswarm.sdk.operations import ApiObject, local
 from pyswarm.sdk.services import ServiceHandle
 
 
@@ -37,12 +31,16 @@ class Autoscaler(ApiObject):
     """A service that is scaled by a rule. ``last`` describes the latest decision or error."""
 
     def __init__(
-        self, service: ServiceHandle, rule: Rule | None, limits: ScalingLimits, every: float
+        self,
+        service: ServiceHandle,
+        rule: core.Rule | None,
+        limits: core.ScalingLimits,
+        every: float,
     ) -> None:
-        self._member = service._member
+        self._backend = service._backend
         self.service = service
         self.last: str = "nothing has changed yet"
-        self._rule = rule or by_cpu()
+        self._rule = rule or core.by_cpu()
         self._needs_usage = rule is None
         self._limits = limits
         self._every = every
@@ -70,7 +68,7 @@ class Autoscaler(ApiObject):
         if self.last != self._problem:
             self._problem = self.last
             fields = {"service": self.service.name, "error": self.last, "exc": problem}
-            log_event(self._member.node_id, "autoscale.failed", "warning", fields)
+            log_event(self._backend.node_id, "autoscale.failed", "warning", fields)
 
     async def _ask(self) -> None:
         load = await self.measure()
@@ -84,7 +82,7 @@ class Autoscaler(ApiObject):
         self.last = f"scaled from {load.replicas} to {count} replicas: {why}"
 
     @local
-    async def measure(self) -> Load:
+    async def measure(self) -> core.Load:
         """Measure the load for the rule. CPU use is known from the second time on."""
         service = await self.service.refresh()
         if not isinstance(service.spec.mode, Replicated):
@@ -107,14 +105,14 @@ class Autoscaler(ApiObject):
             if one.task_id in before and (passed := now - before[one.task_id][0]) > 0
         }
         memory = {one.task_id: one.memory_bytes for one in found}
-        return load_of(service, cpu, memory, len(running))
+        return core.load_of(service, cpu, memory, len(running))
 
 
 @attrs.frozen
 class Scaling:
     """The arguments of ``cluster.autoscale``."""
 
-    rule: Rule | None
+    rule: core.Rule | None
     min: int
     max: int
     cooldown: float | str
@@ -124,7 +122,7 @@ class Scaling:
         """Check the arguments. Raises ``InvalidArgument``."""
         if self.rule is not None and not callable(self.rule):
             raise InvalidArgument(f"a scaling rule must be a function, not {self.rule!r}")
-        limits = ScalingLimits(self.min, self.max, parse_duration(self.cooldown))
+        limits = core.ScalingLimits(self.min, self.max, parse_duration(self.cooldown))
         if self.rule is None and not self.min:
             raise InvalidArgument(
                 "min must be at least 1 for the rule by CPU use",

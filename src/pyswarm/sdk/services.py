@@ -4,23 +4,13 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Iterable, Mapping
-from typing import Any, ClassVar, Unpack
+from typing import TYPE_CHECKING, Any, ClassVar, Unpack
 
 import attrs
 
-from pyswarm.docker.registry.resolver import ImageResolver
-from pyswarm.errors import (
-    AlreadyExists,
-    DeadlineExceeded,
-    FailedPrecondition,
-    InvalidArgument,
-    NotFound,
-    OutOfSequence,
-    Unimplemented,
-)
+from pyswarm.errors import AlreadyExists, DeadlineExceeded, InvalidArgument, NotFound, OutOfSequence
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock
-from pyswarm.ioutil.operations import reads, streams, writes
 from pyswarm.model import (
     Endpoint,
     JobStatus,
@@ -45,12 +35,8 @@ from pyswarm.model.references import (
 )
 from pyswarm.model.requests import CreateService, RemoveService, UpdateService
 from pyswarm.model.strings import trimmed
-from pyswarm.node.convergence import Outcome, Progress, Watcher, monitor_left
-from pyswarm.node.explain import explain_service
-from pyswarm.node.lookup import find
-from pyswarm.node.stacks import keeping_force_count
-from pyswarm.runtime.usage import TaskUsage
-from pyswarm.scheduler.explain import Explanation
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import StoreBackend, require, require_node
 from pyswarm.sdk.convergence import chained, wait_stable
 from pyswarm.sdk.handles import Collection, Handle, retry_on_conflict
 from pyswarm.sdk.last_lines import (
@@ -59,14 +45,16 @@ from pyswarm.sdk.last_lines import (
     outcomes_with_last_lines,
 )
 from pyswarm.sdk.logs import LogOptions, TaskLine, read_logs
-from pyswarm.sdk.member import Member
+from pyswarm.sdk.operations import reads, streams, writes
 from pyswarm.sdk.options import ServiceFilters, TaskFilters
 from pyswarm.sdk.pinning import pin_image
 from pyswarm.sdk.sources import resolve_host_paths, with_host_paths
 from pyswarm.sdk.streams import Stream
 from pyswarm.sdk.tasks import TaskHandle, Tasks
 from pyswarm.sdk.update_status import UpdateSource, UpdateStep
-from pyswarm.store import Reader, Store
+
+if TYPE_CHECKING:
+    from pyswarm.store import Reader, Store
 
 
 @exported_by("pyswarm")
@@ -155,7 +143,9 @@ class ServiceHandle(Handle[Service], target="service"):
 
     async def _replace(self, spec: ServiceSpec) -> None:
         seen = (self.value.spec_version, self.value.spec_written)
-        spec = await resolve_references(self._member, keeping_force_count(spec, self.value.spec))
+        spec = await resolve_references(
+            self._member, core.keeping_force_count(spec, self.value.spec)
+        )
         spec, self.warnings = await pin_image(self._member, spec, current=self.value.spec)
 
         async def once() -> None:
@@ -215,16 +205,15 @@ class ServiceHandle(Handle[Service], target="service"):
         return [task for task in await self.tasks() if task.is_running]
 
     @reads
-    async def usage(self) -> list[TaskUsage]:
+    async def usage(self) -> list[core.TaskUsage]:
         """Measure the service's running tasks. Those whose node does not answer are left out."""
-        member = self._member
-        tasks = [task.value for task in await self.running()]
-        return await member.loop.run(member.usage_broker.of, tasks)
+        member = require_node(self._backend, "usage")
+        return await member.usage_broker.of([task.value for task in await self.running()])
 
     @reads
     async def wait_converged(
         self, *, timeout: float | None = None, monitored: bool = False
-    ) -> Outcome:
+    ) -> core.Outcome:
         """Wait until every slot runs a task of the current spec, or until that cannot happen.
 
         Returns ``Converged``, ``Failed``, or ``Blocked`` if only a change can help. With
@@ -234,13 +223,13 @@ class ServiceHandle(Handle[Service], target="service"):
         """
         member = self._member
         member.check_manager()
-        watcher = Watcher(self.value, member.make_scheduler, monitored=monitored)
+        watcher = core.Watcher(self.value, member.make_scheduler, monitored=monitored)
         await self._refresh_first(timeout)
         try:
             (outcome,) = await wait_stable(
                 member,
                 lambda view: None if (found := watcher.look(view)) is None else (found,),
-                lambda found: monitor_left(found[0], member.now()) if monitored else 0.0,
+                lambda found: core.monitor_left(found[0], member.now()) if monitored else 0.0,
                 timeout=timeout,
                 late=lambda: watcher.late(timeout or 0.0),
             )
@@ -250,11 +239,11 @@ class ServiceHandle(Handle[Service], target="service"):
         return (await outcomes_with_last_lines(member, (outcome,)))[0]
 
     @reads
-    async def progress(self) -> Progress:
+    async def progress(self) -> core.Progress:
         """Return the service's progress: slots wanted and done, and what the others wait for."""
-        watcher = Watcher(self.value, self._member.make_scheduler)
+        watcher = core.Watcher(self.value, self._member.make_scheduler)
 
-        def look(store: Reader) -> Progress:
+        def look(store: Reader) -> core.Progress:
             watcher.look(store)
             return watcher.progress
 
@@ -271,11 +260,13 @@ class ServiceHandle(Handle[Service], target="service"):
         return Stream(self._member.loop, UpdateSource(self._member, self.value))
 
     @reads
-    async def explain(self) -> tuple[Explanation, ...]:
+    async def explain(self) -> tuple[core.Explanation, ...]:
         """Explain for each wanted task why it is where it is, or has no node. Waiting ones come
         first."""
         make, now = self._member.make_scheduler, SystemClock().realtime()
-        found = await self._member.read(lambda s: explain_service(s, self._current(s), make, now))
+        found = await self._member.read(
+            lambda s: core.explain_service(s, self._current(s), make, now)
+        )
         return await all_with_last_lines(self._member, found)
 
     @streams
@@ -338,18 +329,14 @@ class Services(Collection[ServiceHandle], target="services"):
         handle.warnings = warnings
         return handle
 
-    def resolve_images(self, resolver: ImageResolver | None) -> None:
+    def resolve_images(self, resolver: core.ImageResolver | None) -> None:
         """Have this manager pin images to the digests that ``resolver`` knows.
 
         From now on a service's image is pinned when the service is created and when its image is
         set; never for another change. If the resolver does not know a digest, the handle's
         ``warnings`` say why and the tag stays. ``None`` ends the pinning.
         """
-        if self._member.remote is not None:
-            raise FailedPrecondition(
-                "an image resolver cannot be sent to a daemon",
-                hint="call this method in the process that runs the manager",
-            )
+        require(self._backend, "image_resolver")
         self._member.images = resolver
 
     @writes(prepare=resolve_host_paths)
@@ -369,7 +356,9 @@ class Services(Collection[ServiceHandle], target="services"):
         current = await self._member.read(lambda store: store.by_name("service", spec.name))
         if current is None:
             return await self.create(spec)
-        wanted = await resolve_references(self._member, keeping_force_count(spec, current.spec))
+        wanted = await resolve_references(
+            self._member, core.keeping_force_count(spec, current.spec)
+        )
         wanted, warnings = await pin_image(self._member, wanted, current=current.spec)
         if wanted == current.spec:
             return self._made(current, warnings)
@@ -395,15 +384,13 @@ def given_spec(spec: ServiceSpec | str | None, name: str, options: Any) -> Servi
     return service_spec(spec or name, **with_host_paths(options))
 
 
-async def resolve_references(member: Member, spec: ServiceSpec) -> ServiceSpec:
+async def resolve_references(member: StoreBackend, spec: ServiceSpec) -> ServiceSpec:
     """Return ``spec`` with ids for the networks, secrets and configs that it names.
 
     Raises ``NotFound`` for one that does not exist.
     """
-    if not member.tells_all and has_probe(spec):
-        raise Unimplemented(
-            "a Docker swarm has no TCP or HTTP probes", hint="use a health check command"
-        )
+    if has_probe(spec):
+        require(member, "probes")
     if not spec.task.networks and not references(spec.task):
         return spec
 
@@ -412,16 +399,16 @@ async def resolve_references(member: Member, spec: ServiceSpec) -> ServiceSpec:
             kind, id, name, _ = named(reference)
             if id:
                 return reference
-            there = find(store, kind, name)
+            there = core.find(store, kind, name)
             return renamed(reference, there.id, there.spec.name)
 
-        linked = with_networks(spec, lambda name: str(find(store, "network", name).id))
+        linked = with_networks(spec, lambda name: str(core.find(store, "network", name).id))
         return attrs.evolve(linked, task=with_references(linked.task, found))
 
     return await member.read(look_up)
 
 
-async def network_ids(member: Member, changes: Mapping[str, Any]) -> dict[str, str]:
+async def network_ids(member: StoreBackend, changes: Mapping[str, Any]) -> dict[str, str]:
     """Return the ids of the networks that ``network_add`` and ``network_rm`` name.
 
     Raises ``NotFound`` for one that does not exist.
@@ -430,5 +417,5 @@ async def network_ids(member: Member, changes: Mapping[str, Any]) -> dict[str, s
     if not names:
         return {}
     return await member.read(
-        lambda store: {name: find(store, "network", name).id for name in names}
+        lambda store: {name: core.find(store, "network", name).id for name in names}
     )

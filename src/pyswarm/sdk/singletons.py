@@ -21,8 +21,8 @@ from pyswarm.exports import exported_by
 from pyswarm.ioutil.errorgroups import beside
 from pyswarm.ioutil.loops import call_user, is_async, user_loop
 from pyswarm.ioutil.observe import log_event
-from pyswarm.ioutil.operations import ApiObject
 from pyswarm.sdk.locks import Lease, held
+from pyswarm.sdk.operations import ApiObject
 from pyswarm.sdk.sync import to_blocking
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ class Singleton(ApiObject):
     def __init__(
         self, cluster: Cluster, name: str, run: Callable[[Lease], Any], ttl: float
     ) -> None:
-        self._member = cluster._member
+        self._backend = cluster._backend
         self._cluster = cluster
         self._run = run
         self._ttl = ttl
@@ -93,7 +93,7 @@ class Singleton(ApiObject):
             error, SwarmError
         ):
             raise error
-        if self._member.has_stopped or self._cluster._closed.is_set():
+        if self._backend.has_stopped or self._cluster._closed.is_set():
             await trio.sleep_forever()  # the application learns this from its own calls
         if error.message != reported:
             level = "info" if isinstance(error, FailedPrecondition) else "warning"
@@ -102,7 +102,7 @@ class Singleton(ApiObject):
         return error.message
 
     def _log(self, event: str, level: str, **fields: object) -> None:
-        log_event(self._member.node_id, event, level, {"singleton": self.name, **fields})
+        log_event(self._backend.node_id, event, level, {"singleton": self.name, **fields})
 
     def __repr__(self) -> str:
         return f"<Singleton {self.name} {'active' if self.is_active else 'standby'}>"
@@ -139,7 +139,7 @@ async def _call(function: Callable[[Any], Any], lease: Lease) -> None:
     if user_loop() is not None or is_async(function):
         await call_user(function, lease)
         return
-    loop, began, ended = lease._member.loop, threading.Event(), trio.Event()
+    loop, began, ended = lease._backend.loop, threading.Event(), trio.Event()
 
     def run() -> object:
         began.set()

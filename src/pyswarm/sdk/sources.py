@@ -19,8 +19,7 @@ from pyswarm.ioutil.loops import call_user
 from pyswarm.model import Mount, MountType, ServiceSpec
 from pyswarm.model.parse import parse_mount
 from pyswarm.model.references import with_container
-from pyswarm.secretstore import Kind
-from pyswarm.secretstore.rules import DATA_BYTES_LIMIT
+from pyswarm.sdk import core
 
 
 @exported_by("pyswarm")
@@ -36,7 +35,7 @@ Source = bytes | bytearray | memoryview | str | os.PathLike[str] | PayloadReader
 """Text is the payload itself (as UTF-8); a file is given as a ``pathlib.Path``."""
 
 
-async def read_payload(kind: Kind, source: Source) -> bytes:
+async def read_payload(kind: core.Kind, source: Source) -> bytes:
     """Read the payload. Raises ``InvalidArgument`` for unsuitable data and unreadable files;
     exceptions of the reader itself pass through.
     """
@@ -54,19 +53,19 @@ async def read_payload(kind: Kind, source: Source) -> bytes:
     )
 
 
-def _read_file(kind: Kind, path: str) -> bytes:
+def _read_file(kind: core.Kind, path: str) -> bytes:
     try:
         with open(path, "rb") as file:
-            return file.read(DATA_BYTES_LIMIT)
+            return file.read(core.DATA_BYTES_LIMIT)
     except OSError as error:
         raise InvalidArgument(f"{kind} data cannot be read from {path}: {error.strerror}") from None
     except ValueError as error:  # a NUL byte
         raise InvalidArgument(f"{kind} data cannot be read from {path!r}: {error}") from None
 
 
-async def _read_all(kind: Kind, reader: Any) -> bytes:
+async def _read_all(kind: core.Kind, reader: Any) -> bytes:
     """Read in pieces, in a thread unless the reader is asynchronous."""
-    data, limit = b"", DATA_BYTES_LIMIT
+    data, limit = b"", core.DATA_BYTES_LIMIT
     while len(data) < limit:
         piece = await call_user(reader.read, limit - len(data), may_block=True)
         if isinstance(piece, str):

@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, ClassVar, Unpack
+from typing import TYPE_CHECKING, Any, ClassVar, Unpack
 
 import attrs
 
 from pyswarm import compose
-from pyswarm.compose import Dialect, ExportedStack, Stack
 from pyswarm.env import Rng
 from pyswarm.errors import (
     AlreadyExists,
@@ -23,7 +22,6 @@ from pyswarm.errors import (
 )
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock, loop_entropy
-from pyswarm.ioutil.operations import reads, writes
 from pyswarm.model import Config, Network, Secret, Service
 from pyswarm.model.requests import (
     CreateConfig,
@@ -39,22 +37,8 @@ from pyswarm.model.requests import (
 )
 from pyswarm.model.serializable import Serializable
 from pyswarm.model.strings import printable_lines, trimmed
-from pyswarm.node.convergence import (
-    Blocked,
-    Converged,
-    Failed,
-    Outcome,
-    Watcher,
-    keeps_failing,
-    monitor_left,
-    starts_after,
-)
-from pyswarm.node.stack_diff import StackDiff, changes_of
-from pyswarm.node.stack_undo import rest_of, rollback_of
-from pyswarm.node.stacks import DeployedStack, deployed_stack, deployed_stacks
-from pyswarm.orchestrator.depends_on import awaited_services
-from pyswarm.orchestrator.task import is_on_down_node
-from pyswarm.scheduler.explain import show_rejections
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import StoreBackend, supports
 from pyswarm.sdk.convergence import wait_stable
 from pyswarm.sdk.deployment import (
     Files,
@@ -69,11 +53,14 @@ from pyswarm.sdk.deployment import (
 )
 from pyswarm.sdk.handles import CHANGE_TRIES, Collection, Handle, retry_on_conflict
 from pyswarm.sdk.last_lines import outcomes_with_last_lines
-from pyswarm.sdk.member import Member
+from pyswarm.sdk.operations import reads, writes
 from pyswarm.sdk.options import ListFilters
 from pyswarm.sdk.services import ServiceHandle
 from pyswarm.sdk.tasks import TaskHandle
-from pyswarm.store import Reader, Store
+
+if TYPE_CHECKING:
+    from pyswarm.store import Reader, Store
+
 
 SHOWN_MAX = 5  # the most services that a timeout's message names; its ``details`` name all
 
@@ -91,7 +78,7 @@ class StackOutcome(Serializable):
     """The outcomes of a stack's services, in order of their creation."""
 
     stack: str
-    outcomes: tuple[Outcome, ...]
+    outcomes: tuple[core.Outcome, ...]
 
     @property
     def is_converged(self) -> bool:
@@ -99,9 +86,9 @@ class StackOutcome(Serializable):
         return not self.problems
 
     @property
-    def problems(self) -> tuple[Failed | Blocked, ...]:
+    def problems(self) -> tuple[core.Failed | core.Blocked, ...]:
         """The outcomes that are not ``Converged``: each has its ``service`` and ``reason``."""
-        return tuple(one for one in self.outcomes if not isinstance(one, Converged))
+        return tuple(one for one in self.outcomes if not isinstance(one, core.Converged))
 
     def __str__(self) -> str:
         if self.is_converged:
@@ -109,23 +96,23 @@ class StackOutcome(Serializable):
         lines = []
         for one in self.problems:
             lines.append(f"{one.service.spec.name} {type(one).__name__.lower()}: {_why(one)}")
-            for explanation in one.explanations if isinstance(one, Blocked) else ():
-                lines += show_rejections(explanation.rejections)
+            for explanation in one.explanations if isinstance(one, core.Blocked) else ():
+                lines += core.show_rejections(explanation.rejections)
         return printable_lines(lines)
 
 
-def _why(problem: Failed | Blocked) -> str:
+def _why(problem: core.Failed | core.Blocked) -> str:
     """Return the reason, with the errors of its tasks."""
     errors = dict.fromkeys(task.err for task in problem.tasks if task.err not in problem.reason)
     return "; ".join([problem.reason, *errors])
 
 
 @exported_by("pyswarm")
-class StackHandle(Handle[DeployedStack], target="stack"):
+class StackHandle(Handle[core.DeployedStack], target="stack"):
     """One stack: all objects that have its label."""
 
     kind = "stack"
-    value: DeployedStack
+    value: core.DeployedStack
     warnings: tuple[str, ...] = ()
     """Settings in the files of the last deployment that swarm mode does not have, and images that
     could not be pinned."""
@@ -143,8 +130,8 @@ class StackHandle(Handle[DeployedStack], target="stack"):
     def __repr__(self) -> str:
         return f"<StackHandle {self.name}>"
 
-    def _current(self, store: Any) -> DeployedStack:
-        return deployed_stack(store, self.id)
+    def _current(self, store: Any) -> core.DeployedStack:
+        return core.deployed_stack(store, self.id)
 
     @reads
     async def services(self) -> list[ServiceHandle]:
@@ -194,7 +181,9 @@ class StackHandle(Handle[DeployedStack], target="stack"):
 
         Raises ``FailedPrecondition`` if there is nothing to go back to.
         """
-        ask = partial(rollback_of, stack=self.name, is_own=self._member.tells_all)
+        ask = partial(
+            core.rollback_of, stack=self.name, is_own=supports(self._backend, "own_store")
+        )
 
         async def once() -> Together:
             request = await self._member.read(ask)
@@ -220,35 +209,39 @@ class StackHandle(Handle[DeployedStack], target="stack"):
 class _Watch:
     """Checks several services after each commit."""
 
-    def __init__(self, services: tuple[Service, ...], member: Member, *, monitored: bool) -> None:
+    def __init__(
+        self, services: tuple[Service, ...], member: StoreBackend, *, monitored: bool
+    ) -> None:
         self._watchers = {
-            one.spec.name: Watcher(one, member.make_scheduler, monitored=monitored)
+            one.spec.name: core.Watcher(one, member.make_scheduler, monitored=monitored)
             for one in services
         }
         self._monitored = monitored
-        self._found: dict[str, Outcome | None] = {}
+        self._found: dict[str, core.Outcome | None] = {}
 
-    def look(self, view: Store) -> tuple[Outcome, ...] | None:
+    def look(self, view: Store) -> tuple[core.Outcome, ...] | None:
         """Return the outcomes, once all are decided."""
         found = {
             name: watcher.look(view)
-            or keeps_failing(view, view.by_name("service", name), only_rejected=not self._monitored)
+            or core.keeps_failing(
+                view, view.by_name("service", name), only_rejected=not self._monitored
+            )
             for name, watcher in self._watchers.items()
         }
-        if any(isinstance(one, Failed | Blocked) for one in found.values()):
+        if any(isinstance(one, core.Failed | core.Blocked) for one in found.values()):
             for name, one in found.items():  # a service is created after those that it waits for
                 found[name] = _doubted(view, one) or _held(view, name, found)
         self._found = found
         outcomes = tuple(one for one in found.values() if one is not None)
         return outcomes if len(outcomes) == len(found) else None
 
-    def unproven_s(self, outcomes: tuple[Outcome, ...], now: float) -> float:
+    def unproven_s(self, outcomes: tuple[core.Outcome, ...], now: float) -> float:
         """Return the seconds until all tasks have run long enough. If a service has failed, one
         second is enough for the others, so that their early failures are reported too."""
-        running = [one for one in outcomes if isinstance(one, Converged)]
+        running = [one for one in outcomes if isinstance(one, core.Converged)]
         monitored = self._monitored and len(running) == len(outcomes)
         period = None if monitored else PROVEN_S
-        return max((monitor_left(one, now, period) for one in running), default=0.0)
+        return max((core.monitor_left(one, now, period) for one in running), default=0.0)
 
     def late(self, stack: str, timeout: float) -> DeadlineExceeded:
         """Return the error for a timeout."""
@@ -264,36 +257,36 @@ class _Watch:
         )
 
 
-def _doubted(view: Store, outcome: Outcome | None) -> Outcome | None:
+def _doubted(view: Store, outcome: core.Outcome | None) -> core.Outcome | None:
     """Return the outcome, unless the service only seems to run: its tasks have failed repeatedly,
     and have just been started once more."""
-    if not isinstance(outcome, Converged):
+    if not isinstance(outcome, core.Converged):
         return outcome
     if all(task.running_at < view.stamp - PROVEN_S for task in outcome.tasks):
         return outcome
-    return keeps_failing(view, outcome.service, even_running=True) or outcome
+    return core.keeps_failing(view, outcome.service, even_running=True) or outcome
 
 
-def _held(view: Reader, name: str, found: Mapping[str, Outcome | None]) -> Blocked | None:
+def _held(view: Reader, name: str, found: Mapping[str, core.Outcome | None]) -> core.Blocked | None:
     """Return Blocked if the service starts after one that this wait has given up."""
     service: Service = view.by_name("service", name)
-    others = awaited_services(view, service)
-    stuck = [one.service for one in found.values() if isinstance(one, Failed | Blocked)]
-    return starts_after(service, [one for one in stuck if one.id in others])
+    others = core.awaited_services(view, service)
+    stuck = [one.service for one in found.values() if isinstance(one, core.Failed | core.Blocked)]
+    return core.starts_after(service, [one for one in stuck if one.id in others])
 
 
-async def remove_rest(member: Member, request: Together) -> None:
+async def remove_rest(member: StoreBackend, request: Together) -> None:
     """Remove the networks of services that ``request`` removed, unless somebody else was faster."""
     if any(isinstance(step, RemoveService) for step in request.steps):
-        rest = await member.read(lambda store: rest_of(store, request))
+        rest = await member.read(lambda store: core.rest_of(store, request))
         if rest.steps:
             with suppress(*FASTER):
                 await member.request(rest)
 
 
-async def remove_stack(member: Member, name: str, timeout: float | None) -> None:
+async def remove_stack(member: StoreBackend, name: str, timeout: float | None) -> None:
     """See :meth:`StackHandle.remove`."""
-    stack = await member.read(lambda store: deployed_stack(store, name))
+    stack = await member.read(lambda store: core.deployed_stack(store, name))
     services = [RemoveService(one.id) for one in stack.services]
     secrets = [RemoveSecret(one.id) for one in stack.secrets]
     configs = [RemoveConfig(one.id) for one in stack.configs]
@@ -303,7 +296,7 @@ async def remove_stack(member: Member, name: str, timeout: float | None) -> None
 
     def is_quiet(view: Reader) -> bool | None:
         tasks = (task for id in ids for task in view.tasks_of_service(id))
-        return None if any(not is_on_down_node(view, task) for task in tasks) else True
+        return None if any(not core.is_on_down_node(view, task) for task in tasks) else True
 
     def late() -> SwarmError:
         return DeadlineExceeded(
@@ -340,7 +333,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
         prune: bool = False,
         with_registry_auth: bool = False,
         resolve_image: ResolveImage = "changed",
-        dialect: Dialect = "stack",
+        dialect: core.Dialect = "stack",
         profiles: Sequence[str] | None = None,
     ) -> StackHandle:
         """Deploy the stack's compose files atomically, in one request.
@@ -388,9 +381,9 @@ class Stacks(Collection[StackHandle], target="stacks"):
         prune: bool = False,
         with_registry_auth: bool = False,
         resolve_image: ResolveImage = "changed",
-        dialect: Dialect = "stack",
+        dialect: core.Dialect = "stack",
         profiles: Sequence[str] | None = None,
-    ) -> StackDiff:
+    ) -> core.StackDiff:
         """Return what :meth:`deploy` would do with the same arguments, without doing it: each field
         that changes, and which tasks would stop and start, and where. ``if changes:`` asks whether
         there are any. Contents of secrets and configs never show.
@@ -401,20 +394,20 @@ class Stacks(Collection[StackHandle], target="stacks"):
         draft = await self._drafted(stack, prune, resolve_image)
         rng = Rng(int.from_bytes(loop_entropy(8), "big"))
         now, make = SystemClock().realtime(), self._member.make_scheduler
-        is_own, admission = self._member.tells_all, self._member.admission
+        is_own, admission = supports(self._backend, "own_store"), self._member.admission
         try:
             changes = await self._member.read(
-                lambda store: changes_of(
+                lambda store: core.changes_of(
                     store, draft.steps, now, rng, make, is_own=is_own, admission=admission
                 )
             )
         except SwarmError as error:
             raise _placed(error, stack) from None
         unknown = await unknown_secrets(self._member, stack)
-        return StackDiff(stack.name, changes, (*draft.warnings, *unknown))
+        return core.StackDiff(stack.name, changes, (*draft.warnings, *unknown))
 
     @reads
-    async def export(self, name: str, *, everything: bool = False) -> ExportedStack:
+    async def export(self, name: str, *, everything: bool = False) -> core.ExportedStack:
         """Return the compose file of a stack, and a list of what must be added by
         hand: contents of secrets cannot be read, and some settings have no key.
 
@@ -426,7 +419,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
         def look(store: Store) -> tuple[list[Any], ...]:
             services = [*store.services()]
             if not everything:
-                services = [*deployed_stack(store, name).services]
+                services = [*core.deployed_stack(store, name).services]
             kinds = ("network", "config", "node")
             return services, *([*store.all(kind)] for kind in kinds)
 
@@ -446,7 +439,9 @@ class Stacks(Collection[StackHandle], target="stacks"):
             name, services, networks=networks, configs=configs, contents=contents, nodes=nodes
         )
 
-    async def _drafted(self, stack: Stack, prune: bool, resolve_image: ResolveImage) -> StackDraft:
+    async def _drafted(
+        self, stack: core.Stack, prune: bool, resolve_image: ResolveImage
+    ) -> StackDraft:
         try:
             return await draft_deployment(
                 self._member, stack, prune=prune, resolve_image=resolve_image
@@ -463,7 +458,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
         """Return the stack of that name. Raises ``NotFound``."""
         name = trimmed(str(getattr(reference, "name", reference)))
         return self._wrap(
-            await self._member.read(lambda store: deployed_stack(store, name), stale=stale)
+            await self._member.read(lambda store: core.deployed_stack(store, name), stale=stale)
         )
 
     @reads
@@ -473,16 +468,16 @@ class Stacks(Collection[StackHandle], target="stacks"):
         """Return all stacks by name, also those of the docker CLI."""
         if filters:
             raise InvalidArgument("stacks have no filters")
-        found = await self._member.read(deployed_stacks, stale=stale)
+        found = await self._member.read(core.deployed_stacks, stale=stale)
         return [self._wrap(value) for value in found]
 
 
-def _deployed(name: str, store: Store) -> DeployedStack:
+def _deployed(name: str, store: Store) -> core.DeployedStack:
     """Return the stack; an empty one if the files ask for nothing."""
     try:
-        return deployed_stack(store, name)
+        return core.deployed_stack(store, name)
     except NotFound:
-        return DeployedStack(name)
+        return core.DeployedStack(name)
 
 
 def _plain(draft: StackDraft) -> tuple[Any, ...]:
@@ -499,7 +494,7 @@ def _plain(draft: StackDraft) -> tuple[Any, ...]:
     return tuple(map(plain, draft.steps))
 
 
-def _placed(error: SwarmError, stack: Stack) -> SwarmError:
+def _placed(error: SwarmError, stack: core.Stack) -> SwarmError:
     """Return the error with the file and line that it is about."""
     about: Any = (error.details.get("kind"), error.details.get("name"))
     place = stack.places.get(about)

@@ -3,109 +3,71 @@ checks."""
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import attrs
 import trio
 
-from pyswarm.ca import JoinToken
 from pyswarm.env import Rng
-from pyswarm.errors import DeadlineExceeded, InvalidArgument, OutOfSequence, SwarmError, Unavailable
+from pyswarm.errors import InvalidArgument, OutOfSequence
 from pyswarm.ioutil.clock import SystemClock, loop_entropy
-from pyswarm.model import NodeState, Role, Service, Swarm, SwarmSpec, Task
+from pyswarm.model import Role, Service, Swarm, SwarmSpec, Task
 from pyswarm.model.requests import UpdateSwarm
-from pyswarm.node.explain import explain_service, explain_task
-from pyswarm.node.lookup import find
-from pyswarm.node.plugins import without_plugin
-from pyswarm.node.whatif import Hypothesis, Prediction, WhatIf
-from pyswarm.runtime.node import RunningNode
-from pyswarm.scheduler.explain import Explanation
+from pyswarm.sdk import core
 from pyswarm.sdk.authority import check_external, with_root
-from pyswarm.sdk.autolock import change_swarm, with_fresh_key, wrapped_here
+from pyswarm.sdk.autolock import change_swarm, with_fresh_key
+from pyswarm.sdk.backends.protocols import (
+    Backend,
+    NodeBackend,
+    StoreBackend,
+    require,
+    require_node,
+    supports,
+)
 from pyswarm.sdk.events import blanked
 from pyswarm.sdk.handles import Handle, retry_on_conflict
 from pyswarm.sdk.last_lines import all_with_last_lines, with_last_lines
-from pyswarm.sdk.member import Member, with_timeout
 from pyswarm.sdk.nodes import NodeHandle
-from pyswarm.secretstore import UnlockKey
-from pyswarm.store import Reader, Store
+from pyswarm.sdk.status import Status
 
-PAUSE_S = 0.01  # the polling interval for what no commit announces: a session, a vote
+if TYPE_CHECKING:
+    from pyswarm.store import Reader, Store
 
 
-def own_node(member: Member) -> NodeHandle:
+def own_node(member: Backend) -> NodeHandle:
     """Return this node as last seen here: by a manager in its store, by a worker in its session."""
     return NodeHandle(member, member.own_node)
 
 
-async def swarm_object(member: Member) -> Swarm:
+async def swarm_object(member: StoreBackend) -> Swarm:
     """Return the swarm object without its secret fields."""
     found: Swarm = blanked(await member.read(lambda store: store.swarm))
     return found
 
 
-# -- readiness
+# -- this node
 
 
-async def wait_ready(member: Member, timeout: float | None) -> None:
-    """Wait until this node has a session and, as a manager, the leader reports it as ready."""
-
-    def late() -> SwarmError:
-        reason = member.node.machine.agent.reason or "there is no leader"
-        return DeadlineExceeded(f"the node is not ready within {timeout:g} s: {reason}")
-
-    async def wait() -> None:
-        while not _is_ready(member.node):
-            member.check_alive()
-            await trio.sleep(PAUSE_S)
-        while member.is_manager and not await hears_a_leader():
-            member.check_alive()
-            await trio.sleep(PAUSE_S)
-
-    async def hears_a_leader() -> bool:
-        try:
-            await member.node.barrier()
-        except (
-            Unavailable,
-            DeadlineExceeded,
-        ):  # also where too few managers are known to be up: it may change
-            return False
-        return True
-
-    await member.loop.run(with_timeout, wait, timeout, late)
+async def status(member: StoreBackend) -> Status:
+    """Return this node's current status, without waiting for a leader."""
+    return await member.status()
 
 
-def _is_ready(node: RunningNode) -> bool:
-    machine = node.machine
-    if not machine.agent.session_id:
-        return False
-    if machine.manager is None:
-        return True
-    own = machine.store.node(machine.node_id)
-    return own is not None and own.state is NodeState.READY
+async def wait_ready(member: StoreBackend, timeout: float | None) -> None:
+    """Wait until there is a leader and this node is ready."""
+    await member.wait_ready(timeout)
 
 
-async def wait_joined(member: Member, role: Role, timeout: float) -> None:
-    """Wait until a joined node has a session and, as a manager, a vote."""
-
-    async def wait() -> None:
-        while not (_is_ready(member.node) and (role is Role.WORKER or _votes(member.node))):
-            member.check_alive()
-            await trio.sleep(PAUSE_S)
-
-    def late() -> SwarmError:
-        return DeadlineExceeded(f"the node did not become a {role} within {timeout:g} s")
-
-    await member.loop.run(with_timeout, wait, timeout, late)
+async def leave(member: StoreBackend, *, force: bool) -> None:
+    """Leave the swarm: stop the node and delete the swarm's state from its disk."""
+    await require_node(member, "leave").leave(force=force)
 
 
-def _votes(node: RunningNode) -> bool:
-    manager = node.machine.manager
-    if manager is None:
-        return False
-    replica = manager.replica
-    return replica.id in replica.configuration.voters
+async def backup(member: StoreBackend, path: str | os.PathLike[str], *, stale: bool) -> core.Backup:
+    """Write a backup to ``path`` with everything that was committed before this call."""
+    return await require_node(member, "backup").backup(path, stale=stale)
 
 
 # -- tokens and settings
@@ -120,7 +82,7 @@ def _role(role: Role | str) -> Role:
     raise InvalidArgument(f"unknown role {role}", hint="worker or manager")
 
 
-async def join_token(member: Member, role: Role | str) -> str:
+async def join_token(member: StoreBackend, role: Role | str) -> str:
     """Return the token with which a node joins as ``role``."""
     wanted = _role(role)
 
@@ -131,10 +93,10 @@ async def join_token(member: Member, role: Role | str) -> str:
     return await member.read(look)
 
 
-async def rotate_join_token(member: Member, role: Role | str) -> str:
+async def rotate_join_token(member: StoreBackend, role: Role | str) -> str:
     """Replace the join token for ``role``; the old one becomes invalid."""
     wanted = _role(role)
-    token = JoinToken.parse(await join_token(member, wanted)).rotated()
+    token = core.JoinToken.parse(await join_token(member, wanted)).rotated()
     text = str(token)
 
     def make(swarm: Swarm) -> UpdateSwarm:
@@ -150,7 +112,7 @@ RAFT_SETTINGS = ("snapshot_interval", "keep_old_snapshots", "log_entries_for_slo
 """The keywords of ``update`` that are fields of ``RaftSettings``."""
 
 
-async def update(member: Member, settings: Mapping[str, Any]) -> Swarm:
+async def update(member: StoreBackend, settings: Mapping[str, Any]) -> Swarm:
     """Change settings of the swarm. Returns the new swarm object, without its keys."""
     _changed(SwarmSpec(), settings)
     written = await change_swarm(
@@ -160,13 +122,14 @@ async def update(member: Member, settings: Mapping[str, Any]) -> Swarm:
         ),
     )
     if "autolock" in settings:
-        await wrapped_here(member, written)
+        await member.wait_unlock_key_in_use(written)
     shown: Swarm = blanked(written)
     return shown
 
 
-async def reschedule(member: Member) -> None:
+async def reschedule(member: StoreBackend) -> None:
     """Have the leader's scheduler try every waiting task again."""
+    require(member, "reschedule")
     await change_swarm(
         member, lambda swarm: UpdateSwarm(swarm.version, swarm.spec, reschedule=True)
     )
@@ -183,12 +146,13 @@ def _changed(spec: SwarmSpec, settings: Mapping[str, Any]) -> SwarmSpec:
     return attrs.evolve(spec, **fields)
 
 
-async def remove_plugin(member: Member, name: str) -> None:
+async def remove_plugin(member: StoreBackend, name: str) -> None:
     """Remove a plug-in's name from the swarm."""
+    require(member, "plugins")
 
     async def attempt() -> None:
         swarm = await member.read(lambda store: store.swarm)
-        without_plugin(member.store, name)  # an empty name would mean "none" in the request
+        core.without_plugin(member.store, name)  # an empty name would mean "none" in the request
         await member.request(UpdateSwarm(swarm.version, swarm.spec, remove_plugin=name))
 
     await retry_on_conflict(attempt)
@@ -197,14 +161,22 @@ async def remove_plugin(member: Member, name: str) -> None:
 # -- questions
 
 
-async def plan(member: Member, changes: Hypothesis | Sequence[Hypothesis]) -> WhatIf:
+async def plan(
+    member: StoreBackend, changes: core.Hypothesis | Sequence[core.Hypothesis]
+) -> core.WhatIf:
     """Return what ``changes`` would do. The decisions are made on a copy of the state."""
     rng = Rng(int.from_bytes(loop_entropy(8), "big"))
 
-    def ask(store: Store) -> Prediction:
+    def ask(store: Store) -> core.Prediction:
         now, make = SystemClock().realtime(), member.make_scheduler
-        return Prediction(
-            store, changes, now, rng, make, is_own=member.tells_all, admission=member.admission
+        return core.Prediction(
+            store,
+            changes,
+            now,
+            rng,
+            make,
+            is_own=supports(member, "own_store"),
+            admission=member.admission,
         )
 
     prediction = await member.read(ask)
@@ -215,32 +187,30 @@ async def plan(member: Member, changes: Hypothesis | Sequence[Hypothesis]) -> Wh
 
 
 async def explain(
-    member: Member, what: Handle[Any] | Task | Service | str
-) -> Explanation | tuple[Explanation, ...]:
+    member: StoreBackend, what: Handle[Any] | Task | Service | str
+) -> core.Explanation | tuple[core.Explanation, ...]:
     """Explain the placement of a task; of a service, that of each of its tasks."""
     id = what if isinstance(what, str) else what.id
     make, now = member.make_scheduler, SystemClock().realtime()
 
-    def ask(store: Store) -> Explanation | tuple[Explanation, ...]:
+    def ask(store: Store) -> core.Explanation | tuple[core.Explanation, ...]:
         if (task := store.task(id)) is not None:
-            return explain_task(store, task, make, now)
-        return explain_service(store, find(store, "service", id), make, now)
+            return core.explain_task(store, task, make, now)
+        return core.explain_service(store, core.find(store, "service", id), make, now)
 
     found = await member.read(ask)
-    if isinstance(found, Explanation):
+    if isinstance(found, core.Explanation):
         return await with_last_lines(member, found)
     return await all_with_last_lines(member, found)
 
 
-async def check(member: Member) -> list[Any]:
+async def check(member: StoreBackend) -> list[Any]:
     """Return the violated invariants of the whole state; none if all is well."""
-    from pyswarm.invariants.state import check_view
-
-    return await member.read(lambda store: list(check_view(store)))
+    return await member.read(lambda store: list(core.check_view(store)))
 
 
 async def replace_settings(
-    member: Member,
+    member: NodeBackend,
     version: int,
     spec: SwarmSpec,
     *,
@@ -265,12 +235,12 @@ async def replace_settings(
     if rotate_manager_token:
         request = attrs.evolve(request, rotate_manager_token=_fresh(root.manager_token))
     if rotate_unlock_key and spec.autolock:
-        request = attrs.evolve(request, rotate_unlock_key=UnlockKey.generate().key)
+        request = attrs.evolve(request, rotate_unlock_key=core.UnlockKey.generate().key)
     written: Swarm = await member.request(request)
     if written.unlock_key != current.unlock_key:
-        await wrapped_here(member, written)
+        await member.wait_unlock_key_in_use(written)
     return written
 
 
 def _fresh(token: str) -> str:
-    return str(JoinToken.parse(token).rotated())
+    return str(core.JoinToken.parse(token).rotated())

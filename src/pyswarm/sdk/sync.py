@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
 from pyswarm.errors import Cancelled, FailedPrecondition, NotStarted
 from pyswarm.ioutil import startable
 from pyswarm.ioutil.loops import STOPPED, TrioLoop, resolve
-from pyswarm.ioutil.operations import ApiObject
 from pyswarm.ioutil.startable import Closeable, HostedBlock
 from pyswarm.sdk import streams
+from pyswarm.sdk.operations import ApiObject
 
 T = TypeVar("T")
 
@@ -275,7 +275,7 @@ def blocking_class(cls: type) -> type[SyncProxy]:
             continue
         elif isinstance(member, classmethod):
             content[name] = classmethod(_constructor(cls, member.__func__))
-        elif isinstance(member, property):
+        elif isinstance(member, property | functools.cached_property):
             content[name] = _property(name, member)
         elif inspect.isfunction(member):
             content[name] = _method(name, member)
@@ -298,7 +298,7 @@ def _constructor(original: type, function: Callable[..., Any]) -> Callable[..., 
     return constructor
 
 
-def _property(name: str, original: property) -> property:
+def _property(name: str, original: object) -> property:
     def get(self: SyncProxy) -> Any:
         return to_blocking(self._loop, getattr(self._need(name), name))
 

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Mapping
-from typing import ClassVar, Unpack
+from typing import TYPE_CHECKING, ClassVar, Unpack
 
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import SystemClock
-from pyswarm.ioutil.operations import reads, streams, writes
 from pyswarm.model import (
     Endpoint,
     GenericResource,
@@ -22,15 +21,16 @@ from pyswarm.model import (
     TaskStatus,
 )
 from pyswarm.model.requests import RemoveTask
-from pyswarm.node.explain import explain_task
-from pyswarm.orchestrator.event_messages import describe_problem
-from pyswarm.scheduler.explain import Explanation
+from pyswarm.sdk import core
 from pyswarm.sdk.handles import Collection, Handle
 from pyswarm.sdk.last_lines import with_last_lines
 from pyswarm.sdk.logs import LogOptions, TaskLine, read_logs
+from pyswarm.sdk.operations import reads, streams, writes
 from pyswarm.sdk.options import TaskFilters
 from pyswarm.sdk.streams import Stream
-from pyswarm.store import Store
+
+if TYPE_CHECKING:
+    from pyswarm.store import Store
 
 
 @exported_by("pyswarm")
@@ -76,7 +76,7 @@ class TaskHandle(Handle[Task], target="task"):
 
     def _cells(self) -> dict[str, object]:
         task = self.value
-        error = describe_problem(task)
+        error = core.describe_problem(task)
         return {"task": task.name, "node": task.node_id, "state": task.state, "error": error}
 
     @property
@@ -87,10 +87,10 @@ class TaskHandle(Handle[Task], target="task"):
         return task.state is TaskState.RUNNING and task.desired_state in wanted
 
     @reads
-    async def explain(self) -> Explanation:
+    async def explain(self) -> core.Explanation:
         """Explain the task's placement, or why it has none: filter by filter, node by node."""
         make, now = self._member.make_scheduler, SystemClock().realtime()
-        found = await self._member.read(lambda s: explain_task(s, self._current(s), make, now))
+        found = await self._member.read(lambda s: core.explain_task(s, self._current(s), make, now))
         return await with_last_lines(self._member, found)
 
     @streams

@@ -12,23 +12,22 @@ from typing import Any, Generic, Unpack
 
 from pyswarm.errors import FailedPrecondition, InvalidArgument, OutOfSequence, Unavailable
 from pyswarm.exports import exported_by
-from pyswarm.ioutil.operations import ApiObject, writes
 from pyswarm.model import ConfigSpec, NetworkSpec, SecretSpec, Service, ServiceSpec, requests
 from pyswarm.model.build import ServiceOptions
 from pyswarm.model.change import ServiceChanges, changed
 from pyswarm.model.strings import trimmed
-from pyswarm.node.stacks import keeping_force_count
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import Backend
 from pyswarm.sdk.handles import CHANGE_TRIES, Handle
-from pyswarm.sdk.member import Member
 from pyswarm.sdk.networks import NetworkHandle, network_spec
 from pyswarm.sdk.object_requests import check_not_worker
 from pyswarm.sdk.objects import ObjectHandle, Objects, S, checked_name
+from pyswarm.sdk.operations import ApiObject, writes
 from pyswarm.sdk.options import NetworkOptions
 from pyswarm.sdk.payloads import ConfigHandle, Configs, SecretHandle, Secrets
 from pyswarm.sdk.pinning import pin_image
 from pyswarm.sdk.services import ServiceHandle, given_spec
 from pyswarm.sdk.sources import Source, read_payload, with_host_paths
-from pyswarm.secretstore import check_name
 
 Write = tuple[Any, ...]
 """An action, a kind, and the arguments that :meth:`TransactionRequests._step` expects for them."""
@@ -50,8 +49,8 @@ class ClusterTransaction(ApiObject):
     """The changes of a ``cluster.transaction()`` block. Its methods only record a change, so they
     are not awaited. Changes are applied in the order of the calls."""
 
-    def __init__(self, member: Member) -> None:
-        self._member = member
+    def __init__(self, member: Backend) -> None:
+        self._backend = member
         self._writes: list[Write] = []
         self._is_open = True
         self._is_sent = False
@@ -62,7 +61,7 @@ class ClusterTransaction(ApiObject):
 
     def objects(self, cls: type[S], *, kind: str | None = None) -> ObjectWrites[S]:
         """Return the changes of one of the application's own kinds; see ``Cluster.objects``."""
-        return ObjectWrites(self, Objects(self._member, cls, kind))
+        return ObjectWrites(self, Objects(self._backend, cls, kind))
 
     def _closed_error(self) -> Unavailable:
         """Return the error of a block whose cluster was closed before the commit had an answer."""
@@ -160,7 +159,7 @@ class PayloadWrites(ApiObject):
     ) -> None:
         """Create a secret or config. A file or reader is read at the end of the block."""
         name = trimmed(name)
-        check_name(name)
+        core.check_name(name)
         spec = _PAYLOADS[self._kind][0](name=name, labels=labels or {}, templating=templating)
         self._tx._add("create", self._kind, spec, data)
 
@@ -210,10 +209,8 @@ class ObjectWrites(ApiObject, Generic[S]):
 class TransactionRequests(ApiObject, target="transactions"):
     """Commits the writes of a transaction, in the node or in a daemon."""
 
-    _member: Member
-
-    def __init__(self, member: Member) -> None:
-        self._member = member
+    def __init__(self, member: Backend) -> None:
+        self._backend = member
 
     @writes
     async def _commit(self, changes: Sequence[Write]) -> None:
@@ -269,7 +266,7 @@ class TransactionRequests(ApiObject, target="transactions"):
 
     async def _service_update(self, current: Service, wanted: Any) -> requests.UpdateService:
         if isinstance(wanted, ServiceSpec):
-            spec, anew = keeping_force_count(wanted, current.spec), False
+            spec, anew = core.keeping_force_count(wanted, current.spec), False
         else:
             store = await self._member.barrier()
 
@@ -283,7 +280,7 @@ class TransactionRequests(ApiObject, target="transactions"):
 
 
 @asynccontextmanager
-async def transaction(member: Member) -> AsyncIterator[ClusterTransaction]:
+async def transaction(member: Backend) -> AsyncIterator[ClusterTransaction]:
     """Collect changes during the block, and commit them unless it raises."""
     tx = ClusterTransaction(member)
     try:

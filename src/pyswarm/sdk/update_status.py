@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from math import ceil
+from typing import TYPE_CHECKING
 
 import attrs
 import trio
@@ -15,11 +16,12 @@ import trio
 from pyswarm.exports import exported_by
 from pyswarm.model import Service, Task, TaskState, UpdateState
 from pyswarm.model.serializable import Serializable
-from pyswarm.node.convergence import Blocked, Converged, Failed, Outcome, Watcher, monitor_left
-from pyswarm.orchestrator.rollout import Rollout
-from pyswarm.orchestrator.task import has_ended, is_wanted, slot_key
-from pyswarm.sdk.member import Member
-from pyswarm.store import Reader
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import StoreBackend
+
+if TYPE_CHECKING:
+    from pyswarm.store import Reader
+
 
 VERIFY_EVERY_S = 1.0  # the interval of steps while only time passes
 SLOTS_SHOWN_MAX = 20  # the most slots that one step lists
@@ -52,7 +54,7 @@ class UpdateStep(Serializable):
     """The slots that are in progress, at most 20."""
     verify_s: int | None = None
     """Seconds left of the last monitor period, in which all running tasks are watched."""
-    outcome: Outcome | None = attrs.field(default=None, repr=False)
+    outcome: core.Outcome | None = attrs.field(default=None, repr=False)
     """Set in the last step: converged, failed or blocked."""
 
     @property
@@ -72,10 +74,10 @@ class UpdateStep(Serializable):
 class UpdateSource:
     """The steps of one service, until it has converged or cannot."""
 
-    def __init__(self, member: Member, service: Service) -> None:
+    def __init__(self, member: StoreBackend, service: Service) -> None:
         self._member = member
         self._id = service.id
-        self._watcher = Watcher(service, member.make_scheduler, monitored=True)
+        self._watcher = core.Watcher(service, member.make_scheduler, monitored=True)
         self._last: UpdateStep | None = None
 
     async def open(self) -> None:
@@ -107,7 +109,7 @@ class UpdateSource:
         progress = self._watcher.progress
         status = service.update_status
         left = _verify_s(service, view, now)
-        if outcome is not None and (rest := monitor_left(outcome, now)):
+        if outcome is not None and (rest := core.monitor_left(outcome, now)):
             outcome, left = None, ceil(rest)  # new tasks that no update has monitored
         return UpdateStep(
             done=progress.done,
@@ -125,19 +127,19 @@ def _verify_s(service: Service, view: Reader, now: float) -> int | None:
     status = service.update_status
     if status is None or not status.state.is_under_way:
         return None
-    rollout = Rollout(service, view)
+    rollout = core.Rollout(service, view)
     if not rollout.is_idle(now):
         return None
     return max(0, ceil(rollout.ends_at() - now))
 
 
 def _message(
-    service: Service, outcome: Outcome | None, done: int, total: int, left: int | None
+    service: Service, outcome: core.Outcome | None, done: int, total: int, left: int | None
 ) -> str:
     match outcome:
-        case Converged():
+        case core.Converged():
             return f"verify: Service {service.spec.name} converged"
-        case Failed(reason=reason) | Blocked(reason=reason, tasks=()):
+        case core.Failed(reason=reason) | core.Blocked(reason=reason, tasks=()):
             return reason
         case None if left is not None:
             return f"verify: Waiting {left} seconds to verify that tasks are stable..."
@@ -154,13 +156,13 @@ def _under_way(service: Service, view: Reader) -> tuple[SlotStep, ...]:
     """Return the slots whose newest task should run and does not run yet, or has failed."""
     newest: dict[tuple[int, str], Task] = {}
     for task in view.tasks_of_service(service.id):
-        key = slot_key(task)
+        key = core.slot_key(task)
         if key not in newest or newest[key].created_at <= task.created_at:
             newest[key] = task
     steps = []
     for key in sorted(newest):
         task = newest[key]
-        moves = is_wanted(task) and task.state is not TaskState.RUNNING
-        if (moves or has_ended(task)) and task.desired_state is not TaskState.REMOVE:
+        moves = core.is_wanted(task) and task.state is not TaskState.RUNNING
+        if (moves or core.has_ended(task)) and task.desired_state is not TaskState.REMOVE:
             steps.append(SlotStep(f"{task.service_name}.{key[0] or key[1]}", task.state, task.err))
     return tuple(steps[:SLOTS_SHOWN_MAX])

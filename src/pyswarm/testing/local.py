@@ -35,7 +35,6 @@ from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import simulated_clock
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.loops import LoopThread, TrioLoop, call_user, trio_loop
-from pyswarm.ioutil.operations import ApiObject, InProcess, local
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.ioutil.startable import Closeable, Startable
 from pyswarm.ioutil.waiter import checked_timeout
@@ -44,6 +43,8 @@ from pyswarm.model.parse import parse_duration
 from pyswarm.runtime import MemoryNetwork
 from pyswarm.runtime.network import Transport
 from pyswarm.runtime.node_options import SharedOptions
+from pyswarm.sdk.backends.protocols import Backend
+from pyswarm.sdk.operations import ApiObject, InProcess, local
 from pyswarm.storage import MemoryDirectory
 
 if TYPE_CHECKING:
@@ -312,7 +313,7 @@ class LocalSwarm(ApiObject, Closeable):
             await self._faults.run(seconds)
         with trio.move_on_after(READY_S):  # the test itself may have cut off a node for good
             for node in self.nodes:
-                if not node._member.has_stopped:
+                if not node._backend.has_stopped:
                     await node.wait_ready()
 
     @property
@@ -349,7 +350,7 @@ class LocalSwarm(ApiObject, Closeable):
         return await self._block.__aexit__(*error)
 
     @property
-    def _member(self) -> InProcess:
+    def _backend(self) -> Backend:  # type: ignore[override]
         if self._loop is None:
             raise NotStarted("this LocalSwarm was not started: use `async with` or `await start()`")
         return InProcess(self._loop)

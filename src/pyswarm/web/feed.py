@@ -26,8 +26,8 @@ from pyswarm.ioutil.errorgroups import leaves
 from pyswarm.model import Node, Service, Task
 from pyswarm.node.whatif import Hypothesis, WhatIf
 from pyswarm.orchestrator.diagnosis import specific_reason
+from pyswarm.sdk.backends.protocols import Backend
 from pyswarm.sdk.events import After, Event, EventKind
-from pyswarm.sdk.member import Member
 from pyswarm.sdk.status import Status
 from pyswarm.store import Change
 from pyswarm.store.sizes import retained_size
@@ -37,14 +37,28 @@ from pyswarm.web.overview import KINDS, Overview
 class DashboardSource(Protocol):
     """The part of :class:`pyswarm.Cluster` that the dashboard needs."""
 
-    nodes: Any
-    services: Any
-    tasks: Any
-    networks: Any
-    secrets: Any
-    configs: Any
-    locks: Any
-    _member: Member
+    _backend: Backend
+
+    @property
+    def nodes(self) -> Any: ...
+
+    @property
+    def services(self) -> Any: ...
+
+    @property
+    def tasks(self) -> Any: ...
+
+    @property
+    def networks(self) -> Any: ...
+
+    @property
+    def secrets(self) -> Any: ...
+
+    @property
+    def configs(self) -> Any: ...
+
+    @property
+    def locks(self) -> Any: ...
 
     async def status(self) -> Status: ...
 

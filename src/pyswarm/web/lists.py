@@ -92,7 +92,7 @@ async def _objects(cluster: DashboardSource, stale: bool) -> list[Row]:
             ", ".join(f"{key}={value}" for key, value in one.spec.labels.items()),
             one.updated_at,
         ]
-        for one in await ObjectRequests(cluster._member)._list_all(stale)
+        for one in await ObjectRequests(cluster._backend)._list_all(stale)
     ]
 
 

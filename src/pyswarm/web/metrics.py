@@ -18,11 +18,10 @@ from prometheus_client.metrics_core import (
 from prometheus_client.registry import Collector
 
 from pyswarm.durations import Histogram
-from pyswarm.errors import FailedPrecondition
 from pyswarm.model import NodeState, Role, TaskState
-from pyswarm.sdk.member import Member
+from pyswarm.sdk.backends.protocols import Backend, require_node
 from pyswarm.sdk.raft_status import LogStatus
-from pyswarm.sdk.status import Status, status_of
+from pyswarm.sdk.status import Status
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
@@ -42,14 +41,10 @@ class StatusCollector(Collector):
         return metrics_of(self._look())
 
 
-def collector(member: Member) -> StatusCollector:
+def collector(backend: Backend) -> StatusCollector:
     """See ``cluster.collector``."""
-    if not isinstance(member, Member):
-        raise FailedPrecondition(
-            "metrics are collected in the node's own process",
-            hint="scrape the process that runs the node",
-        )
-    return StatusCollector(lambda: member.loop.ask(lambda: status_of(member.node)))
+    member = require_node(backend, "collector")
+    return StatusCollector(lambda: member.loop.ask(member.current_status))
 
 
 def exposition(status: Status) -> bytes:

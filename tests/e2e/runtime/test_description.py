@@ -10,7 +10,7 @@ import pytest
 from pyswarm import ProcessExecutor
 from pyswarm.errors import Unavailable
 from pyswarm.model import NodeDescription, Resources
-from pyswarm.sdk import startup as describing
+from pyswarm.sdk.backends.local import startup as describing
 from swarms import WAIT_S, executor, one_node, until
 
 

@@ -28,7 +28,7 @@ from pyswarm.node.messages import JoinRequest
 from pyswarm.runtime import TlsNetwork
 from pyswarm.runtime.tls import TlsEndpoint, connection, endpoint, joining
 from pyswarm.runtime.tls.exchange import CertificateRequest, CertificateResponse
-from pyswarm.sdk.departure import ManagerLeaves
+from pyswarm.sdk.backends.local.departure import ManagerLeaves
 from swarms import WAIT_S, executor, until
 
 

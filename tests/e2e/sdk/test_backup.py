@@ -22,7 +22,7 @@ from pyswarm.executors import ProcessExecutor
 from pyswarm.model import TaskState
 from pyswarm.runtime import MemoryNetwork
 from pyswarm.runtime.backup import DamagedBackup, NotABackup, verify
-from pyswarm.sdk.backup import restore
+from pyswarm.sdk.backends.local.backup import restore
 from pyswarm.sdk.sources import read_payload
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import DiskFull, FileDirectory, StorageLocked, WriteFailed, WrongUnlockKey

@@ -10,7 +10,7 @@ import trio
 
 from pyswarm import Cluster, DeadlineExceeded, InvalidArgument, LeaseLost, Unavailable, blocking
 from pyswarm.errors import FailedPrecondition
-from pyswarm.sdk.backup import restore
+from pyswarm.sdk.backends.local.backup import restore
 from pyswarm.testing import LocalSwarm
 from swarms import WAIT_S, one_node, until
 

@@ -23,7 +23,7 @@ from pyswarm import (
     UndecodableObject,
 )
 from pyswarm.daemon import HostConfig, control, open_host
-from pyswarm.sdk.backup import restore
+from pyswarm.sdk.backends.local.backup import restore
 from pyswarm.store import watch
 from swarms import WAIT_S, until
 

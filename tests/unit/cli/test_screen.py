@@ -9,7 +9,7 @@ import pytest
 
 from pyswarm.cli import screen as module
 from pyswarm.cli.screen import Screen, bar
-from pyswarm.sdk.convergence import Converged
+from pyswarm.node.convergence import Converged
 from pyswarm.sdk.update_status import UpdateStep
 
 

@@ -43,10 +43,10 @@ from pyswarm.errors import (
     decode_error,
     encode_error,
 )
-from pyswarm.ioutil.operations import TARGETS
 from pyswarm.model import NodeState, ServiceSpec, objects, specs
 from pyswarm.runtime import MemoryNetwork, TlsNetwork
 from pyswarm.runtime.backup import Backup
+from pyswarm.sdk.operations import all_targets
 from swarms import WAIT_S, executor, until
 
 
@@ -318,7 +318,7 @@ def test_an_error_travels_with_its_class() -> None:
 )
 def test_garbage_is_refused(garbage: Any) -> None:
     with pytest.raises(InvalidArgument):
-        Wire(lambda kind, value: TARGETS[kind](None, value), trusted=False).decode(garbage)
+        Wire(lambda kind, value: all_targets()[kind](None, value), trusted=False).decode(garbage)
 
 
 def test_depth_is_limited() -> None:
@@ -407,7 +407,7 @@ async def test_a_stream_begins_before_later_questions(
 
 async def test_calls_that_are_none(tmp_path: Path) -> None:
     async with a_swarm(tmp_path) as cluster:
-        line: Any = cluster._member
+        line: Any = cluster._backend.connection
         for target, verb in (
             ("cluster", "_enter"),
             ("cluster", "init"),

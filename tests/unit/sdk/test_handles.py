@@ -13,14 +13,14 @@ import trio
 
 import pyswarm
 from pyswarm import ContainerSpec, LocalSwarm, ServiceSpec, TaskSpec
-from pyswarm.ioutil.operations import TARGETS
 from pyswarm.model import KINDS, from_dict
 from pyswarm.sdk.events import EVENT_KINDS
+from pyswarm.sdk.operations import all_targets
 
 
 @pytest.mark.parametrize("kind", ["service", "task", "node", "network", "secret", "config"])
 def test_declared_attributes_have_the_types_of_the_object(kind: str) -> None:
-    handle, model = TARGETS[kind], KINDS[kind]
+    handle, model = all_targets()[kind], KINDS[kind]
     fields, hints = typing.get_type_hints(model), typing.get_type_hints(handle)
     for name in inspect.get_annotations(handle).keys() - {*vars(handle), "value"}:
         wanted = fields.get(name) or typing.get_type_hints(getattr(model, name).fget)["return"]

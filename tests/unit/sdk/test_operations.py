@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import inspect
-import re
 import typing
 from enum import Enum
 
 import attrs
 
-from pyswarm import Cluster, Daemon, LocalSwarm, Status, sdk
+from pyswarm import Cluster, Daemon, LocalSwarm, Status
 from pyswarm.control.wire_classes import MODEL, NAMES
 from pyswarm.document import Place
-from pyswarm.ioutil.operations import TARGETS, ApiObject, operation_of, remote_methods
-from pyswarm.sdk.backends.docker.methods import DockerMethods
+from pyswarm.sdk.operations import ApiObject, all_targets, operation_of, remote_methods
 from pyswarm.store import Change
 
 LIFECYCLE = {"start", "aclose"}
@@ -26,7 +24,7 @@ def api_classes() -> list[type]:
     for cls in classes:
         classes += cls.__subclasses__()
     assert {Cluster, Daemon, LocalSwarm} <= set(classes)
-    return [cls for cls in (*classes, DockerMethods) if cls.__module__.startswith("pyswarm")]
+    return [cls for cls in classes if cls.__module__.startswith("pyswarm")]
 
 
 def test_every_async_method_and_stream_is_declared() -> None:
@@ -39,15 +37,15 @@ def test_every_async_method_and_stream_is_declared() -> None:
         or "Stream[" in method.__annotations__.get("return", "")
         if operation_of(method) is None
     ]
-    assert not undeclared, "add @reads, @writes, @streams or @local from pyswarm.ioutil.operations"
+    assert not undeclared, "add @reads, @writes, @streams or @local from pyswarm.sdk.operations"
 
 
 def test_a_class_with_remote_methods_has_a_name_on_the_socket() -> None:
     unnamed = [
         cls.__name__
         for cls in api_classes()
-        if remote_methods(cls) and not cls.__subclasses__() and cls is not DockerMethods
-        if not issubclass(cls, tuple(TARGETS.values()))
+        if remote_methods(cls) and not cls.__subclasses__()
+        if not issubclass(cls, tuple(all_targets().values()))
     ]
     assert not unnamed, 'declare it as `class Things(Collection[Thing], target="things")`'
 
@@ -55,7 +53,7 @@ def test_a_class_with_remote_methods_has_a_name_on_the_socket() -> None:
 def classes_in(hint: object, module: dict[str, object], found: dict[type, None]) -> None:
     """Add the attrs classes and enumerations of an annotation, and those of their fields."""
     if isinstance(hint, str):
-        hint = eval(re.sub(r"\bsdk\.(?=\w)", "", hint), {**PUBLIC, **vars(sdk), **module})
+        hint = eval(hint, {**PUBLIC, **module})
     if isinstance(hint, type) and (attrs.has(hint) or issubclass(hint, Enum)) and hint not in found:
         found[hint] = None
         if attrs.has(hint) and hint not in MODEL.values():  # the model has a codec of its own
@@ -69,7 +67,7 @@ def classes_in(hint: object, module: dict[str, object], found: dict[type, None])
 
 def test_the_results_of_remote_methods_can_be_sent() -> None:
     found: dict[type, None] = {}
-    for cls in TARGETS.values():
+    for cls in all_targets().values():
         for operation in remote_methods(cls).values():
             function = operation.function
             classes_in(function.__annotations__["return"], function.__globals__, found)

@@ -57,9 +57,9 @@ from pyswarm.orchestrator.task import Outdated
 from pyswarm.runtime import callers
 from pyswarm.runtime.node import RunningNode
 from pyswarm.sdk.autolock import unlock_key
+from pyswarm.sdk.backends.local.status import managers_of
 from pyswarm.sdk.logs import LogOptions, TaskLine, read_logs
 from pyswarm.sdk.pinning import pin_image
-from pyswarm.sdk.status import managers_of
 from pyswarm.sdk.streams import Stream
 from pyswarm.sdk.swarm import replace_settings
 from pyswarm.version import version

@@ -1,16 +1,15 @@
 """Adapters that stand in for a node's own parts on a Docker swarm: a manager's engine has the logs
-of all tasks and queries registries, and its plugins are the secret drivers."""
+of all tasks and queries registries."""
 
 from __future__ import annotations
 
 from contextlib import aclosing
-from typing import Any
 
 from pyswarm.docker.api.client import refusal
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal
 from pyswarm.docker.client.logs import read_lines
 from pyswarm.docker.registry.resolver import WARNING, ResolvedImage
-from pyswarm.errors import SwarmError, Unavailable, Unimplemented
+from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.model.images import ImageReference
 from pyswarm.model.resources import Platform
 from pyswarm.runtime.log_broker import LogQuery, Put
@@ -41,22 +40,6 @@ class TaskLogs:
         except EngineRefusal as problem:
             raise refusal(problem.status, problem.message) from None
 
-
-class Plugins:
-    """Replaces a node's :class:`~pyswarm.runtime.secret_drivers.Drivers`."""
-
-    def register(self, name: str, function: Any) -> None:
-        """Raise ``Unimplemented``: Docker's managers cannot call a function of this process."""
-        raise Unimplemented(
-            "functions cannot be secret drivers on a Docker swarm",
-            hint="install a plugin on its managers: docker plugin install",
-        )
-
-    def check(self, name: str) -> None:
-        """Do nothing: the managers report a driver that they lack."""
-
-
-PLUGINS = Plugins()
 
 SINCE = (1, 30)  # the first API version with this request. Older engines pin images themselves.
 AUTH_HEADER = "X-Registry-Auth"

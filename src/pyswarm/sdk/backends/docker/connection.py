@@ -8,15 +8,16 @@ when there is one, since it needs an extra.
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.model.strings import trimmed
+from pyswarm.sdk.backends.protocols import Backend
 
 if TYPE_CHECKING:
     from pyswarm.docker.client.addresses import EngineAddress
@@ -59,7 +60,9 @@ async def _speaks_http(path: str) -> bool:
 
 
 @asynccontextmanager
-async def docker_swarm(cls: type[T], address: EngineAddress, *, write: bool) -> AsyncIterator[T]:
+async def docker_swarm(
+    cls: Callable[[Backend], T], address: EngineAddress, *, write: bool
+) -> AsyncIterator[T]:
     """Yield a ``Cluster`` for the swarm whose manager's engine is at ``address``.
 
     Raises ``Unavailable`` if nothing answers, ``FailedPrecondition`` if the engine is not a
@@ -68,7 +71,6 @@ async def docker_swarm(cls: type[T], address: EngineAddress, *, write: bool) -> 
     from pyswarm.docker.api.client import EVERYTHING
     from pyswarm.sdk.backends.docker.engine import SwarmEngine
     from pyswarm.sdk.backends.docker.member import DockerMember, checked_state
-    from pyswarm.sdk.backends.docker.methods import DockerMethods
 
     engine = SwarmEngine(address)
     try:
@@ -78,10 +80,9 @@ async def docker_swarm(cls: type[T], address: EngineAddress, *, write: bool) -> 
             async with trio.open_nursery() as nursery:
                 member = DockerMember(engine, info, nursery, write=write)
                 await member.fetch(EVERYTHING)
-                nursery.start_soon(member.news.run)
-                made: Any = type(cls.__name__, (DockerMethods, cls), {"__doc__": cls.__doc__})
+                nursery.start_soon(member.watcher.run)
                 try:
-                    yield made(member)
+                    yield cls(member)
                 finally:
                     nursery.cancel_scope.cancel()
     finally:

@@ -1,15 +1,15 @@
-"""Gives the handles of a pyswarm node access to a swarm that Docker runs.
+"""The backend for a swarm that Docker runs.
 
-Handles use a ``Member``: they read with functions of a store (questions) and write with requests.
-Here the store is a mirror of the manager's engine. Each question first fetches the parts of the
-swarm that it reads (:mod:`pyswarm.docker.api.client.read_set`), and a request becomes a call of the
+Its store is a mirror of the manager's engine. Each question first fetches the parts of the swarm
+that it reads (:mod:`pyswarm.docker.api.client.read_set`), and a request becomes a call of the
 Engine API.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, NoReturn, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 import attrs
 import trio
@@ -47,19 +47,22 @@ from pyswarm.ioutil.collector import not_collecting
 from pyswarm.ioutil.loops import TrioLoop, trio_loop
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.outcomes import doubted, note_write, with_unknown_outcome
-from pyswarm.model import Config, Node, Sealed, Secret, ServiceSpec
+from pyswarm.model import Config, NetworkSpec, Node, Role, Sealed, Secret, ServiceSpec, Swarm
 from pyswarm.model.requests import CreateService, Step, Together
+from pyswarm.node.admission import Admission
 from pyswarm.node.batch import about, with_ids
+from pyswarm.node.convergence import Blocked
 from pyswarm.node.stack_record import remember
 from pyswarm.runtime.log_broker import LogSource
 from pyswarm.scheduler import Constraint, Scheduler
 from pyswarm.scheduler.policy import MakeScheduler
-from pyswarm.sdk.backends.docker.adapters import PLUGINS, SINCE, EngineImageResolver, TaskLogs
+from pyswarm.sdk.backends.docker.adapters import SINCE, EngineImageResolver, TaskLogs
 from pyswarm.sdk.backends.docker.engine import SwarmEngine
 from pyswarm.sdk.backends.docker.watch import ChangeWatcher
-from pyswarm.sdk.convergence import Blocked
+from pyswarm.sdk.backends.protocols import StoreBackend, with_timeout
+from pyswarm.sdk.backends.support import DOCKER, MAY_WRITE, READ_ONLY
 from pyswarm.sdk.handles import CHANGE_TRIES
-from pyswarm.sdk.member import MAY_WRITE, READ_ONLY, Member, with_timeout
+from pyswarm.sdk.status import ManagerState, Status
 from pyswarm.sdk.swarm import plan
 from pyswarm.store import Store
 
@@ -82,8 +85,10 @@ RETRY_S = 0.25
 SUBNET_S = 2.0  # how long a new network may take to get its subnet
 
 
-class DockerMember(Member):
+class DockerMember(StoreBackend):
     """One manager of a Docker swarm."""
+
+    unsupported = DOCKER
 
     def __init__(
         self, engine: SwarmEngine, info: Mapping[str, Any], nursery: trio.Nursery, *, write: bool
@@ -100,17 +105,14 @@ class DockerMember(Member):
         self.mirror: Mirror = Mirror()
         self.may_write = write
         self.clock: SystemClock = SystemClock()
-        self.news: ChangeWatcher = ChangeWatcher(engine.client, self.clock, self.mirror, self.fetch)
-
-    def __getattr__(self, name: str) -> NoReturn:
-        if name.startswith("_"):
-            raise AttributeError(name)
-        raise Unimplemented(
-            f"{name} is not available on a Docker swarm",
-            hint="this needs a pyswarm node: use Cluster.init or Cluster.join",
+        self.watcher: ChangeWatcher = ChangeWatcher(
+            engine.client, self.clock, self.mirror, self.fetch
         )
 
-    # -- who
+    # -- the manager
+
+    def describe(self) -> str:
+        return f"on Docker's swarm at {self.engine.address}"
 
     @property
     def node_id(self) -> str:
@@ -126,8 +128,10 @@ class DockerMember(Member):
 
     @property
     def is_leader(self) -> bool:
-        document = self.mirror.said("node", self.node_id) or {}
-        return bool((document.get("ManagerStatus") or {}).get("Leader"))
+        return bool(self._manager_status(self.node_id).get("Leader"))
+
+    def _manager_status(self, node_id: str) -> Mapping[str, Any]:
+        return (self.mirror.said("node", node_id) or {}).get("ManagerStatus") or {}
 
     @property
     def own_node(self) -> Node:
@@ -142,12 +146,51 @@ class DockerMember(Member):
         return False
 
     @property
-    def tells_all(self) -> bool:
-        return False
+    def admission(self) -> Admission:
+        return Admission()
 
-    @property
-    def drivers(self) -> Any:
-        return PLUGINS
+    def check_manager(self) -> None:
+        """Do nothing: only a manager's engine accepts the connection."""
+
+    async def status(self) -> Status:
+        info = await self.engine.info()
+        store = await self.barrier()
+        node = self.own_node
+        managers = tuple(
+            ManagerState(
+                node_id=one.id,
+                hostname=one.hostname,
+                addr=one.manager.addr,
+                is_leader=bool(self._manager_status(one.id).get("Leader")),
+                reachability=self._manager_status(one.id).get("Reachability", "unknown"),
+            )
+            for one in store.nodes()
+            if one.manager is not None
+        )
+        return Status(
+            node_id=self.node_id,
+            hostname=node.hostname,
+            swarm_id=store.swarm.id,
+            addr=self.addr,
+            role=Role.MANAGER,
+            is_leader=self.is_leader,
+            leader_id=next((one.node_id for one in managers if one.is_leader), ""),
+            has_session=info.get("LocalNodeState") == "active",
+            reason=info.get("Error", ""),
+            term=0,
+            version=store.version,
+            commit_index=store.version,
+            managers=managers,
+            nodes=_counts(store.nodes()),
+            services=store.count("service"),
+            tasks=_counts(store.tasks()),
+            lag_s=0.0,
+            log=None,
+            counters={},
+        )
+
+    async def wait_ready(self, timeout: float | None) -> None:
+        await self.wait_until(lambda store: store.has_swarm or None, timeout=timeout)
 
     # -- the store
 
@@ -157,7 +200,7 @@ class DockerMember(Member):
 
     @property
     def epoch(self) -> int:
-        return self.news.epoch
+        return self.watcher.epoch
 
     @property
     def has_stopped(self) -> bool:
@@ -173,7 +216,7 @@ class DockerMember(Member):
         return await self.read(_whole)
 
     async def wait_changed(self) -> None:
-        await self.news.wait_changed()
+        await self.watcher.wait_changed()
 
     async def fetch(self, looks: Iterable[Look]) -> None:
         """Fetch parts of the swarm again. Raises ``Unavailable`` if no answer comes in time."""
@@ -189,7 +232,7 @@ class DockerMember(Member):
         for what, reason in self.mirror.unread.items() - known.items():
             log_event("docker", "object.unread", "warning", {"object": what, "reason": reason})
 
-    # -- looking
+    # -- reading and waiting
 
     async def read(self, question: Callable[[Store], T], *, stale: bool = False) -> T:
         return question(self.store) if stale else await self._read(question, LEADER_S)
@@ -241,7 +284,7 @@ class DockerMember(Member):
             heard_at = self.clock.monotonic()
             while True:
                 began = self.clock.monotonic()
-                with self.news.listening() as changed:
+                with self.watcher.listening() as changed:
                     try:
                         found = await self._answer(look)
                         heard_at = self.clock.monotonic()
@@ -257,7 +300,7 @@ class DockerMember(Member):
 
         return await with_timeout(wait, timeout, late)
 
-    # -- asking for changes
+    # -- writing
 
     async def request(self, body: Any, *, timeout: float | None = None) -> Any:
         self._check_may_write()
@@ -358,8 +401,20 @@ class DockerMember(Member):
         document = self.mirror.said(call.kind, call.id)
         return document is not None and document.get("Spec") == call.body
 
-    async def call(self, body: Any) -> Any:
-        raise Unimplemented(f"{type(body).__name__.lower()} is not supported on a Docker swarm")
+    def ignored_settings(self, spec: ServiceSpec | NetworkSpec) -> tuple[str, ...]:
+        return ()  # Docker decides what it supports
+
+    def check_driver(self, name: str) -> None:
+        """Do nothing: the managers report a driver that they lack."""
+
+    # -- keys and payloads
+
+    async def unlock_key_of(self, swarm: Swarm) -> str:
+        response = await self.engine.ask("GET", "/swarm/unlockkey")
+        return str((response or {}).get("UnlockKey", ""))
+
+    async def wait_unlock_key_in_use(self, written: Swarm) -> None:
+        """Return at once: this process has no node."""
 
     async def seal(self, data: bytes) -> Sealed:
         return unsealed(data)
@@ -398,6 +453,10 @@ class DockerMember(Member):
                 await self.fetch((Look("secret", "id", secret.id),))
                 return True
         return False
+
+
+def _counts(things: Iterable[Any]) -> dict[str, int]:
+    return Counter(str(one.state) for one in things)
 
 
 def _whole(store: Store) -> Store:

@@ -46,9 +46,9 @@ from pyswarm.runtime.tls import Credentials, NodeNetwork, TlsNetwork
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
 from pyswarm.runtime.tls.forming import Admission, Responder, ask_peer
 from pyswarm.runtime.tls.network import open_listener
-from pyswarm.sdk.admission import admit
-from pyswarm.sdk.member import Member
-from pyswarm.sdk.swarm import wait_ready
+from pyswarm.sdk.backends.local.admission import admit
+from pyswarm.sdk.backends.local.member import Member
+from pyswarm.sdk.backends.local.readiness import wait_ready
 from pyswarm.storage import FileDirectory
 
 PAUSE_FIRST_S = 0.05
@@ -116,7 +116,7 @@ class Replica:
         self._member = member
         with trio.move_on_at(self._deadline) as scope:
             async with beside(partial(self._explain_delay, member)):
-                await wait_ready(member, None)
+                await wait_ready(member.node, None)
             if not member.is_manager:
                 await self._get_role(member)
         if scope.cancelled_caught:
@@ -274,7 +274,7 @@ class Replica:
             while not _votes(member):
                 member.check_alive()
                 await trio.sleep(POLL_S)
-            await wait_ready(member, None)
+            await wait_ready(member.node, None)
             return True
         return False
 

@@ -11,7 +11,7 @@ from pyswarm.model import NodeState
 from pyswarm.model.requests import LeaveNode
 from pyswarm.node.calls import Leave
 from pyswarm.raft import Reachability
-from pyswarm.sdk.member import Member
+from pyswarm.runtime.node import RunningNode
 
 PAUSE_S = 0.01  # the polling interval for changes without a commit
 LEAVE_S = 10.0  # how long a leaving manager waits for its demotion
@@ -42,33 +42,24 @@ class ManagerLeaves(FailedPrecondition):
         super().__init__(message, hint="demote the node first, or force it to leave")
 
 
-async def leave(member: Member, *, force: bool) -> None:
-    """Leave the swarm: stop the node and delete the swarm's state from its disk.
+async def leave(node: RunningNode, *, force: bool) -> None:
+    """Leave the swarm and stop the node.
 
     A manager leaves only with ``force``, and is demoted first while there is another manager.
     Raises ``ManagerLeaves``.
     """
-    if member.is_manager:
+    if (manager := node.machine.manager) is not None:
         if not force:
-            raise ManagerLeaves(await member.loop.run(_what_is_lost, member))
-        if not await _is_last_manager(member):
-            await _demote_self(member)
-    await member.call(Leave())
-    await member.loop.run(member.node.wait_halted)
-    await member.forget()
+            raise ManagerLeaves(_what_is_lost(node))
+        if len(manager.replica.configuration.voters) > 1:
+            await _demote_self(node)
+    await node.call(Leave())
+    await node.wait_halted()
 
 
-async def _is_last_manager(member: Member) -> bool:
-    async def look() -> bool:
-        manager = member.node.machine.manager
-        return manager is not None and len(manager.replica.configuration.voters) <= 1
-
-    return await member.loop.run(look)
-
-
-async def _what_is_lost(member: Member) -> str:
+def _what_is_lost(node: RunningNode) -> str:
     """Return Docker's warning, with the numbers where they matter."""
-    counted = _count_managers(member)
+    counted = _count_managers(node)
     if counted is None:
         return LEAVING_MANAGER + LOST_CONSENSUS
     reachable, lost = counted
@@ -80,41 +71,32 @@ async def _what_is_lost(member: Member) -> str:
     return LEAVING_MANAGER + numbers + LOST_CONSENSUS
 
 
-def _count_managers(member: Member) -> tuple[int, int] | None:
+def _count_managers(node: RunningNode) -> tuple[int, int] | None:
     """Count the reachable and the unreachable managers; None while there is no leader.
 
     The leader hears from them itself; a follower reads the states that the leader wrote.
     """
-    manager = member.node.machine.manager
+    manager = node.machine.manager
     if manager is None or manager.leader is None:
         return None
     heard = {one.id: one.reachability for one in manager.replica.status().followers}
     reachable = lost = 0
-    for node in manager.store.nodes():
-        if node.manager is None:
+    for one in manager.store.nodes():
+        if one.manager is None:
             continue
-        is_lost = node.state is NodeState.DOWN
-        if node.manager.member_id in heard and member.is_leader:
-            is_lost = heard[node.manager.member_id] is Reachability.UNREACHABLE
+        is_lost = one.state is NodeState.DOWN
+        if one.manager.member_id in heard and node.machine.is_leader:
+            is_lost = heard[one.manager.member_id] is Reachability.UNREACHABLE
         reachable, lost = reachable + (not is_lost), lost + is_lost
     return reachable, lost
 
 
-async def _demote_self(member: Member) -> None:
+async def _demote_self(node: RunningNode) -> None:
     """Ask to be demoted and wait for it. A swarm without a quorum cannot be asked."""
-
-    async def wait() -> None:
-        await member.node.request(LeaveNode(member.node_id, True), timeout_s=LEAVE_S)
-        while True:
-            if not member.is_manager:
-                return
-            await trio.sleep(PAUSE_S)
-
-    async def bounded() -> None:
-        with trio.move_on_after(LEAVE_S):
-            await wait()
 
     # With ``force`` a failure does not matter: then this member stays in the Raft group's
     # configuration until the others demote it.
-    with suppress(SwarmError):
-        await member.loop.run(bounded)
+    with suppress(SwarmError), trio.move_on_after(LEAVE_S):
+        await node.request(LeaveNode(node.machine.node_id, True), timeout_s=LEAVE_S)
+        while node.machine.manager is not None:  # noqa: ASYNC110 - no event announces this
+            await trio.sleep(PAUSE_S)

@@ -2,9 +2,9 @@
 
 ``Cluster``, its collections and their handles derive from :class:`ApiObject`, and each of their
 async methods has one of the decorators below. The method's body is plain trio code that runs in the
-node's loop. The decorator takes it there from asyncio or another thread, or sends the call to the
-daemon if the object came from ``Cluster.connect``. :mod:`pyswarm.blocking` and the daemon's control
-socket find the methods by their declarations.
+backend's loop. The decorator takes it there from asyncio or another thread, or has a forwarding
+backend send the call to the node's process. :mod:`pyswarm.blocking` and the control server find the
+methods by their declarations.
 
 ========== ======================================================================================
 decorator  for a method that
@@ -20,84 +20,92 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, ClassVar, Literal, Protocol, TypeVar, cast, overload
+from collections.abc import Callable, Coroutine
+from importlib import import_module
+from typing import Any, ClassVar, TypeVar, cast, overload
 
 import attrs
 
 from pyswarm.ioutil.loops import TrioLoop
 from pyswarm.ioutil.outcomes import TrackedWrites
 from pyswarm.keywords import check_keywords
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import (
+    Backend,
+    Operation as Operation,
+    Prepare,
+    StoreBackend,
+    forwards,
+    has_store,
+)
+from pyswarm.sdk.backends.support import Unsupported
 
 F = TypeVar("F", bound=Callable[..., Any])
 A = TypeVar("A", bound=Callable[..., Coroutine[Any, Any, Any]])
 
-Prepare = Callable[[Any, dict[str, Any]], Awaitable[None]]
-"""``await prepare(self, arguments)`` replaces arguments that only have a meaning in the client's
-process, such as relative paths, before a call is sent to a daemon."""
-
-
-@attrs.frozen
-class Operation:
-    """The declaration of one method."""
-
-    function: Callable[..., Any]
-    kind: Literal["reads", "writes", "streams", "local"]
-    prepare: Prepare | None = None
-    on_workers: bool = False
-    """Whether a daemon answers while its node is a worker."""
-
-    @property
-    def name(self) -> str:
-        """The method's name, which is also its name on the control socket."""
-        return self.function.__name__
-
-
-class Remote(Protocol):
-    """A connection to a daemon."""
-
-    async def call(
-        self, operation: Operation, target: ApiObject, args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> Any:
-        """Run a method in the daemon and return its result."""
-        ...
-
-    def open(
-        self, operation: Operation, target: ApiObject, args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> Any:
-        """Open a stream in the daemon and return it."""
-        ...
-
-
-@attrs.frozen
-class InProcess:
-    """The ``_member`` of an API object that belongs to a loop but to no node."""
-
-    loop: TrioLoop
-    remote: None = None
-
-
 TARGETS: dict[str, type[ApiObject]] = {}
 """The classes whose methods the control socket serves, by their name on the socket."""
+
+_TARGET_MODULES = (
+    *("nodes", "tasks", "services", "networks", "payloads", "locks", "object_requests"),
+    *("transactions", "authority", "stacks"),
+)
 
 
 class ApiObject:
     """An object of the public API that has async methods.
 
     ``class Services(ApiObject, target="services")`` gives a class its name on the control socket.
-    The daemon recreates an object as ``cls(member)``, or as ``cls(member, state)`` if the class
+    The server recreates an object as ``cls(backend)``, or as ``cls(backend, state)`` if the class
     defines ``_state``.
     """
 
     _target: ClassVar[str]
-    _member: Any
-    """Has ``loop``, where methods run, and ``remote``, a :class:`Remote` or None."""
+    _backend: Backend
+
+    @property
+    def _member(self) -> StoreBackend:
+        """The backend, for the body of a declared method, which runs only where the store is."""
+        backend = self._backend
+        assert has_store(backend), "code that runs in a client must use _backend"
+        return backend
 
     def __init_subclass__(cls, target: str = "", **options: Any) -> None:
         super().__init_subclass__(**options)
         if target:
             assert target not in TARGETS, f"two classes are called {target!r} on the socket"
             cls._target, TARGETS[target] = target, cls
+
+
+@attrs.define
+class InProcess(Backend):
+    """The backend of an API object that belongs to a loop but to no single node."""
+
+    unsupported: ClassVar[Unsupported] = {"node": None}
+    loop: TrioLoop
+    node_id = addr = ""
+    is_manager = is_leader = has_stopped = False
+
+    @property
+    def own_node(self) -> core.Node:
+        return core.Node("")
+
+
+def target_class(name: str) -> type[ApiObject] | None:
+    """Return the class with this name on the control socket, or None if there is none."""
+    if name not in TARGETS:  # its module may not have been imported yet
+        for module in _TARGET_MODULES:
+            import_module(f"pyswarm.sdk.{module}")
+            if name in TARGETS:
+                break
+    return TARGETS.get(name)
+
+
+def all_targets() -> dict[str, type[ApiObject]]:
+    """Return every class that the control socket serves, by its name there."""
+    for module in _TARGET_MODULES:
+        import_module(f"pyswarm.sdk.{module}")
+    return TARGETS
 
 
 def has_state(cls: type) -> bool:
@@ -152,9 +160,8 @@ def streams(function: F, /) -> F:
     @functools.wraps(function)
     def method(self: ApiObject, /, *args: Any, **kwargs: Any) -> Any:
         _check(self, operation, kwargs)
-        remote = self._member.remote
-        if remote is not None:
-            return remote.open(operation, self, args, kwargs)
+        if forwards(backend := self._backend):
+            return backend.open(operation, self, args, kwargs)
         return function(self, *args, **kwargs)
 
     return cast("F", _declared(method, operation))
@@ -172,13 +179,13 @@ def _dispatching(operation: Operation) -> Callable[..., Any]:
     @functools.wraps(function)
     async def method(self: ApiObject, /, *args: Any, **kwargs: Any) -> Any:
         _check(self, operation, kwargs)
-        member = self._member
-        if member.remote is None and is_write:
+        backend = self._backend
+        if forwards(backend) and not is_local:
+            return await backend.loop.run(backend.call, operation, self, args, kwargs)
+        if is_write:
             with TrackedWrites():
-                return await member.loop.run(functools.partial(function, self, *args, **kwargs))
-        if member.remote is None or is_local:
-            return await member.loop.run(functools.partial(function, self, *args, **kwargs))
-        return await member.loop.run(member.remote.call, operation, self, args, kwargs)
+                return await backend.loop.run(functools.partial(function, self, *args, **kwargs))
+        return await backend.loop.run(functools.partial(function, self, *args, **kwargs))
 
     return _declared(method, operation)
 

@@ -23,7 +23,6 @@ from pyswarm.runtime.node_disk import open_disk
 from pyswarm.runtime.recovery import Resuming, make_new_cluster
 from pyswarm.runtime.tls import TlsEndpoint
 from pyswarm.runtime.tls.credentials import BLOB
-from pyswarm.sdk.member import Member
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import StateDirectory
 from pyswarm.storage.errors import disk_errors, read_errors
@@ -31,21 +30,20 @@ from pyswarm.storage.staging import new_path, staged_directory
 from pyswarm.store import Store
 
 
-async def backup(member: Member, path: str | os.PathLike[str], *, stale: bool) -> Backup:
+async def write_backup(
+    node: RunningNode, directory: StateDirectory, path: str | os.PathLike[str], *, stale: bool
+) -> Backup:
     """Write a backup to ``path`` with everything committed before this call.
 
     The store's tables are captured at once and encoded in slices between the node's turns; a thread
     writes the files.
     """
     target = new_path(path, "a backup's target")
-    member.check_manager()
-
-    async def take() -> Image:
-        if not stale:
-            await member.node.barrier()
-        return await take_image(member.node, member.directory)
-
-    image = await member.loop.run(take)
+    if node.machine.manager is None:
+        raise FailedPrecondition(NOT_A_MANAGER)
+    if not stale:
+        await node.barrier()
+    image = await take_image(node, directory)
     now = SystemClock().realtime()
     return await trio.to_thread.run_sync(partial(write_image, image, target, now))
 

@@ -21,7 +21,7 @@ from pyswarm.ioutil.collector import keep_frozen
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.loops import trio_loop
 from pyswarm.ioutil.startable import Startable
-from pyswarm.model import NodeDescription, Role
+from pyswarm.model import NodeDescription
 from pyswarm.node import FromExecutor
 from pyswarm.runtime import callers
 from pyswarm.runtime.bootstrap import JOIN_TIMEOUT_S, Prepare, Prepared, Settings, described
@@ -29,8 +29,8 @@ from pyswarm.runtime.ipam_drivers import IpamDrivers
 from pyswarm.runtime.location import start_certificates
 from pyswarm.runtime.node import RunningNode, run_node
 from pyswarm.runtime.tls import TlsNetwork
-from pyswarm.sdk.member import Member
-from pyswarm.sdk.swarm import wait_joined, wait_ready
+from pyswarm.sdk.backends.local.member import Member
+from pyswarm.sdk.backends.local.readiness import PAUSE_S, wait_joined, wait_ready
 from pyswarm.storage import MemoryDirectory
 
 Wait = Callable[[Member], Awaitable[None]]  # waits for what the block needs before it begins
@@ -40,7 +40,7 @@ FOUND_TIMEOUT_S = 20.0  # how long a first manager may take to elect itself and 
 
 async def until_ready(member: Member) -> None:
     """Wait until the first manager of a new swarm has become the leader."""
-    await wait_ready(member, FOUND_TIMEOUT_S)
+    await wait_ready(member.node, FOUND_TIMEOUT_S)
 
 
 async def at_once(member: Member) -> None:
@@ -49,17 +49,11 @@ async def at_once(member: Member) -> None:
 
 async def until_joined(member: Member) -> None:
     """Wait until a joined node has a session and, as a manager, a vote."""
-    role = Role.WORKER
-
-    async def wanted() -> Role:
+    with trio.fail_after(JOIN_TIMEOUT_S):
         while (node := member.node.machine.agent.node) is None:
             member.check_alive()
-            await trio.sleep(0.01)
-        return node.spec.desired_role
-
-    with trio.fail_after(JOIN_TIMEOUT_S):
-        role = await member.loop.run(wanted)
-    await wait_joined(member, role, JOIN_TIMEOUT_S)
+            await trio.sleep(PAUSE_S)
+    await wait_joined(member.node, node.spec.desired_role, JOIN_TIMEOUT_S)
 
 
 def entered(settings: Settings, prepare: Prepare, wait: Wait) -> Startable[Member]:

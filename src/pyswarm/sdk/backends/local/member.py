@@ -1,0 +1,273 @@
+"""The backend for a node that runs in this process."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from functools import partial
+from typing import Any, TypeVar
+
+import trio
+
+from pyswarm.agent import Executor
+from pyswarm.dataplane.mesh import Mesh
+from pyswarm.errors import FailedPrecondition, SwarmError
+from pyswarm.ioutil.fork import check_not_forked
+from pyswarm.ioutil.loops import TrioLoop
+from pyswarm.model import NetworkSpec, Node, Sealed, ServiceSpec, Swarm
+from pyswarm.network import Names
+from pyswarm.node.admission import Admission
+from pyswarm.node.ignored import ignored_in_network, ignored_in_service, ignored_limits
+from pyswarm.node.machine import NOT_A_MANAGER
+from pyswarm.node.plugins import scheduler_for
+from pyswarm.runtime.backup import Backup
+from pyswarm.runtime.callers import current_caller
+from pyswarm.runtime.log_broker import LogBroker
+from pyswarm.runtime.node import REQUEST_TIMEOUT_S, RunningNode
+from pyswarm.runtime.node_disk import Disk
+from pyswarm.runtime.secret_drivers import Drivers
+from pyswarm.runtime.tls import ExternalCA, TlsEndpoint
+from pyswarm.runtime.usage import UsageBroker
+from pyswarm.scheduler.policy import MakeScheduler
+from pyswarm.sdk.backends import support
+from pyswarm.sdk.backends.local import backup, departure, readiness, traces
+from pyswarm.sdk.backends.local.status import status_of
+from pyswarm.sdk.backends.protocols import NodeBackend, with_timeout
+from pyswarm.sdk.status import Status
+from pyswarm.secretstore import UnlockKey
+from pyswarm.storage import StateDirectory
+from pyswarm.store import Store
+
+T = TypeVar("T")
+
+WRAP_S = 5.0
+"""How long a change of the unlock key waits until it wraps this node's own keys. A full disk takes
+longer; the node continues trying."""
+
+READ_TIMEOUT_S = REQUEST_TIMEOUT_S  # how long a read waits for a leader that confirms it
+
+
+class Member(NodeBackend):
+    """One running node and the loop it runs in. The protocols describe most methods."""
+
+    unsupported = support.LOCAL
+    tells_all = True  # unused; releases had it
+
+    def __init__(
+        self, node: RunningNode, loop: TrioLoop, nursery: trio.Nursery, disk: Disk
+    ) -> None:
+        self._pid = os.getpid()
+        self.node = node
+        self.loop = loop
+        self.nursery = nursery
+        self.log_broker = LogBroker(node, nursery)
+        self.usage_broker = UsageBroker(node, nursery)
+        self.images = None
+        self._disk = disk
+
+    # -- the node
+
+    @property
+    def node_id(self) -> str:
+        return self.node.machine.node_id
+
+    @property
+    def swarm_id(self) -> str:
+        return self.node.machine.identity.swarm_id
+
+    @property
+    def addr(self) -> str:
+        return self.node.machine.config.addr
+
+    @property
+    def is_manager(self) -> bool:
+        return self.node.machine.manager is not None
+
+    @property
+    def is_leader(self) -> bool:
+        check_not_forked(self._pid)  # a forked child would see the same answer forever
+        return self.node.machine.is_leader
+
+    @property
+    def own_node(self) -> Node:
+        """This node as last seen here: by a manager in its store, by a worker in its session."""
+        machine = self.node.machine
+        known = machine.agent.node
+        if machine.manager is not None:
+            known = machine.store.node(machine.node_id) or known
+        return known or Node(machine.node_id, addr=self.addr)
+
+    @property
+    def has_stopped(self) -> bool:
+        return self.node.halted is not None
+
+    def check_alive(self) -> None:
+        readiness.check_alive(self.node)
+
+    def check_manager(self) -> None:
+        if not self.is_manager:
+            raise FailedPrecondition(NOT_A_MANAGER)
+
+    def current_status(self) -> Status:
+        return status_of(self.node)
+
+    async def status(self) -> Status:
+        return status_of(self.node)
+
+    def now(self) -> float:
+        return self.node.clock.realtime()
+
+    def entropy(self, size: int) -> bytes:
+        return self.node.entropy(size)
+
+    # -- its parts
+
+    @property
+    def directory(self) -> StateDirectory:
+        """The node's state directory. Only for use in the node's loop."""
+        return self._disk.directory
+
+    @property
+    def drivers(self) -> Drivers:
+        return self.node.drivers
+
+    @property
+    def executor(self) -> Executor | None:
+        return self.node.bridge.executor
+
+    @property
+    def mesh(self) -> Mesh:
+        return self.node.mesh
+
+    @property
+    def names(self) -> Names:
+        return self.node.names.names
+
+    @property
+    def external_ca(self) -> ExternalCA | None:
+        endpoint = self.node.endpoint
+        return endpoint.external_ca if isinstance(endpoint, TlsEndpoint) else None
+
+    @property
+    def make_scheduler(self) -> MakeScheduler:
+        config = self.node.machine.config
+        if not self.is_manager:
+            return config.make_scheduler
+        return scheduler_for(self.store, config.plugins, config.make_scheduler)
+
+    @property
+    def admission(self) -> Admission:
+        return Admission(self.node.machine.config.admission, current_caller(self.node.machine))
+
+    # -- its life cycle
+
+    async def wait_ready(self, timeout: float | None) -> None:
+        await readiness.wait_ready(self.node, timeout)
+
+    async def wait_stopped(self) -> str:
+        return (await self.node.wait_halted()).reason
+
+    async def backup(self, path: str | os.PathLike[str], *, stale: bool) -> Backup:
+        return await backup.write_backup(self.node, self.directory, path, stale=stale)
+
+    async def leave(self, *, force: bool) -> None:
+        await departure.leave(self.node, force=force)
+        await self.forget()
+
+    async def forget(self) -> None:
+        """Delete the swarm's state from the disk, once the node has left."""
+        await self._disk.forget()
+
+    async def crash(self) -> None:
+        self.node.crash()
+
+    # -- reading and waiting
+
+    @property
+    def store(self) -> Store:
+        return self.node.store
+
+    @property
+    def epoch(self) -> int:
+        manager = self.node.machine.manager
+        return manager.replica.epoch if manager is not None else 0
+
+    @property
+    def is_catching_up(self) -> bool:
+        machine = self.node.machine
+        manager = machine.manager
+        if manager is None or manager.leader is None or not machine.agent.session_id:
+            return True
+        return manager.is_restoring
+
+    async def barrier(self) -> Store:
+        return await self.node.barrier()
+
+    async def read(self, question: Callable[[Store], T], *, stale: bool = False) -> T:
+        if stale:
+            return question(self.node.store)
+        return question(await self.node.barrier(timeout_s=READ_TIMEOUT_S))
+
+    async def wait_changed(self) -> None:
+        await self.node.wait_changed()
+
+    async def wait_until(
+        self,
+        look: Callable[[Store], T | None],
+        *,
+        timeout: float | None = None,
+        late: Callable[[], SwarmError] | None = None,
+    ) -> T:
+        async def wait() -> T:
+            while (found := look(self.node.store)) is None:
+                self.check_alive()
+                await self.node.wait_changed()
+            return found
+
+        return await with_timeout(wait, timeout, late)
+
+    # -- writing
+
+    async def request(self, body: Any, *, timeout: float | None = None) -> Any:
+        limit = REQUEST_TIMEOUT_S if timeout is None else timeout
+        if traces.is_traced():
+            send = partial(self.node.request, body, timeout_s=limit, scope=self.scope)
+            return await traces.request(self.loop, self.node, body, send)
+        return await self.node.request(body, timeout_s=limit, scope=self.scope)
+
+    async def call(self, body: Any) -> Any:
+        """Send the machine a call that is not a request, such as ``HandOver``, from any loop."""
+        return await self.loop.run(self.node.call, body)
+
+    def ignored_settings(self, spec: ServiceSpec | NetworkSpec) -> tuple[str, ...]:
+        if isinstance(spec, NetworkSpec):
+            return tuple(ignored_in_network(spec))
+        return (
+            *ignored_in_service(spec, has_mesh=self.mesh.is_on),
+            *ignored_limits(spec, self.executor),
+        )
+
+    def check_driver(self, name: str) -> None:
+        self.drivers.check(name)
+
+    # -- keys and payloads
+
+    async def seal(self, data: bytes) -> Sealed:
+        # Sealing keys are never removed, so even a stale store has a valid one.
+        if not self.node.store.has_swarm:
+            while not (await self.node.barrier()).has_swarm:
+                await self.node.wait_changed()  # the swarm is still being initialized
+        return self.node.seal(data)
+
+    async def open_sealed(self, sealed: Sealed) -> bytes:
+        return self.node.open_sealed(sealed)
+
+    async def unlock_key_of(self, swarm: Swarm) -> str:
+        return UnlockKey(swarm.unlock_key).text if swarm.unlock_key else ""
+
+    async def wait_unlock_key_in_use(self, written: Swarm) -> None:
+        # A user who sees a new key may stop the node at once, and must then need that key.
+        with trio.move_on_after(WRAP_S):
+            while not self.has_stopped and self.store.version < written.version:
+                await self.node.wait_changed()
+            await self.node.keys.settled()

@@ -1,0 +1,73 @@
+"""Waits until a node that has started is ready for work."""
+
+from __future__ import annotations
+
+import trio
+
+from pyswarm.errors import DeadlineExceeded, SwarmError, Unavailable
+from pyswarm.model import NodeState, Role
+from pyswarm.runtime.node import RunningNode
+from pyswarm.sdk.backends.protocols import with_timeout
+
+PAUSE_S = 0.01  # the polling interval for what no commit announces: a session, a vote
+
+
+def check_alive(node: RunningNode) -> None:
+    """Raise ``Unavailable`` if the node has stopped."""
+    if node.halted is not None:
+        raise Unavailable(f"this node has stopped: {node.halted.reason}")
+
+
+async def wait_ready(node: RunningNode, timeout: float | None) -> None:
+    """Wait until the node has a session and, as a manager, the leader reports it as ready."""
+
+    def late() -> SwarmError:
+        reason = node.machine.agent.reason or "there is no leader"
+        return DeadlineExceeded(f"the node is not ready within {timeout:g} s: {reason}")
+
+    async def wait() -> None:
+        while not _is_ready(node):
+            check_alive(node)
+            await trio.sleep(PAUSE_S)
+        while node.machine.manager is not None and not await _can_reach_leader(node):
+            check_alive(node)
+            await trio.sleep(PAUSE_S)
+
+    await with_timeout(wait, timeout, late)
+
+
+async def wait_joined(node: RunningNode, role: Role, timeout: float) -> None:
+    """Wait until a joined node has a session and, as a manager, a vote."""
+
+    async def wait() -> None:
+        while not (_is_ready(node) and (role is Role.WORKER or _is_voter(node))):
+            check_alive(node)
+            await trio.sleep(PAUSE_S)
+
+    def late() -> SwarmError:
+        return DeadlineExceeded(f"the node did not become a {role} within {timeout:g} s")
+
+    await with_timeout(wait, timeout, late)
+
+
+async def _can_reach_leader(node: RunningNode) -> bool:
+    try:
+        await node.barrier()
+    except (Unavailable, DeadlineExceeded):
+        return False
+    return True
+
+
+def _is_ready(node: RunningNode) -> bool:
+    machine = node.machine
+    if not machine.agent.session_id:
+        return False
+    if machine.manager is None:
+        return True
+    own = machine.store.node(machine.node_id)
+    return own is not None and own.state is NodeState.READY
+
+
+def _is_voter(node: RunningNode) -> bool:
+    manager = node.machine.manager
+    return manager is not None and manager.replica.id in manager.replica.configuration.voters

@@ -1,0 +1,132 @@
+"""Reads a running node's status, without asking any other node."""
+
+from __future__ import annotations
+
+from pyswarm.durations import Histogram
+from pyswarm.node.membership import holder
+from pyswarm.raft import Role as RaftRole, Status as RaftStatus
+from pyswarm.runtime.node import RunningNode
+from pyswarm.sdk.raft_status import Follower, LogStatus
+from pyswarm.sdk.status import ManagerState, Status
+
+
+def status_of(node: RunningNode) -> Status:
+    """Return a node's current status. Only for use in the node's loop."""
+    machine = node.machine
+    manager, agent = machine.manager, machine.agent
+    counts: dict[str, dict[str, int]] = {"node": {}, "task": {}}
+    services = version = term = commit_index = 0
+    managers: tuple[ManagerState, ...] = ()
+    objects: dict[str, int] = {}
+    times: dict[str, Histogram] = {}
+    stale_since = None
+    leader_id = agent.manager.node_id if agent.session_id and agent.manager else ""
+    if manager is not None:
+        store = manager.store
+        version, services = store.version, store.count("service")
+        for kind, found in counts.items():
+            for thing in store.all(kind):
+                found[str(thing.state)] = found.get(str(thing.state), 0) + 1
+        objects = {kind: store.count(kind) for kind in ("network", "secret", "config")}
+        times = manager.times.histograms()
+        raft = manager.replica.status()
+        term, commit_index = raft.term, raft.commit_index
+        leader_id = manager.leader.node_id if manager.leader is not None else ""
+        managers = managers_of(node)
+        stale_since = None if leader_id else max(manager.confirmed_at, store.stamp)
+    return Status(
+        node_id=machine.node_id,
+        hostname=machine.config.description.hostname,
+        swarm_id=machine.identity.swarm_id,
+        addr=machine.config.addr,
+        role=machine.identity.role,
+        is_leader=machine.is_leader,
+        leader_id=leader_id,
+        has_session=bool(agent.session_id),
+        reason="" if agent.session_id else agent.reason,
+        term=term,
+        version=version,
+        commit_index=commit_index,
+        managers=managers,
+        nodes=counts["node"],
+        services=services,
+        tasks=counts["task"],
+        lag_s=node.lag_s,
+        log=log_status(node),
+        counters=dict(getattr(node.observer, "values", {})),
+        objects=objects,
+        times=times,
+        stale_since=stale_since,
+    )
+
+
+def managers_of(node: RunningNode) -> tuple[ManagerState, ...]:
+    """Return the managers of the swarm, as this node sees them."""
+    manager = node.machine.manager
+    assert manager is not None
+    store = manager.store
+    leader_id = manager.leader.node_id if manager.leader is not None else ""
+    raft = manager.replica.status()
+    seen = {follower.id: follower.reachability.name.lower() for follower in raft.followers}
+    if manager.replica.role is RaftRole.LEADER:
+        seen[manager.replica.id] = "reachable"
+    elif not leader_id:
+        seen = {
+            id: "reachable" if id == manager.replica.id or manager.hears(id) else "unreachable"
+            for id in raft.configuration.voters
+        }
+    found = []
+    for one in store.nodes():
+        if one.manager is not None:
+            state = seen.get(one.manager.member_id, "unknown")
+            is_leader = one.id == leader_id
+            found.append(ManagerState(one.id, one.hostname, one.manager.addr, is_leader, state))
+    return tuple(found)
+
+
+def log_status(node: RunningNode) -> LogStatus | None:
+    """Return the status of the log; None on a worker."""
+    manager = node.machine.manager
+    if manager is None:
+        return None
+    raft = manager.replica.status()
+    return LogStatus(
+        member_id=raft.id,
+        epoch=raft.epoch,
+        role=raft.role.name.lower(),
+        term=raft.term,
+        elections=raft.elections,
+        voters=len(raft.configuration.voters),
+        learners=len(raft.configuration.learners),
+        first_index=raft.first_index,
+        last_index=raft.last_index,
+        stable_index=raft.stable_index,
+        commit_index=raft.commit_index,
+        applied_index=raft.applied_index,
+        snapshot_index=raft.snapshot_index,
+        snapshots=manager.snapshots.count,
+        followers=_followers(raft, node.machine.config.tick_s),
+        disk=times.histogram() if (times := node.sync_times) is not None else None,
+        disk_error=manager.disk_error,
+    )
+
+
+def _followers(raft: RaftStatus, tick_s: float) -> tuple[Follower, ...]:
+    found = []
+    for one in raft.followers:
+        member = raft.configuration.get(one.id)
+        if member is None:
+            continue
+        place, ago = holder(member), one.heard_ticks_ago
+        found.append(
+            Follower(
+                place.node_id,
+                place.addr,
+                one.voter,
+                one.state.name.lower(),
+                one.lag,
+                one.reachability.name.lower(),
+                None if ago is None else ago * tick_s,
+            )
+        )
+    return tuple(found)

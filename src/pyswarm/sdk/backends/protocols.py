@@ -1,0 +1,384 @@
+"""The protocols between the public API and the ways of reaching a swarm.
+
+Every API object has a :class:`Backend`, which plays one of two roles:
+
+- A :class:`StoreBackend` has the swarm's state, or a mirror of it, so the body of a method runs in
+  this process. A :class:`NodeBackend` is one that also has a running node.
+- A :class:`ForwardingBackend` sends each call whole to another process, where the body runs.
+
+A call crosses into the backend's loop once, in :mod:`pyswarm.sdk.operations`. The async methods of
+a backend must therefore be called in that loop. Its properties may be read from any thread.
+"""
+
+from __future__ import annotations
+
+import builtins
+import copy
+import os
+from collections.abc import Awaitable, Callable
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    ClassVar,
+    Literal,
+    Protocol,
+    Self,
+    TypeGuard,
+    TypeVar,
+    runtime_checkable,
+)
+
+import attrs
+import trio
+
+from pyswarm.env import system_entropy
+from pyswarm.errors import DeadlineExceeded, SwarmError, Unimplemented
+from pyswarm.ioutil.loops import TrioLoop
+from pyswarm.ioutil.waiter import checked_timeout
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.support import Feature, Unsupported
+
+if TYPE_CHECKING:
+    from pyswarm.model import Config, NetworkSpec, Node, Sealed, Secret, ServiceSpec, Swarm
+    from pyswarm.model.requests import RequestScope
+    from pyswarm.sdk.status import Status
+    from pyswarm.sdk.streams import Stream
+    from pyswarm.store import Store
+
+T = TypeVar("T")
+
+Prepare = Callable[[Any, dict[str, Any]], Awaitable[None]]
+"""``await prepare(self, arguments)`` replaces arguments that only have a meaning in the client's
+process, such as relative paths, before a call is sent to a daemon."""
+
+
+@attrs.frozen
+class Operation:
+    """The declaration of one method."""
+
+    function: Callable[..., Any]
+    kind: Literal["reads", "writes", "streams", "local"]
+    prepare: Prepare | None = None
+    on_workers: bool = False
+    """Whether a daemon answers while its node is a worker."""
+
+    @property
+    def name(self) -> str:
+        """The method's name, which is also its name on the control socket."""
+        return self.function.__name__
+
+
+class Target(Protocol):
+    """The object whose method is called."""
+
+    _target: ClassVar[str]
+
+
+class Backend(Protocol):
+    """What every backend has: a loop, and the identity of the node that it leads to."""
+
+    unsupported: ClassVar[Unsupported]
+    """The backend's row of :mod:`pyswarm.sdk.backends.support`."""
+    forwards: ClassVar[bool] = False
+    """Whether this is a :class:`ForwardingBackend`."""
+    loop: TrioLoop
+    scope: RequestScope | None = None
+    """The fences and the owner that are sent with every request."""
+
+    @property
+    def node_id(self) -> str:
+        """The node's id."""
+
+    @property
+    def addr(self) -> str:
+        """The node's address, as other nodes reach it."""
+
+    @property
+    def is_manager(self) -> bool:
+        """Whether the node is a manager."""
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether the node is the leader."""
+
+    @property
+    def own_node(self) -> Node:
+        """The node's object, as this backend last saw it."""
+
+    @property
+    def has_stopped(self) -> bool:
+        """Whether the backend has ended, so that no further call can succeed."""
+
+    def entropy(self, size: int) -> bytes:
+        """Return random bytes for an id. In virtual time they derive from the seed."""
+        return system_entropy(size)
+
+    def scoped(self, scope: RequestScope | None) -> Self:
+        """Return a view of this backend whose requests carry ``scope``."""
+        view = copy.copy(self)
+        view.scope = scope
+        return view
+
+    def describe(self) -> str:
+        """Return the text that identifies the swarm in the ``repr`` of a ``Cluster``."""
+        return f"node={self.node_id} addr={self.addr}"
+
+
+class ForwardingBackend(Backend, Protocol):
+    """A backend that has another process run each method."""
+
+    forwards: ClassVar[bool] = True
+
+    async def call(
+        self, operation: Operation, target: Target, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Any:
+        """Run a method in the other process and return its result."""
+
+    def open(
+        self, operation: Operation, target: Target, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Stream[Any]:
+        """Open a stream in the other process and return it. Any thread may call this."""
+
+
+class StoreBackend(Backend, Protocol):
+    """A backend against whose store the methods run.
+
+    A method that reads passes a *question*, a function of the store. The question runs between two
+    commits, so it sees one version of the whole store.
+    """
+
+    nursery: trio.Nursery
+    """For background tasks, which end with the backend."""
+    log_broker: core.LogSource
+    images: core.ImageResolver | None
+    """Resolves the tag of a service's image to a digest."""
+
+    # -- the store
+
+    @property
+    def store(self) -> Store:
+        """The store as it is now, which may be behind the leader's."""
+
+    @property
+    def epoch(self) -> int:
+        """The epoch of the store's versions: after a restore they mean other entries."""
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether the store may be far behind the leader's, as it is after a restart."""
+
+    def now(self) -> float:
+        """Return the seconds since the Unix epoch, by the node's clock."""
+
+    def check_alive(self) -> None:
+        """Raise ``Unavailable`` if the backend has stopped."""
+
+    def check_manager(self) -> None:
+        """Raise ``FailedPrecondition`` on a worker."""
+
+    async def status(self) -> Status:
+        """Return the node's view of itself and the swarm, without waiting for a leader."""
+
+    # -- reading
+
+    async def barrier(self) -> Store:
+        """Return the store with everything that was committed before this call."""
+
+    async def read(self, question: Callable[[Store], T], *, stale: bool = False) -> T:
+        """Run ``question`` on the store. The read is linearizable unless it is ``stale``."""
+
+    async def read_first(self, question: Callable[[Store], T]) -> T:
+        """Run ``question`` at the beginning of a wait, which may tolerate a lost leader for longer
+        than a plain read."""
+        return await self.read(question)
+
+    async def find(self, kind: str, reference: str, *, stale: bool = False) -> Any:
+        """Return the one object that an id, a name or a unique prefix of an id means."""
+        if not isinstance(reference, str):
+            reference = str(getattr(reference, "id", reference))
+        name = core.trimmed(reference)
+        return await self.read(
+            lambda store: core.find(store, kind, name, self_id=self.node_id), stale=stale
+        )
+
+    async def list(
+        self, kind: str, filters: dict[str, Any], *, stale: bool = False
+    ) -> builtins.list[Any]:
+        """Return the objects of a kind that match every filter."""
+        plain = {
+            key: value if key.endswith("label") else core.trimmed(getattr(value, "id", value))
+            for key, value in filters.items()
+        }
+        return await self.read(
+            lambda store: core.list_objects(store, kind, plain, self_id=self.node_id), stale=stale
+        )
+
+    # -- waiting
+
+    async def wait_ready(self, timeout: float | None) -> None:
+        """Wait until there is a leader and the node is ready. Raises ``DeadlineExceeded``."""
+
+    async def wait_changed(self) -> None:
+        """Wait for the next commit, or for the backend's end."""
+
+    async def wait_until(
+        self,
+        look: Callable[[Store], T | None],
+        *,
+        timeout: float | None = None,
+        late: Callable[[], SwarmError] | None = None,
+    ) -> T:
+        """Call ``look`` after each commit until it returns a result.
+
+        Raises ``late()`` after ``timeout`` seconds; the default is ``DeadlineExceeded``.
+        """
+
+    # -- writing
+
+    async def request(self, body: Any, *, timeout: float | None = None) -> Any:
+        """Send a request to the leader and return its result. Raises the leader's typed error."""
+
+    def ignored_settings(self, spec: ServiceSpec | NetworkSpec) -> tuple[str, ...]:
+        """Return a warning for each setting in ``spec`` that will have no effect."""
+
+    def check_driver(self, name: str) -> None:
+        """Raise ``NotFound`` if the secret driver is known not to exist."""
+
+    # -- predictions
+
+    @property
+    def make_scheduler(self) -> core.MakeScheduler:
+        """The factory of a scheduler that decides as the swarm's does."""
+
+    @property
+    def admission(self) -> core.Admission:
+        """The admission functions that a request of the current caller would pass through."""
+
+    # -- keys and payloads
+
+    async def seal(self, data: bytes) -> Sealed:
+        """Seal a payload before it enters a request."""
+
+    async def open_sealed(self, sealed: Sealed) -> bytes:
+        """Open a sealed payload. Only managers can do this."""
+
+    async def has_payload(self, thing: Secret | Config, payload: bytes) -> bool:
+        """Return whether a secret or config has this payload, as far as reading can tell."""
+        return thing.payload is not None and await self.open_sealed(thing.payload) == payload
+
+    async def unlock_key_of(self, swarm: Swarm) -> str:
+        """Return the swarm's unlock key as users keep it, or "" while autolock is off."""
+
+    async def wait_unlock_key_in_use(self, written: Swarm) -> None:
+        """Wait until a restart of this process's node would need the unlock key of ``written``."""
+
+
+class NodeBackend(StoreBackend, Protocol):
+    """A backend with a running node, for the methods that need more than a store."""
+
+    usage_broker: core.UsageBroker
+
+    @property
+    def drivers(self) -> core.Drivers:
+        """The functions that supply payloads of secrets and configs."""
+
+    @property
+    def executor(self) -> core.Executor | None:
+        """The executor of the node's tasks."""
+
+    @property
+    def mesh(self) -> core.Mesh:
+        """The node's routing mesh."""
+
+    @property
+    def names(self) -> core.Names:
+        """The names that the node's DNS server knows."""
+
+    @property
+    def swarm_id(self) -> str:
+        """The id of the node's swarm."""
+
+    @property
+    def external_ca(self) -> core.ExternalCA | None:
+        """The outside CA that signs the nodes' certificates, if there is one."""
+
+    def current_status(self) -> Status:
+        """Return what :meth:`status` does, to synchronous code in the node's loop."""
+
+    async def backup(self, path: str | os.PathLike[str], *, stale: bool) -> core.Backup:
+        """Write a backup to ``path`` with everything that was committed before this call."""
+
+    async def leave(self, *, force: bool) -> None:
+        """Leave the swarm: stop the node and delete the swarm's state from its disk."""
+
+    async def crash(self) -> None:
+        """Stop at once, as if the process had died."""
+
+    async def wait_stopped(self) -> str:
+        """Wait until the node has stopped, and return the reason."""
+
+
+@runtime_checkable
+class ComparesSecrets(Protocol):
+    """A backend whose swarm does not show secrets, but compares them if this connection may
+    write."""
+
+    async def compare(self, secret: Secret, payload: bytes, /) -> bool:
+        """Return whether the secret has this payload; ``has_payload`` knows it
+        afterwards."""
+        ...
+
+    def is_known(self, secret: Secret, /) -> bool:
+        """Return whether ``has_payload`` can tell without a comparison."""
+        ...
+
+
+def forwards(backend: Backend) -> TypeGuard[ForwardingBackend]:
+    """Return whether methods run in another process."""
+    return backend.forwards
+
+
+def has_store(backend: Backend) -> TypeGuard[StoreBackend]:
+    """Return whether methods run in this process."""
+    return not backend.forwards
+
+
+def has_node(backend: Backend) -> TypeGuard[NodeBackend]:
+    """Return whether the backend's node runs in this process."""
+    return supports(backend, "node")
+
+
+def supports(backend: Backend, feature: Feature) -> bool:
+    """Return whether the backend has a feature."""
+    return feature not in backend.unsupported
+
+
+def require(backend: Backend, feature: Feature) -> None:
+    """Raise the error from the backend's row of the table, if it lacks the feature."""
+    if feature in backend.unsupported:
+        if (refusal := backend.unsupported[feature]) is None:
+            raise Unimplemented(f"this connection does not support {feature!r}")
+        raise refusal.error(refusal.message, hint=refusal.hint)
+
+
+def require_node(backend: Backend, feature: Feature) -> NodeBackend:
+    """Do what :func:`require` does, for a feature that needs a running node."""
+    require(backend, feature)
+    assert has_node(backend), f"a backend without a node must list {feature!r} as unsupported"
+    return backend
+
+
+async def with_timeout(
+    wait: Callable[[], Awaitable[T]],
+    timeout: float | None,
+    late: Callable[[], SwarmError] | None = None,
+) -> T:
+    """Run ``await wait()`` for at most ``timeout`` seconds (None: no limit). Raises ``late()``
+    afterwards, and ``InvalidArgument`` for an invalid timeout.
+    """
+    if timeout is None:
+        return await wait()
+    with trio.move_on_after(checked_timeout(timeout)) as scope:
+        return await wait()
+    assert scope.cancelled_caught
+    raise late() if late is not None else DeadlineExceeded(f"not within {timeout:g} s")

@@ -1,0 +1,208 @@
+"""The backend for a node in another process.
+
+It sends each declared method (:mod:`pyswarm.sdk.operations`) over the control protocol, and the
+server runs the same method there. No method is written twice, so local and remote objects behave
+alike. This module and everything that it imports load none of the node's code.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import os
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, closing, suppress
+from typing import Any, cast
+
+from pyswarm.control.client import Connection, socket_path
+from pyswarm.control.codec import Wire
+from pyswarm.control.frames import Op
+from pyswarm.errors import PermissionDenied, SwarmError, Unavailable
+from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.loops import trio_loop
+from pyswarm.model import Node
+from pyswarm.sdk.backends.protocols import ForwardingBackend, Operation, Target
+from pyswarm.sdk.backends.support import MAY_WRITE, READ_ONLY, REMOTE
+from pyswarm.sdk.handles import Handle, Handles
+from pyswarm.sdk.operations import has_state, target_class
+from pyswarm.sdk.streams import Stream
+
+
+class RemoteBackend(ForwardingBackend):
+    """Forwards calls over a connection. Without ``write``, it refuses those that change things."""
+
+    unsupported = REMOTE
+
+    def __init__(self, connection: Connection, *, write: bool = True) -> None:
+        self.connection = connection
+        self.may_write = write
+        self.loop = trio_loop()
+
+    # -- the node, as the daemon last reported it
+
+    @property
+    def is_in_swarm(self) -> bool:
+        """Whether the daemon is a node of a swarm."""
+        return self.connection.about is not None
+
+    @property
+    def node_id(self) -> str:
+        """The node's id, "" outside a swarm."""
+        return str(self.connection.about[0]) if self.connection.about is not None else ""
+
+    @property
+    def addr(self) -> str:
+        """The node's address for other nodes."""
+        return str(self.connection.about[1]) if self.connection.about is not None else ""
+
+    @property
+    def is_manager(self) -> bool:
+        """Whether the node was a manager at the last answer."""
+        return self.connection.about is not None and bool(self.connection.about[2])
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether the node was the leader at the last answer."""
+        return self.connection.about is not None and bool(self.connection.about[3])
+
+    @property
+    def own_node(self) -> Node:
+        """The node as the daemon last saw it."""
+        return (
+            Node("")
+            if self.connection.about is None
+            else cast("Node", self.wire.decode(self.connection.about[4]))
+        )
+
+    @property
+    def has_stopped(self) -> bool:
+        """Whether the connection has ended, so that no further call can succeed."""
+        return self.connection.is_closed
+
+    @property
+    def wire(self) -> Wire:
+        """The codec for the present server. The handles that it creates have this view's scope."""
+        return Wire(self._handle, trusted=True, peer_format=self.connection.peer_format)
+
+    def _handle(self, target: str, state: Any) -> Any:
+        cls: Any = target_class(target)
+        return cls(self, state)
+
+    # -- methods
+
+    async def call(
+        self, operation: Operation, target: Target, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Any:
+        """Run a method in the daemon and return its result."""
+        bound = _signature(operation).bind(target, *args, **kwargs)
+        if operation.prepare is not None:
+            await operation.prepare(target, bound.arguments)
+        if operation.kind == "writes" and not self.may_write:
+            raise PermissionDenied(READ_ONLY, hint=MAY_WRITE)
+        question = self._encode_call(operation, target, bound)
+        wire = self.wire
+        if self.scope is not None:
+            question = (*question, wire.encode(self.scope))
+        value, state, _ = await self.connection.answer(
+            self.connection.ask(Op.CALL, *question, is_write=operation.kind == "writes")
+        )
+        if state is not None:
+            _refresh(target, wire.decode(state))
+        found = wire.decode(value)
+        is_list = isinstance(found, list) and all(isinstance(one, Handle) for one in found)
+        return Handles(found) if is_list else found
+
+    def open(
+        self, operation: Operation, target: Target, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Stream[Any]:
+        """Open a stream in the daemon and return it. Any thread may call this."""
+        bound = _signature(operation).bind(target, *args, **kwargs)
+        return Stream(self.loop, _RemoteSource(self, self._encode_call(operation, target, bound)))
+
+    def _encode_call(
+        self, operation: Operation, target: Target, bound: inspect.BoundArguments
+    ) -> tuple[Any, ...]:
+        encode = self.wire.encode
+        own = encode(target) if has_state(type(target)) else None
+        return target._target, operation.name, own, encode([*bound.args[1:]]), encode(bound.kwargs)
+
+
+@asynccontextmanager
+async def open_connection(
+    url: str | os.PathLike[str], *, write: bool = True
+) -> AsyncIterator[RemoteBackend]:
+    """Connect to the daemon at ``unix:///path`` for the duration of the block.
+
+    Raises ``InvalidArgument`` for another address, ``Unavailable`` if no daemon answers.
+    """
+    connection = Connection()
+    with closing(connection):
+        async with beside(functools.partial(connection.run_on_demand, socket_path(url))):
+            await connection.established.wait()
+            yield RemoteBackend(connection, write=write)
+
+
+@functools.cache
+def _signature(operation: Operation) -> inspect.Signature:
+    return inspect.signature(operation.function)
+
+
+def _refresh(handle: Any, seen: Any) -> None:
+    """Update the handle after a call, like the daemon's own handle."""
+    handle.value = seen.value
+    if hasattr(seen, "warnings"):
+        handle.warnings = seen.warnings
+
+
+class _RemoteSource:
+    """A stream from the daemon. It is requested at once, so that it begins before later calls."""
+
+    def __init__(self, backend: RemoteBackend, question: Sequence[Any]) -> None:
+        self._backend = backend
+        self._connection = backend.connection
+        self._question = question
+        self._number = 0
+        self._is_asked = False
+        self._is_over = False
+        if backend.loop.is_current:
+            self._request()
+        else:
+            backend.loop.soon(self._try_request)
+
+    def _request(self) -> None:
+        self._number = self._connection.ask(Op.OPEN, *self._question)
+
+    def _try_request(self) -> None:
+        with suppress(Unavailable):  # `open` raises it to the reader
+            self._request()
+
+    async def open(self) -> None:
+        if not self._number:
+            self._request()
+        try:
+            await self._connection.answer(self._number, takes_back=False)
+        except SwarmError:
+            self._connection.tell(Op.CLOSE, self._number)
+            self._number = 0  # the next read asks again
+            raise
+
+    async def take(self) -> list[Any] | None:
+        """Return the next items. The request stays open for a cancelled reader."""
+        if not self._is_asked:
+            self._connection.ask(Op.TAKE, number=self._number)
+            self._is_asked = True
+        try:
+            (items,) = await self._connection.answer(self._number, takes_back=False)
+        except SwarmError:
+            self._is_asked = False
+            raise
+        self._is_asked = False
+        if items is None:
+            return None
+        wire = self._backend.wire
+        return [wire.decode(item) for item in items]
+
+    def close(self) -> None:
+        if self._number and not self._is_over:
+            self._is_over = True
+            self._connection.tell(Op.CLOSE, self._number)

@@ -1,0 +1,125 @@
+"""The table of what each backend supports.
+
+A backend supports everything except the features in its row. The row says how a call that needs
+such a feature is refused. Features without a refusal are extras, which the SDK leaves out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Literal, NamedTuple
+
+from pyswarm.errors import FailedPrecondition, SwarmError, Unimplemented
+
+Feature = Literal[
+    # Methods and options of the public API.
+    "backup",
+    "ca_rotation",
+    "collector",
+    "crash",
+    "drain_order",
+    "driver_functions",
+    "image_resolver",
+    "jobs",
+    "leave",
+    "locks",
+    "objects",
+    "plugins",
+    "probes",
+    "reschedule",
+    "resolve",
+    "transactions",
+    "usage",
+    "wait_stopped",
+    # The backend has a running node, and so implements ``NodeBackend``.
+    "node",
+    # The store is the swarm's own, and pyswarm's reconcilers act on it.
+    "own_store",
+    # The output of failed tasks is cheap enough to add to outcomes and explanations.
+    "last_lines",
+    # Services can wait for others to start.
+    "start_order",
+]
+
+
+class Refusal(NamedTuple):
+    """The error for a call that needs a feature which the backend lacks."""
+
+    message: str
+    hint: str = ""
+    error: type[SwarmError] = Unimplemented
+
+
+Unsupported = Mapping[Feature, Refusal | None]
+
+
+def _not_on_docker(what: str, hint: str) -> Refusal:
+    return Refusal(f"{what} is not supported on a Docker swarm", hint)
+
+
+_NEEDS_A_NODE = "this needs a pyswarm node: use Cluster.init or Cluster.join"
+_CALL_IT_THERE = "call this method in the process that runs the manager"
+
+LOCAL: Unsupported = {}
+
+REMOTE: Unsupported = {
+    "collector": Refusal(
+        "metrics are collected in the node's own process",
+        "scrape the process that runs the node",
+        FailedPrecondition,
+    ),
+    "driver_functions": Refusal(
+        "a driver function cannot be sent to a daemon", _CALL_IT_THERE, FailedPrecondition
+    ),
+    "image_resolver": Refusal(
+        "an image resolver cannot be sent to a daemon", _CALL_IT_THERE, FailedPrecondition
+    ),
+    "node": None,
+}
+
+DOCKER: Unsupported = {
+    "backup": _not_on_docker(
+        "backup()",
+        "stop a manager's engine and copy /var/lib/docker/swarm; pyswarm --on docker export",
+    ),
+    "ca_rotation": _not_on_docker("rotating the root CA", "docker swarm ca --rotate"),
+    "collector": _not_on_docker("collector()", _NEEDS_A_NODE),
+    "crash": _not_on_docker("crash()", "use LocalSwarm or the simulator to test failures"),
+    "drain_order": Refusal(
+        "Docker's managers stop the tasks of a drained node at once", error=FailedPrecondition
+    ),
+    "driver_functions": Refusal(
+        "functions cannot be secret drivers on a Docker swarm",
+        "install a plugin on its managers: docker plugin install",
+    ),
+    "jobs": Refusal(
+        "a Docker swarm cannot remove a job whose caller has died, so it has no run or call",
+        'use services.create(mode="replicated-job")',
+    ),
+    "leave": _not_on_docker("leave()", "on the node itself: docker swarm leave"),
+    "locks": Refusal(
+        "a Docker swarm has no locks",
+        "run a pyswarm node in the application, or connect to a pyswarm daemon",
+    ),
+    "objects": _not_on_docker(
+        "objects()", "custom objects and controllers need a pyswarm node or daemon"
+    ),
+    "plugins": _not_on_docker("remove_plugin()", "Docker's managers have no admission functions"),
+    "probes": Refusal("a Docker swarm has no TCP or HTTP probes", "use a health check command"),
+    "reschedule": _not_on_docker(
+        "reschedule()", "Docker's scheduler has no plug-ins, and retries by itself"
+    ),
+    "resolve": _not_on_docker("resolve()", _NEEDS_A_NODE),
+    "transactions": _not_on_docker("transaction()", "make the changes one by one"),
+    "usage": _not_on_docker("usage()", _NEEDS_A_NODE),
+    "wait_stopped": _not_on_docker(
+        "wait_stopped()", "wait for what you need: service.wait_converged()"
+    ),
+    "node": None,
+    "own_store": None,
+    "last_lines": None,
+    "start_order": None,
+}
+
+READ_ONLY = "this connection is read-only"
+MAY_WRITE = "connect with Cluster.connect(…, write=True) to allow changes"

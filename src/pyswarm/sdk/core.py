@@ -1,0 +1,226 @@
+"""The names that the SDK uses from the node's packages, each imported on first use.
+
+The bodies of most methods run only where the store is. The SDK therefore writes ``core.Watcher`` in
+place of importing ``Watcher``, and a process that only connects to a node loads none of its code.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from pyswarm.exports import on_first_use
+
+if TYPE_CHECKING:
+    from pyswarm.agent import Executor as Executor, LogLine as LogLine
+    from pyswarm.agent.abilities import ReachesTasks as ReachesTasks
+    from pyswarm.ca import JoinToken as JoinToken, RootCA as RootCA
+    from pyswarm.ca.authority import apply_rotation_request as apply_rotation_request
+    from pyswarm.ca.rotation import check_desired_root as check_desired_root
+    from pyswarm.compose import (
+        Dialect as Dialect,
+        ExportedStack as ExportedStack,
+        Stack as Stack,
+        normalize as normalize,
+    )
+    from pyswarm.dataplane.mesh import Mesh as Mesh
+    from pyswarm.dispatch.network_table import service_on as service_on, task_on as task_on
+    from pyswarm.docker.registry.resolver import (
+        ImageResolver as ImageResolver,
+        keep_pinned as keep_pinned,
+        pin as pin,
+    )
+    from pyswarm.invariants.state import check_view as check_view
+    from pyswarm.model import Node as Node
+    from pyswarm.model.strings import trimmed as trimmed
+    from pyswarm.network import (
+        Asker as Asker,
+        Names as Names,
+        NetworksView as NetworksView,
+        answer as answer,
+    )
+    from pyswarm.network.answers import TASKS as TASKS
+    from pyswarm.node import stack_rules as stack_rules
+    from pyswarm.node.admission import Admission as Admission
+    from pyswarm.node.convergence import (
+        Blocked as Blocked,
+        Converged as Converged,
+        Failed as Failed,
+        Outcome as Outcome,
+        Progress as Progress,
+        Watcher as Watcher,
+        keeps_failing as keeps_failing,
+        monitor_left as monitor_left,
+        starts_after as starts_after,
+    )
+    from pyswarm.node.explain import (
+        explain_service as explain_service,
+        explain_task as explain_task,
+    )
+    from pyswarm.node.locks import (
+        ERROR_CHARACTERS_MAX as ERROR_CHARACTERS_MAX,
+        HELD_SHARE as HELD_SHARE,
+        RENEW_SHARE as RENEW_SHARE,
+        RENEWED as RENEWED,
+        check_lock as check_lock,
+    )
+    from pyswarm.node.lookup import (
+        find as find,
+        has_label as has_label,
+        list_objects as list_objects,
+    )
+    from pyswarm.node.object_watch import (
+        Bookmark as Bookmark,
+        ObjectCursor as ObjectCursor,
+        ObjectMirror as ObjectMirror,
+        Update as Update,
+    )
+    from pyswarm.node.objects import (
+        RESERVED_PREFIX as RESERVED_PREFIX,
+        check_kind as check_kind,
+        find_object as find_object,
+        object_name as object_name,
+        objects_of as objects_of,
+    )
+    from pyswarm.node.plugins import without_plugin as without_plugin
+    from pyswarm.node.rebalancing import better_places as better_places
+    from pyswarm.node.stack_diff import StackDiff as StackDiff, changes_of as changes_of
+    from pyswarm.node.stack_undo import rest_of as rest_of, rollback_of as rollback_of
+    from pyswarm.node.stacks import (
+        DeployedStack as DeployedStack,
+        Payload as Payload,
+        deployed_stack as deployed_stack,
+        deployed_stacks as deployed_stacks,
+        keeping_force_count as keeping_force_count,
+        next_name as next_name,
+        versions as versions,
+    )
+    from pyswarm.node.waiting import lasting_obstacles as lasting_obstacles
+    from pyswarm.node.whatif import (
+        Hypothesis as Hypothesis,
+        Prediction as Prediction,
+        WhatIf as WhatIf,
+    )
+    from pyswarm.orchestrator.address_usage import awaits_subnets as awaits_subnets
+    from pyswarm.orchestrator.autoscale import (
+        Load as Load,
+        Rule as Rule,
+        ScalingLimits as ScalingLimits,
+        by_cpu as by_cpu,
+        load_of as load_of,
+    )
+    from pyswarm.orchestrator.depends_on import awaited_services as awaited_services
+    from pyswarm.orchestrator.event_messages import describe_problem as describe_problem
+    from pyswarm.orchestrator.moves import successors as successors
+    from pyswarm.orchestrator.reasons import sentence as sentence
+    from pyswarm.orchestrator.rollout import Rollout as Rollout
+    from pyswarm.orchestrator.task import (
+        has_ended as has_ended,
+        is_on_down_node as is_on_down_node,
+        is_unplaced as is_unplaced,
+        is_wanted as is_wanted,
+        may_hold_node as may_hold_node,
+        slot_key as slot_key,
+        tasks_of_slot as tasks_of_slot,
+        waits_for_successor as waits_for_successor,
+    )
+    from pyswarm.orchestrator.work_queue import WorkQueue as WorkQueue
+    from pyswarm.runner import calls as calls, values as values
+    from pyswarm.runtime.backup import Backup as Backup
+    from pyswarm.runtime.log_broker import (
+        Lines as Lines,
+        LogQuery as LogQuery,
+        LogSource as LogSource,
+    )
+    from pyswarm.runtime.network import Network as Network
+    from pyswarm.runtime.node import REQUEST_TIMEOUT_S as REQUEST_TIMEOUT_S
+    from pyswarm.runtime.secret_drivers import DriverFunction as DriverFunction, Drivers as Drivers
+    from pyswarm.runtime.tls import ExternalCA as ExternalCA, TlsNetwork as TlsNetwork
+    from pyswarm.runtime.tls.external import probe as probe
+    from pyswarm.runtime.usage import TaskUsage as TaskUsage, UsageBroker as UsageBroker
+    from pyswarm.scheduler import Scheduler as Scheduler
+    from pyswarm.scheduler.explain import (
+        Explanation as Explanation,
+        show_rejections as show_rejections,
+    )
+    from pyswarm.scheduler.policy import MakeScheduler as MakeScheduler
+    from pyswarm.scheduler.rebalance import Move as Move
+    from pyswarm.secretstore import (
+        Kind as Kind,
+        UnlockKey as UnlockKey,
+        check_name as check_name,
+        check_payload_size as check_payload_size,
+        version_of as version_of,
+    )
+    from pyswarm.secretstore.rules import DATA_BYTES_LIMIT as DATA_BYTES_LIMIT
+    from pyswarm.store import Change as Change, Watch as Watch
+    from pyswarm.templating import check_payload as check_payload
+else:
+    __getattr__ = on_first_use(
+        __name__,
+        {
+            "pyswarm.agent": "Executor LogLine",
+            "pyswarm.agent.abilities": "ReachesTasks",
+            "pyswarm.ca": "JoinToken RootCA",
+            "pyswarm.ca.authority": "apply_rotation_request",
+            "pyswarm.ca.rotation": "check_desired_root",
+            "pyswarm.compose": "Dialect ExportedStack Stack normalize",
+            "pyswarm.dataplane.mesh": "Mesh",
+            "pyswarm.dispatch.network_table": "service_on task_on",
+            "pyswarm.docker.registry.resolver": "ImageResolver keep_pinned pin",
+            "pyswarm.invariants.state": "check_view",
+            "pyswarm.model": "Node",
+            "pyswarm.model.strings": "trimmed",
+            "pyswarm.network": "Asker Names NetworksView answer",
+            "pyswarm.network.answers": "TASKS",
+            "pyswarm.node": "stack_rules",
+            "pyswarm.node.admission": "Admission",
+            "pyswarm.node.convergence": """
+                Blocked Converged Failed Outcome Progress Watcher keeps_failing monitor_left
+                starts_after
+            """,
+            "pyswarm.node.explain": "explain_service explain_task",
+            "pyswarm.node.locks": "ERROR_CHARACTERS_MAX HELD_SHARE RENEWED RENEW_SHARE check_lock",
+            "pyswarm.node.lookup": "find has_label list_objects",
+            "pyswarm.node.object_watch": "Bookmark ObjectCursor ObjectMirror Update",
+            "pyswarm.node.objects": "RESERVED_PREFIX check_kind find_object object_name objects_of",
+            "pyswarm.node.plugins": "without_plugin",
+            "pyswarm.node.rebalancing": "better_places",
+            "pyswarm.node.stack_diff": "StackDiff changes_of",
+            "pyswarm.node.stack_undo": "rest_of rollback_of",
+            "pyswarm.node.stacks": """
+                DeployedStack Payload deployed_stack deployed_stacks keeping_force_count next_name
+                versions
+            """,
+            "pyswarm.node.waiting": "lasting_obstacles",
+            "pyswarm.node.whatif": "Hypothesis Prediction WhatIf",
+            "pyswarm.orchestrator.address_usage": "awaits_subnets",
+            "pyswarm.orchestrator.autoscale": "Load Rule ScalingLimits by_cpu load_of",
+            "pyswarm.orchestrator.depends_on": "awaited_services",
+            "pyswarm.orchestrator.event_messages": "describe_problem",
+            "pyswarm.orchestrator.moves": "successors",
+            "pyswarm.orchestrator.reasons": "sentence",
+            "pyswarm.orchestrator.rollout": "Rollout",
+            "pyswarm.orchestrator.task": """
+                has_ended is_on_down_node is_unplaced is_wanted may_hold_node slot_key tasks_of_slot
+                waits_for_successor
+            """,
+            "pyswarm.orchestrator.work_queue": "WorkQueue",
+            "pyswarm.runner": "calls values",
+            "pyswarm.runtime.backup": "Backup",
+            "pyswarm.runtime.log_broker": "Lines LogQuery LogSource",
+            "pyswarm.runtime.network": "Network",
+            "pyswarm.runtime.node": "REQUEST_TIMEOUT_S",
+            "pyswarm.runtime.secret_drivers": "DriverFunction Drivers",
+            "pyswarm.runtime.tls": "ExternalCA TlsNetwork",
+            "pyswarm.runtime.tls.external": "probe",
+            "pyswarm.runtime.usage": "TaskUsage UsageBroker",
+            "pyswarm.scheduler": "Scheduler",
+            "pyswarm.scheduler.explain": "Explanation show_rejections",
+            "pyswarm.scheduler.policy": "MakeScheduler",
+            "pyswarm.scheduler.rebalance": "Move",
+            "pyswarm.secretstore": "Kind UnlockKey check_name check_payload_size version_of",
+            "pyswarm.secretstore.rules": "DATA_BYTES_LIMIT",
+            "pyswarm.store": "Change Watch",
+            "pyswarm.templating": "check_payload",
+        },
+    )
