@@ -1,5 +1,5 @@
-"""The rules for locks: one holder at a time, growing tokens, grants in order of arrival, and no
-write by a former holder. The rules do not call the code that they check.
+"""The rules for locks: no more holders than allowed, growing tokens, grants in order of arrival,
+and no write by a former holder. The rules do not call the code that they check.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class LockHistory:
             self._queues.setdefault(new.name, {})[new.id] = new
             if new.token and (old is None or old.token != new.token):
                 granted.append(new)
-        for lock in granted:
+        for lock in sorted(granted, key=lambda lock: lock.token):
             yield from self._check_grant(lock)
         held += self._held()  # a write may precede the release or follow the grant within a turn
         for kind, old, new, _ in commit.changes:
@@ -48,10 +48,11 @@ class LockHistory:
 
     def _check_grant(self, lock: Lock) -> Iterator[Violation]:
         queue = list(self._queues[lock.name].values())
-        if sum(one.token > 0 for one in queue) > 1:
-            yield Violation("one holder", f"the store has two holders of {lock.name}")
-        elif queue[0].id != lock.id:
-            yield Violation("order of arrival", f"{lock.id} overtook {queue[0].id}")
+        holders = [one for one in queue if one.token]
+        if len(holders) > min(one.limit for one in holders):
+            yield Violation("one holder", f"the store has {len(holders)} holders of {lock.name}")
+        elif overtaken := [one for one in queue[: queue.index(lock)] if not one.token]:
+            yield Violation("order of arrival", f"{lock.id} overtook {overtaken[0].id}")
         if lock.token <= (last := self._tokens.get(lock.name, 0)):
             yield Violation("growing tokens", f"{lock.name} has token {lock.token} after {last}")
         self._tokens[lock.name] = lock.token

@@ -508,12 +508,14 @@ class Resource(Serializable):
     """Whether the object was removed, and waits for its finalizer."""
     owner: str = attrs.field(default="", metadata=since(3))
     """The id of the object whose controller created this one, and with which it is removed."""
+    running_since: float = attrs.field(default=0.0, metadata=since(4))
+    """When the controller's present call began, if that call is taking long; otherwise 0."""
 
 
 @value
 @attrs.frozen(weakref_slot=False)
 class Lock(Serializable):
-    """The holder of the lock ``name``, or one of its waiters: process ``pid``, which asked through
+    """A holder of the lock ``name``, or one of its waiters: process ``pid``, which asked through
     the node ``node_id``. It is removed if it is not renewed for ``ttl`` seconds."""
 
     id: str
@@ -527,6 +529,8 @@ class Lock(Serializable):
     version: int = 0
     created_at: float = 0.0
     updated_at: float = 0.0
+    limit: int = attrs.field(default=1, metadata=since(4))
+    """The most holders, itself included, with which this caller shares the lock."""
 
     @property
     def is_held(self) -> bool:

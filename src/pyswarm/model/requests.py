@@ -239,6 +239,8 @@ class RecordOutcomes:
     """Store the results of a controller's calls, as (id, observed generation, status, error)."""
 
     outcomes: tuple[tuple[str, int, bytes, str], ...] = attrs.field(default=(), metadata=since(3))
+    running: tuple[tuple[str, float], ...] = attrs.field(default=(), metadata=since(4))
+    """Calls that are taking long, as (id, the seconds for which the call has run)."""
 
 
 @value
@@ -323,6 +325,7 @@ class AcquireLock:
     node_id: str = attrs.field(default="", metadata=since(3))
     pid: int = attrs.field(default=0, metadata=since(3))
     wait: bool = attrs.field(default=True, metadata=since(3))
+    limit: int = attrs.field(default=1, metadata=since(4))
 
 
 @value
@@ -334,10 +337,14 @@ class RenewLock:
 @value
 @attrs.frozen(weakref_slot=False)
 class ReleaseLock:
-    """Release a lock, or leave its queue. ``error`` is the exception that ended a singleton."""
+    """Release a lock, or leave its queue. ``error`` is the exception that ended a singleton.
+
+    With ``name`` in place of ``id``, an operator takes that lock from all its holders.
+    """
 
     id: str = attrs.field(default="", metadata=since(3))
     error: str = attrs.field(default="", metadata=since(3))
+    name: str = attrs.field(default="", metadata=since(4))
 
 
 Step = (

@@ -1,8 +1,8 @@
 """Locks: the requests that acquire, renew and release them, their expiry, and fenced writes.
 
 Every caller that holds or waits for a lock has one :class:`~pyswarm.model.Lock` object in the
-store. The objects with one name form a queue in order of creation. The first is the holder, and is
-the only one with a token.
+store. The objects with one name form a queue in order of creation. Those at its front are the
+holders, and only they have tokens. There is one holder, unless all have a greater ``limit``.
 
 Expiry does not depend on wall clocks. Each manager notes on its own monotonic clock when it applied
 an object's last renewal, and the leader removes the object ``ttl`` seconds later. The holder counts
@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from math import inf
 
-from pyswarm.errors import DeadlineExceeded, InvalidArgument, LeaseLost, shown
+from pyswarm.errors import DeadlineExceeded, InvalidArgument, LeaseLost, NotFound, shown
 from pyswarm.model import Lock, replace
 from pyswarm.model.limits import LOCK_NAME_CHARACTERS, LOCK_QUEUE, LOCK_SECONDS, LOCKS, truncated
 from pyswarm.model.requests import AcquireLock, ReleaseLock, RenewLock, RequestScope
@@ -39,8 +39,8 @@ RENEWED = "lock-renewed"
 """The reason of a change that only renews a lease. Such changes are not reported as events."""
 
 
-def check_lock(name: object, ttl: float) -> None:
-    """Raise ``InvalidArgument`` for an invalid name or time to live."""
+def check_lock(name: object, ttl: float, limit: int = 1) -> None:
+    """Raise ``InvalidArgument`` for an invalid name, time to live or number of holders."""
     if not isinstance(name, str) or not name or not name.isprintable() or name != name.strip():
         raise InvalidArgument(
             f"invalid lock name {shown(name)}: expected printable text without surrounding spaces"
@@ -49,29 +49,33 @@ def check_lock(name: object, ttl: float) -> None:
     if not ttl >= TTL_MIN_S:
         raise InvalidArgument(f"a lock's ttl must be at least {TTL_MIN_S:g} s, not {ttl:g}")
     LOCK_SECONDS.check(ttl)
+    if type(limit) is not int or limit < 1:
+        raise InvalidArgument(f"a lock's limit must be an integer, 1 or more, not {shown(limit)}")
+    LOCK_QUEUE.check(limit)
 
 
 def queue_of(view: Reader, name: str) -> list[Lock]:
-    """Return the holder of a lock, followed by its waiters in order of arrival."""
+    """Return the holders of a lock, followed by its waiters in order of arrival."""
     return view.select("lock", "queue", name)
 
 
 def acquire_lock(tx: Transaction, request: AcquireLock, context: Context) -> Lock:
     """Grant a lock if it is free, and otherwise add the caller to its queue."""
     name = request.name
-    check_lock(name, request.ttl)
+    check_lock(name, request.ttl, request.limit)
     queue = queue_of(tx, name)
-    if queue and not request.wait:
+    lock = Lock(request.id, name, request.ttl, request.node_id, request.pid, limit=request.limit)
+    must_wait = bool(queue) and not (queue[-1].is_held and _has_room(queue, lock))
+    if must_wait and not request.wait:
         raise DeadlineExceeded(
             f"lock {name} is held by process {queue[0].pid} on node {queue[0].node_id}",
             hint="pass a longer timeout to wait for it",
         )
     LOCK_QUEUE.check(len(queue) + 1)
     LOCKS.check(tx.count("lock") + 1)
-    lock = Lock(request.id, name, request.ttl, request.node_id, request.pid)
-    if queue:
+    if must_wait:
         return tx.create(lock, because("lock-awaited", len(queue)))
-    return tx.create(_granted(tx, lock), because("lock-granted"))
+    return tx.create(_granted(tx, lock, queue), because("lock-granted"))
 
 
 def renew_lock(tx: Transaction, request: RenewLock, context: Context) -> Lock:
@@ -87,6 +91,9 @@ def renew_lock(tx: Transaction, request: RenewLock, context: Context) -> Lock:
 
 def release_lock(tx: Transaction, request: ReleaseLock, context: Context) -> None:
     """Remove a holder or waiter, unless it has expired already."""
+    if request.name:
+        _revoke(tx, request.name)
+        return
     lock: Lock | None = tx.get("lock", request.id)
     if lock is None:
         return
@@ -98,6 +105,15 @@ def release_lock(tx: Transaction, request: ReleaseLock, context: Context) -> Non
     _grant_next(tx, lock)
 
 
+def _revoke(tx: Transaction, name: str) -> None:
+    holders = [lock for lock in queue_of(tx, name) if lock.is_held]
+    if not holders:
+        raise NotFound(f"nobody holds the lock {shown(name)}", hint="lock names are case-sensitive")
+    for lock in holders:
+        tx.delete("lock", lock.id, because("lock-revoked"))
+    _grant_next(tx, holders[-1])
+
+
 def expire_lock(tx: Transaction, id: str, renewals: int) -> None:
     """Remove a holder or waiter whose time is up, unless a renewal has arrived meanwhile."""
     lock: Lock | None = tx.get("lock", id)
@@ -107,21 +123,35 @@ def expire_lock(tx: Transaction, id: str, renewals: int) -> None:
 
 
 def _grant_next(tx: Transaction, removed: Lock) -> None:
-    if removed.is_held and (queue := queue_of(tx, removed.name)):
-        tx.update(_granted(tx, queue[0]), because("lock-granted"))
+    """Grant a lock to as many waiters as fit, in order of arrival, now that ``removed`` is gone."""
+    holders: list[Lock] = []
+    for lock in queue_of(tx, removed.name):
+        if lock.is_held:
+            holders.append(lock)
+        elif _has_room(holders, lock):
+            granted = _granted(tx, lock, [removed, *holders[-1:]])
+            holders.append(tx.update(granted, because("lock-granted")))
+        else:
+            return
 
 
-def _granted(tx: Transaction, lock: Lock) -> Lock:
+def _has_room(holders: list[Lock], lock: Lock) -> bool:
+    """Return whether ``lock`` can join the holders without exceeding anyone's limit."""
+    return len(holders) < lock.limit and all(len(holders) < one.limit for one in holders)
+
+
+def _granted(tx: Transaction, lock: Lock, earlier: list[Lock]) -> Lock:
     # The version makes the token grow from turn to turn. Cluster time, in microseconds, keeps it
-    # growing after a restore from a backup, which takes the versions back.
-    return replace(lock, token=int(tx.now * 1_000_000) + tx.version)
+    # growing after a restore from a backup, which takes the versions back. Several grants in one
+    # turn count on from there.
+    token = int(tx.now * 1_000_000) + tx.version
+    return replace(lock, token=max([token, *(one.token + 1 for one in earlier)]))
 
 
 def check_fences(view: Reader, scope: RequestScope) -> None:
     """Raise ``LeaseLost`` unless the caller still holds every lock that its request depends on."""
     for fence in scope.fences:
-        queue = queue_of(view, fence.name)
-        if not queue or queue[0].token != fence.token:
+        if not any(lock.token == fence.token > 0 for lock in queue_of(view, fence.name)):
             raise LeaseLost(
                 f"the write was refused, because lock {fence.name} is no longer held",
                 hint="acquire the lock again, and read the current state before writing",

@@ -120,6 +120,10 @@ def set_finalizer(tx: Transaction, request: SetFinalizer, context: Context) -> N
 
 def record_outcomes(tx: Transaction, request: RecordOutcomes, context: Context) -> None:
     """Store what a controller reports. Objects that were removed meanwhile are skipped."""
+    for id, seconds in request.running:
+        if (current := tx.get("resource", id)) is not None:
+            because = Reason("reconcile-slow", (f"{seconds:.0f}",))
+            tx.change(current, because, running_since=tx.now - seconds)
     for id, observed_generation, status, error in request.outcomes:
         STATUS_BYTES.check(len(status))
         if (current := tx.get("resource", id)) is not None:
@@ -130,6 +134,7 @@ def record_outcomes(tx: Transaction, request: RecordOutcomes, context: Context) 
                 observed_generation=observed_generation,
                 status=status,
                 error=error,
+                running_since=0.0,
             )
 
 

@@ -2,6 +2,10 @@
 
 Services and objects go at once. A secret, config or network stays for as long as a service or task
 uses it, and is tried again whenever one of those changes.
+
+The ``owner`` of what has to stay becomes the name of its former owner, ``Kind/name``. An object
+that is created under that name inherits it. Its controller would otherwise find and rely on
+something that is about to disappear.
 """
 
 from __future__ import annotations
@@ -10,7 +14,7 @@ from typing import Any, Self
 
 from pyswarm.env import Rng
 from pyswarm.machine import Reason
-from pyswarm.model import Extension, Resource, TaskState, replace
+from pyswarm.model import Extension, Lock, Resource, TaskState, replace
 from pyswarm.orchestrator.reasons import because
 from pyswarm.store import Changes, Reader, Transaction
 from pyswarm.store.indexes import OWNABLE_KINDS
@@ -40,7 +44,7 @@ class OwnedObjects:
     watches: frozenset[str] = frozenset({*OWNER_KINDS, "service", "task"})
 
     def __init__(self) -> None:
-        self._ownerless: dict[tuple[str, str], None] = {}  # (kind, id)
+        self._ownerless: dict[tuple[str, str], str] = {}  # (kind, id) → the former owner's name
         self._is_due = False
 
     @classmethod
@@ -50,8 +54,8 @@ class OwnedObjects:
         for kind in OWNABLE_KINDS:
             for one in view.all(kind):
                 if one.owner and not owner_exists(view, one.owner):
-                    made._ownerless[kind, one.id] = None
-                    made._is_due |= _is_removable(view, kind, one)
+                    name = made._ownerless[kind, one.id] = one.owner if "/" in one.owner else ""
+                    made._is_due |= _is_removable(view, kind, one) or bool(_heir(view, name))
         return made
 
     def wake_at(self) -> float | None:
@@ -62,23 +66,28 @@ class OwnedObjects:
         """Note what removed objects owned, and remove as much of it as possible."""
         for change in changed:
             if change[2] is None and change[0] in OWNER_KINDS:
-                self._note(tx, change[1].id)
+                self._note(tx, change[1])
         self._is_due = False
         while self._ownerless and self._collect(tx):
             pass
+        if not self._is_due:
+            self._bequeath(tx)
 
-    def _note(self, tx: Transaction, owner: str) -> None:
+    def _note(self, tx: Transaction, owner: Resource | Lock) -> None:
+        name = owner.spec.name if isinstance(owner, Resource) else ""
         for kind in OWNABLE_KINDS:
-            for one in tx.select(kind, "owner", owner):
-                self._ownerless[kind, one.id] = None
+            for one in tx.select(kind, "owner", owner.id):
+                self._ownerless[kind, one.id] = name
 
     def _collect(self, tx: Transaction) -> bool:
         """Make one pass; return whether another one may find more."""
         mark = tx.mark()
-        for kind, id in list(self._ownerless):
-            one = tx.get(kind, id)
+        for (kind, id), name in list(self._ownerless.items()):
+            one, heir = tx.get(kind, id), _heir(tx, name)
             if one is None:
                 del self._ownerless[kind, id]
+            elif heir is not None and heir.version < tx.version:
+                continue  # its controller may have seen it already
             elif _is_removable(tx, kind, one):
                 if tx.room <= 0:
                     self._is_due = True
@@ -96,7 +105,28 @@ class OwnedObjects:
             return
         discard(tx, one, reason)
         if tx.get(kind, one.id) is None:
-            self._note(tx, one.id)
+            self._note(tx, one)
+
+    def _bequeath(self, tx: Transaction) -> None:
+        """Give what has to stay to its heir, or leave it for a future one."""
+        for (kind, id), name in list(self._ownerless.items()):
+            one, heir = tx.get(kind, id), _heir(tx, name)
+            if not name or (heir is None and one.owner == name):
+                continue
+            if tx.room <= 0:
+                self._is_due = True
+                return
+            if heir is None:
+                tx.change(one, because("owner-awaited", name), owner=name)
+            else:
+                tx.change(one, because("owner-inherited", name), owner=heir.id)
+                del self._ownerless[kind, id]
+
+
+def _heir(view: Reader, name: str) -> Resource | None:
+    """Return the object that now has the name of a removed one."""
+    heir: Resource | None = view.by_name("resource", name) if name else None
+    return heir
 
 
 def _is_removable(view: Reader, kind: str, one: Any) -> bool:

@@ -53,6 +53,9 @@ CODES: dict[str, str] = {
     # controllers
     "reconciled": "its controller has reported a status",
     "reconcile-failed": "its controller failed: {0}",
+    "reconcile-slow": "a call of its controller has been running for {0} s",
+    "owner-awaited": "its owner was removed, and a new {0} would inherit it",
+    "owner-inherited": "it was inherited by the new {0}",
     "owner-removed": "the object that owned it ({0}) was removed",
     # allocation
     "network-allocated": "the network has its subnet",
@@ -80,6 +83,7 @@ CODES: dict[str, str] = {
     "lock-awaited": "the caller waits for the lock, behind {0} in the queue",
     "lock-renewed": "the lease was renewed",
     "lock-released": "the holder released the lock",
+    "lock-revoked": "an operator released the lock",
     "lock-abandoned": "the caller stopped waiting for the lock",
     "lock-expired": "the lease was not renewed for {0} s",
     "singleton-failed": "the singleton's function raised {0}",
