@@ -93,6 +93,7 @@ class Progress:
     """A leader's view of one follower."""
 
     __slots__ = (
+        "batch_tick",
         "beat_match",
         "caught_up",
         "commit_sent",
@@ -103,6 +104,7 @@ class Progress:
         "match",
         "next",
         "paused",
+        "prompt_until",
         "round",
         "round_start",
         "round_target",
@@ -130,6 +132,8 @@ class Progress:
         self.round_target: int = next - 1
         self.round_start: int = now
         self.caught_up: bool = False  # see :meth:`note_catching_up`
+        self.batch_tick: int = -1  # when a learner got its last batch
+        self.prompt_until: int = 0  # before this tick, nothing is held back for a batch
 
     def probe(self) -> None:
         """Search again for the point where the logs agree."""

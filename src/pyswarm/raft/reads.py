@@ -53,7 +53,7 @@ def register(s: State, read: PendingRead) -> None:
     read.round = s.round + 1
     s.unproved_reads.append(read)
     if idle:
-        start_round(s)
+        start_round(s, for_reads=True)
 
 
 def register_waiting_reads(s: State) -> None:
@@ -89,6 +89,7 @@ def on_read_request(s: State, m: ReadRequest) -> None:
     """Begin a read for a follower, even if the request is a repeated one. Over the limit, drop
     it."""
     if s.role is LEADER and len(s.unproved_reads) < s.config.max_pending_reads:
+        s.expedite(m.from_)
         register(s, PendingRead(m.request, m.from_))
 
 
@@ -117,14 +118,17 @@ def take_reads(s: State) -> tuple[tuple[Any, int], ...]:
 # -- rounds of heartbeats
 
 
-def start_round(s: State) -> None:
-    """Begin a new round: send heartbeats with its number to all members."""
+def start_round(s: State, *, for_reads: bool = False) -> None:
+    """Begin a new round: send heartbeats with its number to all members. A round ``for_reads``
+    omits batched learners, whose answers prove nothing."""
     s.round += 1
     s.round_ticks[s.round] = s.now
     if len(s.round_ticks) > ROUNDS_OPEN_MAX:
         del s.round_ticks[next(iter(s.round_ticks))]
     commit = s.log.commit_index
     for id, progress in s.progress.items():
+        if for_reads and id in s.batched:
+            continue
         known = min(progress.match, commit)
         s.send(Heartbeat(id, s.id, s.term, s.epoch, known, s.round))
         progress.commit_sent = known
@@ -157,7 +161,7 @@ def confirm_rounds(s: State) -> None:
     for number in [number for number in s.round_ticks if number <= confirmed]:
         s.confirmed_tick = max(s.confirmed_tick, s.round_ticks.pop(number))
     if prove_reads(s):
-        start_round(s)
+        start_round(s, for_reads=True)
 
 
 def holds_lease(s: State) -> bool:

@@ -86,6 +86,11 @@ class Replica:
     # -- state
 
     @property
+    def config(self) -> RaftConfig:
+        """This member's settings."""
+        return self._s.config
+
+    @property
     def epoch(self) -> int:
         """The cluster's epoch."""
         return self._s.epoch
@@ -249,7 +254,7 @@ class Replica:
         s = self._s
         every = s.config.heartbeat_ticks
         if s.role is LEADER:
-            due = every - s.heartbeat_elapsed
+            due = 1 if s.holds_batch else every - s.heartbeat_elapsed
         else:
             due = s.election_timeout - s.election_elapsed
             if s.forwarded_reads:
@@ -342,6 +347,13 @@ class Replica:
         """Give up leadership or a candidacy without naming a successor, in the same term."""
         self.is_idle = False
         dispatch.step_aside(self._s)
+
+    def expedite(self, id: MemberID) -> None:
+        """Send a learner its entries without delay for a while, because a caller there waits for
+        them. This matters only with ``RaftConfig.batch_learners``."""
+        if id in self._s.batched:
+            self.is_idle = False
+            self._s.expedite(id)
 
     def report_unreachable(self, id: MemberID) -> None:
         """Note that the transport could not deliver a message to ``id``."""

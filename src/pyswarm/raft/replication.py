@@ -29,9 +29,17 @@ def pump(s: State) -> None:
     """Send each follower the entries or snapshot chunks that it lacks, as far as its window
     allows."""
     last, commit = s.log.last_index, s.log.commit_index
-    s.has_news = False
+    s.has_news = s.holds_batch = False
+    batched, now = s.batched, s.now
     for p in s.progress.values():
         if p.state is REPLICATE:
+            if batched and p.id in batched and now >= p.prompt_until:
+                if p.commit_sent >= commit:
+                    continue
+                if p.batch_tick == now:
+                    s.holds_batch = True
+                    continue
+                p.batch_tick = now
             while p.next <= last and len(p.inflight) < s.config.max_inflight_appends:
                 if not send_append(s, p):
                     break

@@ -153,6 +153,8 @@ class State:
 
         self.keeps_news = self.has_news = False
         """See ``Replica.keeps_news``."""
+        self.holds_batch = False
+        """Whether committed entries wait for the next tick to be sent to a learner."""
         self.messages: list[Message] = []
         self.after_sync: list[Message] = []
         self.snapshot_to_save: Snapshot | None = None
@@ -171,6 +173,11 @@ class State:
     def is_voter(self) -> bool:
         """True if this member has a vote in the configuration in effect."""
         return self.id in self.configuration.voters
+
+    def expedite(self, id: MemberID) -> None:
+        """Stop batching for a learner until two heartbeats have passed."""
+        if id in self.batched and (p := self.progress.get(id)) is not None:
+            p.prompt_until = self.now + 2 * self.config.heartbeat_ticks
 
     def has_leader_contact(self) -> bool:
         """Return True if a leader was heard within the least election timeout.
@@ -265,6 +272,9 @@ class State:
         changed."""
         self.seen_configuration: Configuration = self.log.configuration
         self.members: frozenset[int] = frozenset(self.seen_configuration.ids)
+        self.batched: frozenset[int] = frozenset(
+            self.seen_configuration.learners if self.config.batch_learners else ()
+        )
         self.is_quorum: bool = self.seen_configuration.quorum == 1  # the leader's disk suffices
         if self.is_counted:
             self.announce_at = self.now  # there may be new members
