@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING
 from pyswarm.exports import export_classes
 from pyswarm.model.labels import FrozenDict, Labels
 from pyswarm.model.objects import (CSINode, Certificate, Config, Endpoint, Extension, Failure,
-    JobStatus, KINDS, Lock, ManagerStatus, Network, NetworkAttachment, Node, NodeDescription,
-    Plugin,
+    JobStatus, KINDS, KeptRoom, Lock, ManagerStatus, Network, NetworkAttachment, Node,
+    NodeDescription, Plugin,
     RequestRecord, Resource, RevokedCertificate, RootCAState, RootRotation, Sealed, SealingKey,
     Secret, Service, StoreObject, Swarm, TLSInfo, Task, TaskStatus, UpdateStatus, VirtualIP, Volume,
     VolumePublishStatus)
@@ -55,7 +55,7 @@ __all__ = [
     "EndpointSpec", "Extension", "ExtensionSpec", "ExternalCA", "Failure", "FailureAction",
     "FrozenDict", "GenericResource", "GenericSpec", "Global", "GlobalJob", "HandleOf",
     "Healthcheck", "IPAMConfig", "IPAMOptions", "Identity", "ImageReference", "JobStatus", "Json",
-    "Labels", "Limits", "Lock", "LogDriver",
+    "KeptRoom", "Labels", "Limits", "Lock", "LogDriver",
     "ManagerStatus", "Membership", "Mount", "MountType", "Network",
     "NetworkAttachment", "NetworkAttachmentConfig", "NetworkSpec", "Node", "NodeDescription",
     "NodeSpec", "NodeState", "Placement", "Platform", "Plugin", "PortConfig", "Preference",

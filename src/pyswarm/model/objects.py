@@ -156,6 +156,18 @@ class Failure:
     at: float
 
 
+@value
+@attrs.frozen(weakref_slot=False)
+class KeptRoom:
+    """The resources and host ports that a slot's earlier task ``task_id`` held on a node."""
+
+    task_id: str
+    node_id: str
+    reservations: Resources = Resources()
+    assigned_generic: tuple[GenericResource, ...] = ()
+    ports: tuple[PortConfig, ...] = ()
+
+
 @trusted_value
 @attrs.frozen(weakref_slot=False)
 class Task(Serializable):
@@ -208,6 +220,12 @@ class Task(Serializable):
     """The task that keeps running until this one runs."""
     move_to: str = attrs.field(default="", metadata=since(2))
     """The node to which a rebalance moves the task."""
+    queued_at: float = attrs.field(default=0.0, metadata=since(4))
+    """When the slot first asked for room, if this task replaces another one; otherwise 0."""
+    kept_room: KeptRoom | None = attrs.field(default=None, metadata=since(4))
+    """The room that the slot keeps until this task has a node."""
+    reserved_on: str = attrs.field(default="", metadata=since(4))
+    """The node on which the scheduler has reserved room for this task, which still waits."""
 
     @property
     def name(self) -> str:
