@@ -274,6 +274,19 @@ class RestoresTasks(OutlivesNodes, Protocol):
 
 @exported_by("pyswarm.executors")
 @runtime_checkable
+class ReportsOutages(Protocol):
+    """Depends on something that can fail while the node runs, such as a container engine."""
+
+    @property
+    def outage(self) -> str:
+        """Why the executor can neither start nor observe tasks at present, or "". The node reads
+        it every few seconds. During an outage it gets no new tasks, and if the outage lasts for six
+        heartbeat periods, its tasks are replaced."""
+        ...
+
+
+@exported_by("pyswarm.executors")
+@runtime_checkable
 class TellsWhetherClosed(Protocol):
     """Knows whether it was closed: an executor serves one node and cannot be used again."""
 

@@ -23,13 +23,12 @@ from pyswarm.cli.output import (
     print_tasks,
 )
 from pyswarm.errors import NotFound
-from pyswarm.model import Availability, Node, NodeState, Role, Service, Task
+from pyswarm.model import Node, NodeState, Service, Task
 from pyswarm.model.specs import MODE_WORDS
 
 if TYPE_CHECKING:
     from pyswarm import Status
     from pyswarm.blocking import Cluster, ServiceHandle, TaskHandle
-    from pyswarm.orchestrator.diagnosis import ServiceSummary
 
 EXIT_BROKEN = 1
 PORTS_SHOWN = 3
@@ -53,7 +52,7 @@ def _service_rows(
 ) -> Iterator[dict[str, Any]]:
     """Yield the state of each service as plain data."""
     from pyswarm.node.explain import service_note
-    from pyswarm.orchestrator.diagnosis import specific_reason, summarize
+    from pyswarm.orchestrator.diagnosis import service_state, specific_reason, summarize
 
     services = [one.value for one in cluster.services.list(stale=stale)]
     by_id = {one.id: one.value for one in cluster.tasks.list(stale=stale)}
@@ -76,7 +75,7 @@ def _service_rows(
             "running": found.running,
             "wanted": found.wanted,
             "completed": found.completed,
-            "state": _state(service, found),
+            "state": service_state(service, found),
             "image": container.image if container else "",
             "ports": _ports(service),
             "error": found.error,
@@ -84,20 +83,6 @@ def _service_rows(
             "reason": reason,
             "note": service_note(service),
         }
-
-
-def _state(service: Service, found: ServiceSummary) -> str:
-    from pyswarm.orchestrator.task import is_job
-
-    update = service.update_status
-    if found.problem:
-        return "failing"
-    if found.is_completed or found.is_scheduled:
-        return "completed" if found.is_completed else "scheduled"
-    if update is not None and update.state.is_under_way:
-        return "updating"
-    is_short = not is_job(service) and found.running + found.completed < found.wanted
-    return "incomplete" if is_short else "running"
 
 
 def _ports(service: Service) -> list[str]:
@@ -109,7 +94,7 @@ def _ports(service: Service) -> list[str]:
 @click.option(
     "--check",
     is_flag=True,
-    help="Exit 1 if there is no leader, a node is down, or a service fails or lacks tasks.",
+    help="Exit 1 if there is no leader, a node has a fault, or a service fails or lacks tasks.",
 )
 @CONTROL
 @JSON
@@ -125,6 +110,7 @@ def status(check: bool, control: str, as_json: bool) -> None:
 def _worker_status(found: Status) -> list[str]:
     """Print the little that a node without the swarm's state knows, and return its problems."""
     problems = [] if found.has_session else [f"no session with a manager: {found.reason}"]
+    problems += [found.problem] if found.problem else []
     print_result(
         {"swarm": found.swarm_id, "role": found.role, "problems": problems},
         f"{found.hostname} is a {found.role}; ask a manager for the state of the swarm",
@@ -135,10 +121,12 @@ def _worker_status(found: Status) -> list[str]:
 
 def _swarm_status(cluster: Cluster, found: Status) -> list[str]:
     """Print the state of the swarm, and return its problems."""
+    from pyswarm.orchestrator.diagnosis import BEHIND
+
     leader = next((one.hostname for one in found.managers if one.is_leader), None)
     nodes = [one.value for one in cluster.nodes.list(stale=leader is None)]
     services = list(_service_rows(cluster, nodes, stale=leader is None))
-    behind = [row for row in services if row["state"] in ("failing", "incomplete")]
+    behind = [row for row in services if row["state"] in BEHIND]
     problems = list(_node_problems(found, nodes))
     for row in behind:
         count = f"{row['running']} of {row['wanted']} tasks run"
@@ -172,16 +160,15 @@ def _swarm_status(cluster: Cluster, found: Status) -> list[str]:
 
 
 def _node_problems(found: Status, nodes: Sequence[Node]) -> Iterator[str]:
+    from pyswarm.orchestrator.diagnosis import node_problem
+
     if not any(one.is_leader for one in found.managers):
         since = f": the state shown is from {format_time(x)}" if (x := found.stale_since) else ""
         yield f"the swarm has no leader, so nothing can change{since}"
+        if found.problem:  # nobody has recorded it
+            yield f"node {found.hostname}: {found.problem}"
     lost = {one.node_id for one in found.managers if one.reachability == "unreachable"}
-    for node in nodes:
-        in_maintenance = node.spec.availability is Availability.DRAIN and node.role is Role.WORKER
-        if node.id in lost:
-            yield f"manager {node.hostname} is unreachable"
-        elif node.state is not NodeState.READY and not in_maintenance:
-            yield f"node {node.hostname or node.id} is {node.state}"
+    yield from filter(None, (node_problem(one, is_unreachable=one.id in lost) for one in nodes))
 
 
 def _counts(found: Mapping[str, int]) -> str:

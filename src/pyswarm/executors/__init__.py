@@ -28,6 +28,7 @@ if TYPE_CHECKING:
         OutlivesNodes,
         ReachesTasks,
         RejoinsNetworks,
+        ReportsOutages,
         RestoresTasks,
         RunsCommands,
         TakesSignals,
@@ -60,10 +61,10 @@ __all__ = [
     "ContainerExecutor", "CopiesFiles", "DeclaresFields", "EngineAddress", "EntersUserNamespaces",
     "Execution", "Executor", "ExecutorBridge", "Exited", "HasImageChecks", "HasImages",
     "HasVolumes", "Image", "JoinsNetworks", "ListsProcesses", "LogLine", "OutlivesNodes",
-    "ProcessExecutor", "ReachesTasks", "RejoinsNetworks", "RestoresTasks", "RunsCommands",
-    "Started", "Support", "TakesSignals", "TaskContext", "TaskFailed", "TaskFile", "TaskGone",
-    "TaskRejected", "TellsWhetherClosed", "TemporaryFailure", "Usage", "Volume", "open_bridge",
-    "task_context",
+    "ProcessExecutor", "ReachesTasks", "RejoinsNetworks", "ReportsOutages", "RestoresTasks",
+    "RunsCommands", "Started", "Support", "TakesSignals", "TaskContext", "TaskFailed", "TaskFile",
+    "TaskGone", "TaskRejected", "TellsWhetherClosed", "TemporaryFailure", "Usage", "Volume",
+    "open_bridge", "task_context",
 ]  # fmt: skip
 
 if not TYPE_CHECKING:  # type checkers would accept every misspelt name
@@ -73,7 +74,7 @@ if not TYPE_CHECKING:  # type checkers would accept every misspelt name
             "pyswarm.agent.abilities": """
         AdoptedTask AttachesToTasks CopiesFiles DeclaresFields EntersUserNamespaces Execution
         HasImageChecks HasImages HasVolumes JoinsNetworks ListsProcesses OutlivesNodes ReachesTasks
-        RejoinsNetworks RestoresTasks RunsCommands TakesSignals TellsWhetherClosed
+        RejoinsNetworks ReportsOutages RestoresTasks RunsCommands TakesSignals TellsWhetherClosed
     """,
             "pyswarm.agent.context": "task_context",
             "pyswarm.agent.executor": """

@@ -22,6 +22,7 @@ from pyswarm.model import (
     TaskStatus,
     replace,
 )
+from pyswarm.model.defaults import heartbeat_period
 from pyswarm.model.draining import check_drain_order
 from pyswarm.model.formats import format_of
 from pyswarm.model.objects import RevokedCertificate
@@ -34,6 +35,7 @@ from pyswarm.model.requests import (
     SetNodeStates,
     UpdateNode,
 )
+from pyswarm.model.session import OUTAGE_LABEL, PROBLEM_LABEL
 from pyswarm.node.context import Context
 from pyswarm.node.lookup import free_id
 from pyswarm.orchestrator.orphan import orphan_tasks
@@ -41,6 +43,10 @@ from pyswarm.store import Reader, Transaction
 
 REVOKED_FOR_S = 7 * 24 * 3600.0
 """How long a removed node's certificate stays on the list after it expired."""
+
+OUTAGE_PERIODS = 6
+"""The heartbeat periods for which a node keeps its tasks during an outage of its executor: by
+default 30 s, in which an engine can restart."""
 
 REPORTED = {state: Reason("status", (str(state),)) for state in TaskState}
 """The reason for each state's changes, created only once because agents report thousands of
@@ -148,17 +154,27 @@ def _forget(tx: Transaction, node: Node) -> None:
 
 
 def register_node(tx: Transaction, request: RegisterNode, context: Context) -> Node:
-    """Set a node ready, with its description, after its agent opened a session."""
+    """Set a node ready, with its description, after its agent opened a session.
+
+    If the node reports an outage of its executor, its state is unknown instead, and ``down_at`` is
+    the end of its grace period. It stays down until the outage is over.
+    """
     node = tx.node(request.node_id)
     if node is None:
         raise NotFound("node not found")
+    labels = request.description.engine_labels
+    state, down_at = NodeState.READY, 0.0
+    if outage := labels.get(OUTAGE_LABEL):
+        state = NodeState.DOWN if node.state is NodeState.DOWN else NodeState.UNKNOWN
+        grace = OUTAGE_PERIODS * heartbeat_period(tx.swarm.spec.heartbeat_period)
+        down_at = node.down_at or tx.now + grace
     changed = replace(
         node,
         description=request.description,
         addr=request.addr or node.addr,
-        state=NodeState.READY,
-        message="",
-        down_at=0.0,
+        state=state,
+        message=outage or labels.get(PROBLEM_LABEL, ""),
+        down_at=down_at,
     )
     written: Node = tx.update(changed, Reason("session-opened"))
     return written

@@ -1,4 +1,4 @@
-"""Summarizes a service's health from its tasks, for the dashboard and the CLI.
+"""Judges the health of services and nodes, so that the CLI, the dashboard and the metrics agree.
 
 A service whose tasks start, fail and start again has all of them running for a part of the time.
 Its failures therefore count for a while after the last one.
@@ -11,7 +11,19 @@ from collections.abc import Collection, Container, Iterable
 
 import attrs
 
-from pyswarm.model import Replicated, ReplicatedJob, Service, Task, TaskState
+from pyswarm.model import (
+    Availability,
+    Node,
+    NodeState,
+    Replicated,
+    ReplicatedJob,
+    Role,
+    Service,
+    Task,
+    TaskState,
+)
+from pyswarm.model.backoff import ended_by_itself
+from pyswarm.model.objects import UNHEALTHY
 from pyswarm.orchestrator.approval import waits_for_person
 from pyswarm.orchestrator.event_messages import describe_error, describe_problem
 from pyswarm.orchestrator.schedules import has_never_run
@@ -19,6 +31,8 @@ from pyswarm.orchestrator.task import is_job, is_pinned, is_unplaced
 from pyswarm.scheduler.explain import Explanation, Rejected, together
 
 FAILED = (TaskState.FAILED, TaskState.REJECTED)
+
+BEHIND = ("failing", "incomplete")  # the results of `service_state` that fail a health check
 
 NEED = re.compile(r"(?:^|; )needs (.+?), ")  # in a filter's description of what a node lacks
 
@@ -75,11 +89,10 @@ def summarize(
     if service.job_status is not None:
         tasks = [one for one in tasks if one.job_iteration == service.job_status.iteration]
     live = [one for one in tasks if one.desired_state <= TaskState.COMPLETE]
-    running = sum(
-        one.state is TaskState.RUNNING and one.node_id not in absent_nodes for one in live
-    )
+    running = sum(_is_serving(one) and one.node_id not in absent_nodes for one in live)
     slots = _slots(service, tasks)
-    wanted = _wanted(service, len(slots))
+    stranded = [] if slots or not is_pinned(service) else _stranded_nodes(tasks, absent_nodes)
+    wanted = _wanted(service, len(slots or stranded))
     completed = min(sum(one.state is TaskState.COMPLETE for one in slots), wanted)
     is_completed = completed == wanted > 0
     if is_job(service):  # it may run fewer tasks at a time than it needs in total
@@ -90,7 +103,7 @@ def summarize(
     if found is not None and not is_short and now >= found.until:
         found = None
     last = latest(one for one in tasks if is_trouble(one)) if found is not None else None
-    stopped = _stopped_because(service)
+    stopped = _stopped_because(service) or ("all of its nodes are down" if stranded else "")
     return ServiceSummary(
         running=running,
         wanted=wanted,
@@ -102,6 +115,42 @@ def summarize(
         pending_task=last.id if last is not None and is_unplaced(last) and not stopped else "",
         until=found.until if found is not None and now < found.until else 0.0,
     )
+
+
+def service_state(service: Service, summary: ServiceSummary) -> str:
+    """Return a service's state in one word. An update excuses missing tasks while some run."""
+    update = service.update_status
+    if summary.problem:
+        return "failing"
+    if summary.is_completed or summary.is_scheduled:
+        return "completed" if summary.is_completed else "scheduled"
+    is_short = not is_job(service) and summary.running + summary.completed < summary.wanted
+    if update is not None and update.state.is_under_way and (summary.running or not is_short):
+        return "updating"
+    return "incomplete" if is_short else "running"
+
+
+def node_problem(node: Node, *, is_unreachable: bool = False) -> str:
+    """Describe what is wrong with a node; "" if nothing is. ``is_unreachable`` says that it is a
+    manager that does not answer. A drained worker is in maintenance, and may be in any state."""
+    name = node.hostname or node.id
+    if is_unreachable:
+        return f"manager {name} is unreachable"
+    if node.spec.availability is Availability.DRAIN and node.role is Role.WORKER:
+        return ""
+    if node.state is not NodeState.READY:
+        return ": ".join(filter(None, (f"node {name} is {node.state}", node.message)))
+    return f"node {name}: {node.message}" if node.message else ""
+
+
+def _is_serving(task: Task) -> bool:
+    return task.state is TaskState.RUNNING and task.message != UNHEALTHY
+
+
+def _stranded_nodes(tasks: Iterable[Task], absent_nodes: Container[str]) -> list[str]:
+    """Return the absent nodes on which tasks were running when the swarm gave up on them."""
+    lost = (TaskState.RUNNING, TaskState.ORPHANED)
+    return list({t.node_id: None for t in tasks if t.state in lost and t.node_id in absent_nodes})
 
 
 def _slots(service: Service, tasks: Iterable[Task]) -> list[Task]:
@@ -157,7 +206,8 @@ def _lack(rejected: list[Rejected], nodes: int) -> str:
 
 def is_trouble(task: Task) -> bool:
     """Return whether a task failed, or waits for a reason that users should know."""
-    return task.state in FAILED or (is_unplaced(task) and bool(task.err))
+    is_waiting = task.state < TaskState.RUNNING and task.desired_state <= TaskState.COMPLETE
+    return task.state in FAILED or (is_waiting and bool(task.err))
 
 
 def latest(tasks: Iterable[Task]) -> Task | None:
@@ -184,7 +234,8 @@ def failed_before(retry: str, why: str) -> str:
 def trouble_of(tasks: Iterable[Task], spec_version: int) -> Diagnosis | None:
     """Return the latest problem of a service with these tasks; None if none has one.
 
-    Failures under another spec than ``spec_version`` count only while tasks are missing.
+    Failures under another spec than ``spec_version``, and those that a node caused, count only
+    while tasks are missing.
     """
     troubled = [one for one in tasks if is_trouble(one)]
     last = latest(troubled)
@@ -193,7 +244,8 @@ def trouble_of(tasks: Iterable[Task], spec_version: int) -> Diagnosis | None:
     failed = [one for one in troubled if one.state in FAILED and one.spec_version == spec_version]
     places = {one.slot or one.node_id for one in failed}
     is_repeated = last in failed and len(failed) > len(places)
-    until = max((one.status_at + _quiet_s(one) for one in failed), default=0.0)
+    own = filter(ended_by_itself, failed)
+    until = max((one.status_at + _quiet_s(one) for one in own), default=0.0)
     return Diagnosis(last.err or last.message, is_repeated, until, describe_problem(last))
 
 

@@ -3,11 +3,15 @@
 A node that went down may come back, and until then nobody knows whether its tasks still run. After
 24 hours they become ORPHANED, which frees their addresses and lets the reaper delete those that
 were to be removed. When a node is removed, its tasks become ORPHANED at once.
+
+This reconciler also takes the step before that for a node that still sends heartbeats: if the node
+reports an outage of its executor, it is marked as down when its grace period ends at ``down_at``.
 """
 
 from __future__ import annotations
 
 from pyswarm.env import Rng
+from pyswarm.machine import Reason
 from pyswarm.model.objects import Node
 from pyswarm.model.replace import replace
 from pyswarm.model.states import NodeState, TaskState
@@ -22,14 +26,15 @@ REMOVED_MESSAGE = "Task belonged to a node that has been deleted"
 
 
 class Orphans:
-    """Marks the tasks of nodes that were removed, or have been down too long, as ORPHANED."""
+    """Gives up on nodes with a lasting outage, and on the tasks of nodes that were removed or have
+    been down too long."""
 
     __slots__ = ("_deadlines", "_due")
     watches: frozenset[str] = frozenset({"node"})
 
     def __init__(self) -> None:
         self._deadlines: Deadlines[str] = Deadlines()  # by node id
-        self._due: Backlog[str] = Backlog()  # nodes whose tasks are to be orphaned
+        self._due: Backlog[str] = Backlog()  # nodes whose deadline has passed
 
     @classmethod
     def rebuild(cls, view: Reader, now: float) -> Orphans:
@@ -59,6 +64,10 @@ class Orphans:
         self._due.update(self._deadlines.pop_due(now))
         while (node_id := self._due.first()) is not None:
             node = tx.node(node_id)
+            if node is not None and node.state is NodeState.UNKNOWN:
+                reason = Reason("node-state", (str(NodeState.DOWN),))
+                self._note(tx.update(replace(node, state=NodeState.DOWN), reason))
+                continue
             is_due = node is None or node.down_at + ORPHAN_AFTER <= now
             if is_due and not orphan_tasks(tx, node_id, is_removed=node is None):
                 return
@@ -68,6 +77,8 @@ class Orphans:
         self._due.discard(node.id)
         if node.state is NodeState.DOWN:
             self._deadlines.set(node.id, node.down_at + ORPHAN_AFTER)
+        elif node.state is NodeState.UNKNOWN and node.down_at:
+            self._deadlines.set(node.id, node.down_at)
         else:
             self._deadlines.discard(node.id)
 

@@ -16,6 +16,7 @@ from typing import Protocol, cast
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.policies import untolerated
 from pyswarm.model.resources import NANO, GenericResource
+from pyswarm.model.session import OUTAGE_LABEL
 from pyswarm.model.shares import show_amount
 from pyswarm.model.states import Availability
 from pyswarm.scheduler.group import TaskGroup
@@ -84,7 +85,9 @@ class ReadyFilter(ShapeFilter):
     def missing(self, node: NodeInfo, group: TaskGroup) -> str:
         reasons = []
         if not is_up(node.node):
-            reasons.append(f"is {node.node.state}")
+            labels = node.node.description.engine_labels if node.node.description else {}
+            outage = labels.get(OUTAGE_LABEL)
+            reasons.append(f"is {node.node.state}{f' ({outage})' if outage else ''}")
         if node.node.spec.availability is not Availability.ACTIVE:
             reasons.append(f"has availability {node.node.spec.availability}")
         return f"{node.name} {' and '.join(reasons)}"

@@ -70,3 +70,6 @@ class Status(Serializable):
     stale_since: float | None = attrs.field(default=None, metadata=since(3))
     """On a manager without a leader, the time up to which its copy of the state is known to have
     been current, in seconds since the epoch. None while there is a leader, and on a worker."""
+    problem: str = attrs.field(default="", metadata=since(4))
+    """What is wrong with this node itself, such as an engine that does not answer, a published port
+    that another program uses, or a full disk; "" if nothing is."""

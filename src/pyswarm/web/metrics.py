@@ -6,7 +6,8 @@ existing dashboards work. The others begin with ``pyswarm_``.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.metrics_core import (
@@ -18,7 +19,8 @@ from prometheus_client.metrics_core import (
 from prometheus_client.registry import Collector
 
 from pyswarm.durations import Histogram
-from pyswarm.model import NodeState, Role, TaskState
+from pyswarm.model import Node, NodeState, Role, Service, Task, TaskState
+from pyswarm.orchestrator.diagnosis import BEHIND, node_problem, service_state, summarize
 from pyswarm.sdk.backends.protocols import Backend, require_node
 from pyswarm.sdk.raft_status import LogStatus
 from pyswarm.sdk.status import Status
@@ -26,11 +28,24 @@ from pyswarm.sdk.status import Status
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
 
-class StatusCollector(Collector):
-    """Collects the metrics of one node, whose status ``look`` returns, at each scrape."""
+class Contents(NamedTuple):
+    """The objects by which a manager judges the swarm's health at the time ``now``."""
 
-    def __init__(self, look: Callable[[], Status]) -> None:
+    nodes: Sequence[Node]
+    services: Sequence[Service]
+    tasks: Sequence[Task]
+    now: float
+
+
+class StatusCollector(Collector):
+    """Collects the metrics of one node at each scrape. ``look`` returns its status, and ``read``
+    the swarm's objects, or None on a worker."""
+
+    def __init__(
+        self, look: Callable[[], Status], read: Callable[[], Contents | None] = lambda: None
+    ) -> None:
         self._look = look
+        self._read = read
 
     def describe(self) -> Iterable[Metric]:
         """Return nothing: the names are known from the first scrape on."""
@@ -38,23 +53,32 @@ class StatusCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield the current metrics."""
-        return metrics_of(self._look())
+        return metrics_of(self._look(), self._read())
 
 
 def collector(backend: Backend) -> StatusCollector:
     """See ``cluster.collector``."""
     member = require_node(backend, "collector")
-    return StatusCollector(lambda: member.loop.ask(member.current_status))
+
+    def read() -> Contents | None:
+        if member.node.machine.manager is None:
+            return None
+        store, now = member.node.store, member.node.clock.realtime()
+        return Contents(list(store.nodes()), list(store.services()), list(store.tasks()), now)
+
+    return StatusCollector(
+        lambda: member.loop.ask(member.current_status), lambda: member.loop.ask(read)
+    )
 
 
-def exposition(status: Status) -> bytes:
+def exposition(status: Status, contents: Contents | None = None) -> bytes:
     """Return a node's metrics in Prometheus' text format."""
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(StatusCollector(lambda: status))
+    registry.register(StatusCollector(lambda: status, lambda: contents))
     return generate_latest(registry)
 
 
-def metrics_of(status: Status) -> Iterator[Metric]:
+def metrics_of(status: Status, contents: Contents | None = None) -> Iterator[Metric]:
     """Yield the metrics of a node."""
     info = {"swarm_id": status.swarm_id, "node_id": status.node_id}
     is_manager = status.role is Role.MANAGER
@@ -67,10 +91,46 @@ def metrics_of(status: Status) -> Iterator[Metric]:
     yield _gauge(
         "pyswarm_loop_lag_seconds", "How late the event loop woke this node recently.", status.lag_s
     )
+    is_healthy = status.has_session and not status.problem
+    yield _gauge(
+        "pyswarm_node_healthy", "Whether this node has a session and no fault.", is_healthy
+    )
     if is_manager:
         yield from _of_manager(status)
+    if contents is not None:
+        yield from _of_health(status, contents)
     if status.log is not None:
         yield from _of_log(status.log)
+
+
+def _of_health(status: Status, contents: Contents) -> Iterator[Metric]:
+    """Yield the verdicts of ``pyswarm status --check``. Without a leader, the state of services is
+    not known, so they have no samples."""
+    healthy, running, wanted = (
+        GaugeMetricFamily(f"pyswarm_service_{name}", text, labels=("service",))
+        for name, text in (
+            ("healthy", "Whether the service has its tasks and is not failing."),
+            ("tasks_running", "Tasks of the service that are known to run."),
+            ("tasks_wanted", "Tasks that the service should run, or a job should complete."),
+        )
+    )
+    lost = {one.node_id for one in status.managers if one.reachability == "unreachable"}
+    is_healthy = bool(status.leader_id) and not any(
+        node_problem(one, is_unreachable=one.id in lost) for one in contents.nodes
+    )
+    absent = {one.id for one in contents.nodes if one.state is not NodeState.READY}
+    tasks: dict[str, list[Task]] = {}
+    for task in contents.tasks:
+        tasks.setdefault(task.service_id, []).append(task)
+    for service in contents.services if status.leader_id else ():
+        summary = summarize(service, tasks.get(service.id, ()), contents.now, absent)
+        is_behind = service_state(service, summary) in BEHIND
+        is_healthy &= not is_behind
+        healthy.add_metric((service.spec.name,), float(not is_behind))
+        running.add_metric((service.spec.name,), summary.running)
+        wanted.add_metric((service.spec.name,), summary.wanted)
+    yield _gauge("pyswarm_swarm_healthy", "Whether `pyswarm status --check` passes.", is_healthy)
+    yield from (healthy, running, wanted)
 
 
 def _of_manager(status: Status) -> Iterator[Metric]:

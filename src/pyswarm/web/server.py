@@ -142,11 +142,20 @@ class WebServer:
 
     async def _metrics(self) -> Response:
         try:
-            from pyswarm.web.metrics import CONTENT_TYPE, exposition
+            from pyswarm.web.metrics import CONTENT_TYPE, Contents, exposition
         except ModuleNotFoundError:
             text = "metrics need another package: pip install prometheus-client"
             raise Unimplemented(text) from None
-        return Response(200, exposition(await self._find().status()), CONTENT_TYPE)
+        cluster, contents = self._find(), None
+        status = await cluster.status()
+        if status.managers:
+            contents = Contents(
+                [one.value for one in await cluster.nodes.list(stale=True)],
+                [one.value for one in await cluster.services.list(stale=True)],
+                [one.value for one in await cluster.tasks.list(stale=True)],
+                SystemClock().realtime(),
+            )
+        return Response(200, exposition(status, contents), CONTENT_TYPE)
 
     async def _log(self, id: str, *, of_service: bool) -> AsyncIterator[bytes]:
         """Yield the log of a task or service as server-sent events. The last event gives the reason

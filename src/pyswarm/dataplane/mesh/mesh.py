@@ -30,7 +30,7 @@ from pyswarm.dataplane.host_ports import HAS_LOOPBACK_NETWORK, connectable, free
 from pyswarm.dataplane.mesh.drain import drain
 from pyswarm.dataplane.mesh.loop import PollLoop
 from pyswarm.dataplane.mesh.loopback_proxy import LoopbackProxies
-from pyswarm.dataplane.mesh.proxy import OTHERS, Found, Proxy, ProxyCallbacks, occupies
+from pyswarm.dataplane.mesh.proxy import OTHERS, TAKEN_S, Found, Proxy, ProxyCallbacks, occupies
 from pyswarm.dataplane.mesh.relay import Relay
 from pyswarm.dataplane.mesh.sockets import Place
 from pyswarm.dataplane.mesh.tcp_proxy import TcpProxy
@@ -143,6 +143,16 @@ class Mesh:
         self._nursery: trio.Nursery | None = None
         self._token: trio.lowlevel.TrioToken | None = None
         self._reported_at: dict[Port, float] = {}
+        self._failures: dict[Port, tuple[float, str]] = {}  # the time and error of the latest one
+
+    def problems(self) -> list[str]:
+        """Describe the published ports at which this node has just failed to accept clients."""
+        since = trio.current_time() - 1.5 * TAKEN_S  # a proxy fails again after each pause
+        self._failures = {port: last for port, last in self._failures.items() if last[0] > since}
+        return [
+            f"published port {port} accepts no clients: {error}"
+            for port, (_, error) in self._failures.items()
+        ]
 
     def learn(self, news: Traffic) -> None:
         """Apply the differences in the leader's update."""
@@ -476,6 +486,7 @@ class Mesh:
 
     def _report_taken(self, port: Port, error: str, hint: str) -> None:
         now = trio.current_time()
+        self._failures[port] = now, error
         if now - self._reported_at.get(port, -math.inf) < QUIET_S:
             return
         self._reported_at[port] = now

@@ -151,6 +151,18 @@ class TaskNetworks:
                 with trio.CancelScope(shield=True):
                     await self._close()
 
+    def problems(self) -> list[str]:
+        """Describe what keeps the tasks of this node from reaching those of other nodes."""
+        found = [f"its networks cannot be set up: {self._refusal}"] if self._refusal else []
+        for network in self._view.networks.values():
+            for id in network.lost & network.nodes.keys():
+                if any(one.takes_traffic for one in network.members.values() if one.node_id == id):
+                    peer = network.nodes[id]
+                    found.append(
+                        f"its networks do not reach {peer.host} at UDP port {peer.vxlan_port}"
+                    )
+        return found
+
     def wants_host(self, task: Task) -> bool:
         """Return whether the task's service uses the host's network (``--network host``)."""
         ids = [one.id for one in self._agent.networks if one.spec.driver == "host"]

@@ -63,6 +63,8 @@ class Container:
     asked: Mapping[str, Any] = attrs.field(factory=dict)
     """The ``HostConfig`` that the container was created with."""
     warn: Callable[[str], None] = drop_line
+    breaks_seen: int | None = None
+    """The value of ``watch.breaks`` when the container was last seen running."""
 
     def adopt(self, found: Mapping[str, Any]) -> None:
         """Take over the settings and the state of a container that another process created."""
@@ -118,9 +120,18 @@ class Container:
         except TaskGone:  # by ``docker rm --force``, before its end was seen
             return Exited(KILLED, "its container was removed")
         if has_ended(fields(found, "State")):
-            return exit_status(found, is_podman=self.client.is_podman)
+            ended = exit_status(found, is_podman=self.client.is_podman)
+            if ended.code == 0 and self._has_ended_with_engine():
+                return Exited(KILLED, "it was stopped with its engine")
+            return ended
         await self.end()
         return unhealthy(found)
+
+    def _has_ended_with_engine(self) -> bool:
+        """Return whether it ended while an engine that stops its containers on exit was away. A
+        program that exits with 0 on its stop signal has then not finished its work."""
+        was_away = self.breaks_seen not in (None, self.watch.breaks)
+        return was_away and self.watch.stops_containers
 
     async def end(self) -> None:
         """Send the stop signal, and kill it after its grace period."""
@@ -163,6 +174,8 @@ class Container:
         except NoSuchObject:
             raise gone_error(self.task_id) from None
         assert isinstance(found, dict)
+        if is_live(fields(found, "State")):
+            self.breaks_seen = self.watch.breaks
         return found
 
     async def until(

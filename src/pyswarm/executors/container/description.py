@@ -41,29 +41,30 @@ def describe_engine(client: EngineClient, overrides: Overrides) -> NodeDescripti
 
     Raises ``Unavailable``.
     """
-    response: list[Any] = []
-
-    async def ask() -> None:
-        response.append(await client.ask("GET", "/info", timeout_s=PATIENCE_S))
+    response: list[NodeDescription | SwarmError] = []
 
     def run() -> None:
         try:
-            trio.run(ask)
+            response.append(trio.run(read_description, client, overrides))
         except SwarmError as error:
             response.append(error)
 
     thread = threading.Thread(target=run, name="pyswarm engine info", daemon=True)
     thread.start()
     thread.join(PATIENCE_S + 1)
-    if not response or isinstance(response[0], SwarmError):
-        raise (
-            response[0]
-            if response
-            else Unavailable(f"the engine at {client.address} does not answer")
-        )
-    client.lacks = tuple(name for name, has in response[0].items() if has is False)
-    client.has_selinux = "name=selinux" in items(response[0].get("SecurityOptions"))
-    return from_info(response[0], overrides)
+    if not response:
+        raise Unavailable(f"the engine at {client.address} does not answer")
+    if isinstance(response[0], SwarmError):
+        raise response[0]
+    return response[0]
+
+
+async def read_description(client: EngineClient, overrides: Overrides) -> NodeDescription:
+    """Ask the engine for its description of the node, and note its features in ``client``."""
+    info = await client.ask("GET", "/info", timeout_s=PATIENCE_S)
+    client.lacks = tuple(name for name, has in info.items() if has is False)
+    client.has_selinux = "name=selinux" in items(info.get("SecurityOptions"))
+    return from_info(info, overrides)
 
 
 def from_info(info: Mapping[str, Any], overrides: Overrides) -> NodeDescription:

@@ -39,7 +39,7 @@ from pyswarm.executors.container.attachments import ContainerAttachment, attach
 from pyswarm.executors.container.container import Container
 from pyswarm.executors.container.copies import copy_in, copy_out
 from pyswarm.executors.container.creation import creation, podman_loses_no_copy
-from pyswarm.executors.container.description import Overrides, describe_engine
+from pyswarm.executors.container.description import Overrides, describe_engine, read_description
 from pyswarm.executors.container.execs import ContainerExecution, execute
 from pyswarm.executors.container.field_support import check, honours
 from pyswarm.executors.container.healthchecks import health_of
@@ -98,7 +98,7 @@ class ContainerExecutor:
         self._images = EngineImages(self.client)
         self._volumes = EngineVolumes(self.client)
         self._leftovers = Leftovers(self.client)
-        self._watch = EngineWatch(self.client, self._leftovers)
+        self._watch = EngineWatch(self.client, self._leftovers, self._describe_again)
         self._files = TaskFiles(self.client.address)
         self._namespaces = TaskNamespaces(self.client)
         self._networks = LocalNetworks(self.client)
@@ -114,6 +114,14 @@ class ContainerExecutor:
         if self._description is None:
             self._description = describe_engine(self.client, self._overrides)
         return self._description
+
+    async def _describe_again(self) -> None:
+        self._description = await read_description(self.client, self._overrides)
+
+    @property
+    def outage(self) -> str:
+        """Why the engine cannot be reached, or "" while it answers."""
+        return self._watch.outage
 
     @property
     def honours(self) -> Mapping[str, Support]:

@@ -7,8 +7,8 @@ the stream is down costs nothing: after a reconnect, every waiting task asks.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import trio
@@ -24,7 +24,8 @@ logger: logging.Logger = logging.getLogger("pyswarm.executor")
 RETRY_FIRST_S, RETRY_MAX_S = 0.1, 2.0
 """Pause before the stream is opened again: an engine that restarts takes a few seconds."""
 
-PULSE_S = 20.0  # the interval between two pings of the engine while its stream of events is open
+PULSE_S = 5.0  # the interval between two pings of the engine while its stream of events is open
+REFRESH_S = 60.0  # the interval between two descriptions, which are expensive for Podman
 
 SUBSCRIBING_S = (1.0, 2.0, 4.0, 8.0, 16.0)
 """Pauses after which all tasks ask again once the stream is open. An engine answers the request
@@ -56,15 +57,24 @@ class Notifier:
 
 class EngineWatch:
     """The stream of events. The first waiting task opens it, and :meth:`close` ends it. New
-    containers are reported to ``leftovers``."""
+    containers are reported to ``leftovers``. ``refresh`` describes the engine again."""
 
-    def __init__(self, client: EngineClient, leftovers: Leftovers) -> None:
+    def __init__(
+        self, client: EngineClient, leftovers: Leftovers, refresh: Callable[[], Awaitable[None]]
+    ) -> None:
+        self.outage: str = ""  # why the stream cannot be opened
+        self.breaks: int = 0  # how often the stream has ended or failed to open
+        self._refresh = refresh
         self._client = client
         self._leftovers = leftovers
         self._notifiers: dict[str, list[Notifier]] = {}
         self._scope: trio.CancelScope | None = None
         self._is_open = trio.Event()
-        self._is_lost = False
+
+    @property
+    def stops_containers(self) -> bool:
+        """Whether the engine stops its containers when it exits."""
+        return not self._client.is_podman and "LiveRestoreEnabled" in self._client.lacks
 
     @contextmanager
     def of(self, container_id: str) -> Iterator[Notifier]:
@@ -116,6 +126,7 @@ class EngineWatch:
                     self._lost(error)
                 except Exception:
                     logger.exception("the engine's events cannot be read")
+                self.breaks += 1
                 if self._is_open.is_set():  # otherwise tasks wait for this event
                     self._is_open = trio.Event()
                 self._notify_all()
@@ -128,26 +139,39 @@ class EngineWatch:
             await trio.sleep(PULSE_S)
             await self._client.ping()
 
+    async def _keep_described(self) -> None:
+        """Notice that the engine was upgraded, or that its host was resized."""
+        if not self.breaks:
+            await trio.sleep(REFRESH_S)
+        while True:
+            with suppress(SwarmError):
+                await self._refresh()
+            await trio.sleep(REFRESH_S)
+
     async def _notify_again(self) -> None:
         for pause in SUBSCRIBING_S:
             await trio.sleep(pause)
             self._notify_all()
 
     def _lost(self, error: SwarmError) -> None:
-        """Log the loss once, until the engine is back."""
-        if not self._is_lost:
-            logger.warning("its tasks are assumed to be running until it is back: %s", error)
-            if not self._client.is_podman and "LiveRestoreEnabled" in self._client.lacks:
+        """Record and log the loss once, until the engine is back."""
+        if not self.outage:
+            self.outage = error.message
+            logger.warning("this node takes no tasks until its engine is back: %s", error)
+            if self.stops_containers:
                 logger.warning(MORTAL)
-        self._is_lost = True
 
     async def _listen(self) -> None:
         query: Mapping[str, Any] = {"filters": {"type": ["container"]}}
-        async with self._client.open("GET", "/events", query) as reply, beside(self._notify_again):
-            if self._is_lost:
+        async with (
+            self._client.open("GET", "/events", query) as reply,
+            beside(self._notify_again),
+            beside(self._keep_described),
+        ):
+            if self.outage:
                 logger.warning("the engine at %s answers again", self._client.address)
                 await self._leftovers.remove()
-            self._is_lost = False
+            self.outage = ""
             self._is_open.set()
             self._notify_all()
             async for event in reply.values():

@@ -40,6 +40,8 @@ export function drawSummary(swarm) {
   const services = [...swarm.service.values()];
   const sum = (count) => services.reduce((total, one) => total + count(one), 0);
   const ready = nodes.filter((node) => node.state === "ready").length;
+  const degraded = nodes.filter((node) => node.state === "ready" && node.message).length;
+  const note = degraded ? `, ${degraded} degraded` : "";
   const running = sum((one) => one.running);
   const wanted = sum((one) => (one.mode.endsWith("job") ? one.running : one.wanted - one.completed));
   const broken = services.filter(isBroken).length;
@@ -49,8 +51,8 @@ export function drawSummary(swarm) {
     make("span", {}, stale ? `${figure} ${text[1]}` : text[0]));
   const noun = broken === 1 ? "service" : "services";
   update($("summary"),
-    tile(`${ready} of ${nodes.length}`, ["nodes ready", "nodes were ready"],
-      ready < nodes.length ? "failed" : "running"),
+    tile(`${ready} of ${nodes.length}`, [`nodes ready${note}`, "nodes were ready"],
+      ready < nodes.length || degraded ? "failed" : "running"),
     tile(`${running} of ${wanted}`, ["tasks running", "tasks were running"],
       running < wanted ? "waiting" : "running"),
     tile(String(broken), [`${noun} with a problem`, `${noun} had a problem`],

@@ -161,7 +161,7 @@ export class Details {
     const codes = (...values) => values.filter(Boolean).map((one) => make("code", {}, one));
     return [
       title("node", node.name, ...nodeBadges(swarm, node)),
-      node.state === "ready" ? null : reason(node.message),
+      node.message ? reason(node.message) : null,
       facts([
         ["Address", codes(node.address)],
         ["Platform", codes(node.platform)],

@@ -13,6 +13,7 @@ export function nodeBadges(swarm, node) {
   const isLeader = node.id === leader && !swarm.isStale;
   const isReachKnown = !swarm.failure && !swarm.isSilent;
   let state = node.state === "ready" ? null : badge(node.state, "failed");
+  if (!state && node.message) state = badge("degraded", "failed");
   if (swarm.isStale) state = badge(`was ${node.state}`, "unknown");
   if (isReachKnown && reach[node.id] === "unreachable" && (swarm.isStale || !state)) {
     state = badge("unreachable", "failed");

@@ -7,7 +7,7 @@ periods, its disk is closed, its executor leaves nothing behind.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 import attrs
@@ -28,6 +28,7 @@ from pyswarm.runtime.bootstrap import JOIN_TIMEOUT_S, Prepare, Prepared, Setting
 from pyswarm.runtime.ipam_drivers import IpamDrivers
 from pyswarm.runtime.location import start_certificates
 from pyswarm.runtime.node import RunningNode, run_node
+from pyswarm.runtime.self_check import CHECK_EVERY_S, SelfCheck
 from pyswarm.runtime.tls import TlsNetwork
 from pyswarm.sdk.backends.local.member import Member
 from pyswarm.sdk.backends.local.readiness import PAUSE_S, wait_joined, wait_ready
@@ -88,9 +89,8 @@ async def _member(settings: Settings, prepare: Prepare) -> AsyncIterator[Member]
             trio.open_nursery() as nursery,
         ):
             start_certificates(prepared.network, node, prepared.disk, nursery)
-            nursery.start_soon(
-                keep_described, node, partial(described, settings, prepared.executor)
-            )
+            describe = partial(described, settings, prepared.executor)
+            nursery.start_soon(keep_described, node, describe, SelfCheck(node, prepared.executor))
             if settings.ipam:
                 nursery.start_soon(IpamDrivers(node, settings.ipam).run)
             if settings.tune_gc:
@@ -121,17 +121,23 @@ def _check_clock(settings: Settings) -> None:
 DESCRIBE_EVERY_S = 20.0  # as in Swarm
 
 
-async def keep_described(node: RunningNode, describe: Callable[[], NodeDescription]) -> None:
-    """Call ``describe`` at intervals until cancelled, and send a change to the leader in a new
-    session, which does not disturb tasks: memory may be added. The certificate's part of it
-    stays. A call that fails changes nothing.
+async def keep_described(
+    node: RunningNode, describe: Callable[[], NodeDescription], check: SelfCheck
+) -> None:
+    """Keep the node's description up to date until cancelled: memory may be added, and faults come
+    and go. The leader learns of a change through a new session, which does not disturb tasks. If
+    ``describe`` fails, its last result stays in effect.
     """
+    latest, described_at = node.machine.agent.description, trio.current_time()
     while True:
-        await trio.sleep(DESCRIBE_EVERY_S)
+        await trio.sleep(min(CHECK_EVERY_S, DESCRIBE_EVERY_S))
+        now = trio.current_time()
+        if now - described_at >= DESCRIBE_EVERY_S:
+            described_at = now
+            with suppress(SwarmError, OSError):
+                latest = describe()
         known = node.machine.agent.description
-        try:
-            found = attrs.evolve(describe(), tls=known.tls)
-        except (SwarmError, OSError):
-            continue
+        labels = {**latest.engine_labels, **check.labels(now)}
+        found = attrs.evolve(latest, engine_labels=labels, tls=known.tls)
         if found != known and node.halted is None:
             node.driver.post(FromExecutor(DescriptionChanged(found)))

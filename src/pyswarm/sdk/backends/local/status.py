@@ -6,6 +6,7 @@ from pyswarm.durations import Histogram
 from pyswarm.node.membership import holder
 from pyswarm.raft import Role as RaftRole, Status as RaftStatus
 from pyswarm.runtime.node import RunningNode
+from pyswarm.runtime.self_check import own_problem
 from pyswarm.sdk.raft_status import Follower, LogStatus
 from pyswarm.sdk.status import ManagerState, Status
 
@@ -57,6 +58,7 @@ def status_of(node: RunningNode) -> Status:
         objects=objects,
         times=times,
         stale_since=stale_since,
+        problem=own_problem(node),
     )
 
 
