@@ -39,7 +39,8 @@ class SharedOptions(TypedDict, total=False):
     raft: RaftConfig | None
     """Overrides the timing of Raft."""
     strategy: Strategy | str | None
-    """Ranks nodes for a task while this node leads: ``"spread"``, ``"binpack"`` or an object."""
+    """Ranks nodes for a task while this node leads: ``"spread"``, ``"binpack"``,
+    ``"least-fragmentation"`` or an object."""
     filters: Sequence[Filter | FilterFunction] | None
     """Custom filters that exclude nodes for a task while this node leads."""
     admission: Sequence[AdmissionFunction] | None

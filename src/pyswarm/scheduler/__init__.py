@@ -11,6 +11,7 @@ from __future__ import annotations
 from pyswarm.exports import export_classes
 from pyswarm.model.policies import Policy
 from pyswarm.scheduler.constraint import Constraint
+from pyswarm.scheduler.demand import Demand
 from pyswarm.scheduler.explain import Candidate, Explainer, Explanation, Rejected, explain
 from pyswarm.scheduler.filters import FILTERS, Filter, FilterFunction
 from pyswarm.scheduler.group import TaskGroup
@@ -21,7 +22,15 @@ from pyswarm.scheduler.plan import Assignment, PendingTask, Plan, plan
 from pyswarm.scheduler.planfile import PlanInput, parse_plan, plan_to_dict
 from pyswarm.scheduler.rebalance import Move
 from pyswarm.scheduler.scheduler import Scheduler
-from pyswarm.scheduler.strategy import STRATEGIES, BinPack, Spread, Strategy, Weighted
+from pyswarm.scheduler.strategy import (
+    STRATEGIES,
+    BinPack,
+    LeastFragmentation,
+    Spread,
+    Strategy,
+    Weighted,
+)
+from pyswarm.scheduler.units import Units
 from pyswarm.scheduler.view import ClusterView
 
 __all__ = [
@@ -29,6 +38,7 @@ __all__ = [
     "Explainer", "Explanation", "Filter", "Move", "NodeInfo", "PendingTask", "Plan", "PlanInput",
     "Rejected", "Scheduler", "Spread", "Strategy", "TaskGroup", "explain", "parse_plan", "plan",
     "plan_to_dict", "Picture", "ClusterView", "FilterFunction", "Weighted", "Policy",
+    "LeastFragmentation", "Units", "Demand",
 ]  # fmt: skip
 
 export_classes(globals())

@@ -29,6 +29,7 @@ RECONNECTING = 'Node moved to "unknown" state due to leadership change in cluste
 
 ClassKey = tuple[object, ...]
 
+NO_RESOURCES = Resources()
 NO_UNITS: Mapping[str, Units] = {}
 
 
@@ -86,6 +87,7 @@ class NodeInfo:
         "index",
         "node",
         "ready",
+        "offer",
         "class_id",
         "address",
         "active_tasks",
@@ -114,7 +116,9 @@ class NodeInfo:
         self.class_id = class_id
         self.ready = is_up(node) and node.spec.availability is Availability.ACTIVE
         self.address: IPAddress | None = parse_ip(node.addr) if node.addr else None
-        offer = self.offer
+        offer = node.description.resources if node.description else NO_RESOURCES
+        self.offer: Resources = offer
+        """The node's total resources; none until it has described itself."""
         self.nano_cpus: int = offer.nano_cpus
         self.memory_bytes: int = offer.memory_bytes
         self.units: Mapping[str, Units] = units_of(offer) if offer.generic else NO_UNITS
@@ -137,11 +141,6 @@ class NodeInfo:
     def labels(self) -> Mapping[str, str]:
         """The node's labels."""
         return self.node.spec.labels
-
-    @property
-    def offer(self) -> Resources:
-        """The node's total resources; none until it has described itself."""
-        return self.node.description.resources if self.node.description else Resources()
 
     @property
     def generic(self) -> dict[str, Free] | None:

@@ -10,7 +10,7 @@ Affinities, and plug-ins whose answers cannot be cached, need a score for every 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from heapq import heappop, heappush
 from itertools import islice
 from typing import Any, NamedTuple, cast
@@ -28,6 +28,7 @@ from pyswarm.scheduler.rankings import Rankings
 from pyswarm.scheduler.shape import Shape
 from pyswarm.scheduler.strategy import (
     BinPack,
+    LeastFragmentation,
     Score,
     ScoredPool,
     Spread,
@@ -99,10 +100,11 @@ class GroupPlacement(Rankings):
             GuardedFilter(one, self._filter_reads) for one in self.filters
         )
         self.guarded_strategy: Strategy = self.strategy
-        if type(self.strategy) not in (Spread, BinPack):
+        if type(self.strategy) not in (Spread, BinPack, LeastFragmentation):
             self.guarded_strategy = GuardedStrategy(self.strategy, self._strategy_reads)
         self.spreads: bool = type(self.strategy) is Spread
-        self.by_shape: bool = self.guarded_strategy.by_shape
+        self._follows_demand = type(self.strategy) is LeastFragmentation
+        self.by_shape: bool = self.guarded_strategy.by_shape or self._follows_demand
         self._has_plugins = bool(self.filters) or self.guarded_strategy is not self.strategy
         self._watches_load = False  # whether a plug-in's answer can change when a task is placed
         self.load_changed: ChangeLog = ChangeLog()
@@ -221,20 +223,43 @@ class GroupPlacement(Rankings):
         self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
     ) -> int:
         shape, limit = group.shape, group.max_replicas or NO_LIMIT
-        pool = self.scored.pop(shape, None) or ScoredPool(self.nodes, shape, self.guarded_strategy)
-        self.scored[shape] = pool  # move it to the end: the dict is in order of use
-        full: list[tuple[tuple[float, ...], int]] = []
         placed = 0
-        for task in tasks:
-            pool.catch_up(group, self.load_changed)
-            while (info := pool.top()) is not None and group.count_on(info) >= limit:
-                full.append(pool.set_aside())
-            if info is None or (self._has_plugins and self._has_read_more()):
-                break
-            self._assign(task, info, shape, MESSAGE_ASSIGNED, decisions)
-            placed += 1
-        pool.put_back(full)
+        while placed < len(tasks):
+            demand, pool = self._demand(), self._scored_pool(group)
+            full: list[tuple[tuple[float, ...], int]] = []
+            while placed < len(tasks) and demand == self._demand():
+                pool.catch_up(group, self.load_changed)
+                while (info := pool.top()) is not None and group.count_on(info) >= limit:
+                    full.append(pool.set_aside())
+                if info is None or (self._has_plugins and self._has_read_more()):
+                    pool.put_back(full)
+                    return placed
+                self._assign(tasks[placed], info, shape, MESSAGE_ASSIGNED, decisions)
+                placed += 1
+            pool.put_back(full)
         return placed
+
+    def _demand(self) -> Hashable:
+        """Return what the strategy's scores depend on besides the node and the group."""
+        return self.cluster.demand.key if self._follows_demand else ()
+
+    def _scored_pool(self, group: TaskGroup) -> ScoredPool:
+        shape = group.shape
+        tells_twins_apart = bool(
+            self._has_plugins
+            or group.max_replicas
+            or group.key[:2] in self.failures.penalties
+            or shape.node_constraints
+            or shape.party
+            or shape.needs.ports
+        )
+        key = (shape, tells_twins_apart, self._demand())
+        twins = None if tells_twins_apart else self.twins
+        pool = self.scored.pop(key, None) or ScoredPool(
+            self.nodes, shape, self.guarded_strategy, twins
+        )
+        self.scored[key] = pool  # move it to the end: the dict is in order of use
+        return pool
 
     def _place_by_score(
         self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
@@ -243,12 +268,17 @@ class GroupPlacement(Rankings):
             return self.rejected_by(info, group) is None
 
         def assign(task: Task, info: NodeInfo) -> bool:
-            if self._has_read_more():
+            if self._has_read_more() or demand != self._demand():
                 return False
             self._assign(task, info, group.shape, MESSAGE_ASSIGNED, decisions)
             return True
 
-        return place_by_score(self.score, group, tasks, self.nodes, accepts, assign)
+        placed = 0
+        while True:  # all nodes are scored again when the demand has changed
+            demand = self._demand()
+            placed += place_by_score(self.score, group, tasks[placed:], self.nodes, accepts, assign)
+            if placed == len(tasks) or demand == self._demand():
+                return placed
 
     def _spread(self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]) -> int:
         penalties = self.failures.penalties.get(group.key[:2])

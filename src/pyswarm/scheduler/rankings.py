@@ -15,6 +15,7 @@ from pyswarm.scheduler.shape import FITS, Needs, Shape, direct_key
 from pyswarm.scheduler.state import ClusterState
 from pyswarm.scheduler.strategy import ScoredPool
 from pyswarm.scheduler.tree import Tree
+from pyswarm.scheduler.twins import Twins
 
 POOL_ENTRIES_MIN = 1 << 18  # entries that all pools may hold (10 MB), or eight a node if more
 POOL_ENTRIES_PER_NODE = 8
@@ -44,7 +45,9 @@ class Rankings(ClusterState):
         self.pools: dict[Shape, Pool] = {}
         self.last_pool: Pool | None = None
         self.views: dict[GroupKey, ServicePool | Tree] = {}
-        self.scored: dict[Shape, ScoredPool] = {}
+        self.scored: dict[tuple[Shape, bool, Hashable], ScoredPool] = {}
+        """By shape, whether the pool has one of each set of twins, and the demand it is for."""
+        self.twins: Twins = Twins()
         self._exclusions: dict[Hashable, Exclusions] = {}
         self._nodes_changed = ChangeLog()
 
@@ -173,4 +176,4 @@ class Rankings(ClusterState):
                 shape.classes.clear()  # most belong to deleted classes
         if self.trim_shapes(SHAPES_MAX):
             self.pools = {one: pool for one, pool in self.pools.items() if self.is_cached(one)}
-            self.scored = {one: pool for one, pool in self.scored.items() if self.is_cached(one)}
+            self.scored = {key: pool for key, pool in self.scored.items() if self.is_cached(key[0])}

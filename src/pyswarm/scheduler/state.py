@@ -332,12 +332,16 @@ class ClusterState:
     def count(self, info: NodeInfo, task: Task) -> None:
         if info.add(task):
             self.touch_altered(info)
+            if task.assigned_generic:
+                self.cluster.demand.count(task, 1)
         if self.on_neighbours:
             self._touch_neighbours(info)
         if task.desired_state <= COMPLETE:
             self._count_active(info, task.service_id)
 
     def _uncount(self, info: NodeInfo, task: Task) -> None:
+        if task.assigned_generic:
+            self.cluster.demand.count(task, -1)
         if info.remove(task) or self.on_neighbours:
             self.touch_altered(info)
         self.touch_freed(info)

@@ -30,12 +30,14 @@ from typing import Protocol
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import Task
+from pyswarm.model.resources import UNIT
 from pyswarm.scheduler.changelog import ChangeLog
 from pyswarm.scheduler.filters import check_interface
 from pyswarm.scheduler.group import TaskGroup
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.pools import SLACK
 from pyswarm.scheduler.shape import Shape
+from pyswarm.scheduler.twins import Twins
 
 Score = tuple[float, ...]
 
@@ -91,6 +93,66 @@ class BinPack:
         return (left, -node.active_tasks)
 
 
+class LeastFragmentation:
+    """Packs tasks so that what remains free on each node can still be used.
+
+    A free GPU is *stranded* if its node lacks the CPUs or memory that a task would need with it.
+    What tasks need for each unit of a generic resource is the average of those that hold one. Until
+    there are any, it is the proportion that the node offers. In this order, the best node is where
+    the task:
+
+    1. strands the least of the generic resources, or makes the most of them usable again;
+    2. fits into a unit that is partly used already;
+    3. leaves the least of the generic resources free;
+    4. leaves the free CPUs and the free memory closest to the same proportion of the node;
+    5. leaves the least CPUs and memory free, as with ``binpack``.
+    """
+
+    name = "least-fragmentation"
+    by_shape = False  # it also depends on the tasks of other nodes
+
+    def score(self, node: NodeInfo, group: TaskGroup) -> Score:
+        needs, offer, typical = group.shape.needs, node.offer, group.cluster.demand.typical
+        cpus, memory = node.nano_cpus, node.memory_bytes
+        cpus_left, memory_left = cpus - needs.nano_cpus, memory - needs.memory_bytes
+        all_cpus, all_memory = offer.nano_cpus, offer.memory_bytes
+        stranded = generic_left = 0.0
+        opened = 0
+        for kind, units in node.units.items():
+            free = left = units.whole * UNIT + sum(units.remainders)
+            if free <= 0:
+                continue
+            for need in needs.generic:
+                if need.kind == kind:
+                    left -= need.thousandths or need.count * UNIT
+                    opened += need.thousandths > (units.remainders or (0,))[-1]
+            if kind in typical:
+                size, per_cpus, per_memory = typical[kind]
+            else:
+                size, per_cpus, per_memory = (
+                    UNIT,
+                    all_cpus // units.total,
+                    all_memory // units.total,
+                )
+            usable, usable_left = free, left
+            if per_cpus > 0:
+                usable = min(usable, cpus * size // per_cpus)
+                usable_left = min(usable_left, cpus_left * size // per_cpus)
+            if per_memory > 0:
+                usable = min(usable, memory * size // per_memory)
+                usable_left = min(usable_left, memory_left * size // per_memory)
+            stranded += (left - usable_left - free + usable) / size
+            generic_left += left / size
+        imbalance = 0.0
+        if all_cpus and all_memory:  # in integers, so that equal changes are exactly equal
+            before = abs(cpus * all_memory - memory * all_cpus)
+            after = abs(cpus_left * all_memory - memory_left * all_cpus)
+            imbalance = (after - before) / (all_cpus * all_memory)
+        share_left = cpus_left / all_cpus if all_cpus else 0.0
+        share_left += memory_left / all_memory if all_memory else 0.0
+        return (stranded, opened, generic_left, imbalance, share_left, -node.active_tasks)
+
+
 class Weighted:
     """Combines strategies: ``Weighted((Cheapest(), 2), ("spread", 1))``.
 
@@ -111,7 +173,11 @@ class Weighted:
         return (total, *(number for score, _ in scores for number in score[1:]))
 
 
-STRATEGIES: dict[str, Strategy] = {"spread": Spread(), "binpack": BinPack()}
+STRATEGIES: dict[str, Strategy] = {
+    "spread": Spread(),
+    "binpack": BinPack(),
+    "least-fragmentation": LeastFragmentation(),
+}
 """The built-in strategies, by name."""
 
 
@@ -136,41 +202,51 @@ class ScoredPool:
     """The nodes that a shape admits, in the order of a strategy with ``by_shape``.
 
     It is a heap: an entry is valid while it equals the node's score in ``scores``. A full node is
-    removed; the change log brings it back when its load or the node itself changes.
+    removed; the change log brings it back when its load or the node itself changes. With
+    ``twins``, the pool has only the first node of each set of twins, and follows their log.
     """
 
-    __slots__ = ("nodes", "shape", "strategy", "heap", "scores", "position")
+    __slots__ = ("nodes", "shape", "strategy", "heap", "scores", "position", "twins")
 
-    def __init__(self, nodes: Sequence[NodeInfo | None], shape: Shape, strategy: Strategy) -> None:
+    def __init__(
+        self,
+        nodes: Sequence[NodeInfo | None],
+        shape: Shape,
+        strategy: Strategy,
+        twins: Twins | None = None,
+    ) -> None:
         self.nodes: Sequence[NodeInfo | None] = nodes
         self.shape: Shape = shape
         self.strategy: Strategy = strategy
         self.heap: list[tuple[Score, int]] = []
         self.scores: dict[int, Score] = {}
         self.position: int = -1
+        self.twins: Twins | None = twins
 
     def catch_up(self, group: TaskGroup, changes: ChangeLog) -> None:
         """Score the nodes that changed again, or all nodes if entries were dropped."""
+        if self.twins is not None:
+            self.twins.catch_up(self.nodes, changes)
+            changes = self.twins.changes
         if self.position == changes.end:
             return
-        changed = changes.since(self.position)
+        changed: Iterable[int] | None = changes.since(self.position)
         self.position = changes.end
-        if changed is not None:
-            for index in changed:
-                self._refresh(index, group)
-        if changed is None or len(self.heap) > 2 * len(self.scores) + SLACK:
-            again = range(len(self.nodes)) if changed is None else list(self.scores)
-            self.heap = []
-            for index in again:
-                self._refresh(index, group)
-
-    def _refresh(self, index: int, group: TaskGroup) -> None:
-        info = self.nodes[index]
-        if info is None or not self.shape.admits(info) or not self.shape.fits(info):
-            self.scores.pop(index, None)
-            return
-        score = self.scores[index] = self.strategy.score(info, group)
-        heappush(self.heap, (score, index))
+        if changed is None:
+            self.heap, self.scores = [], {}
+            changed = range(len(self.nodes)) if self.twins is None else self.twins.first
+        node_at = self.nodes.__getitem__ if self.twins is None else self.twins.first.get
+        shape, scores, heap, score_of = self.shape, self.scores, self.heap, self.strategy.score
+        for index in changed:
+            info = node_at(index)
+            if info is not None and shape.fits(info) and shape.admits(info):
+                score = scores[index] = score_of(info, group)
+                heappush(heap, (score, index))
+            elif index in scores:
+                del scores[index]
+        if len(heap) > 2 * len(scores) + SLACK:
+            self.heap = [(score, index) for index, score in scores.items()]
+            heapify(self.heap)
 
     def top(self) -> NodeInfo | None:
         """Return the best node that can take one more task; None if there is none."""

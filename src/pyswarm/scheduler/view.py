@@ -6,19 +6,22 @@ from collections.abc import Collection, Mapping
 
 from pyswarm.model.objects import Task
 from pyswarm.model.states import TaskState
+from pyswarm.scheduler.demand import Demand
 from pyswarm.scheduler.node import NodeInfo
 
 
 class ClusterView:
     """All nodes with their tasks, including the tasks that were placed a moment ago."""
 
-    __slots__ = ("_nodes", "_labels")
+    __slots__ = ("_nodes", "_labels", "demand")
 
     def __init__(
         self, nodes: Mapping[str, NodeInfo], labels: Mapping[str, Mapping[str, str]]
     ) -> None:
         self._nodes = nodes
         self._labels = labels
+        self.demand: Demand = Demand()
+        """What the tasks need together with each generic resource, on average."""
 
     @property
     def nodes(self) -> Collection[NodeInfo]:

@@ -100,7 +100,7 @@ def test_preemption_stops_only_the_shares_of_one_unit():
     assert [one.units for one in made.evicted] == [high.units, high.units]
 
 
-@pytest.mark.parametrize("strategy", ["spread", "binpack"])
+@pytest.mark.parametrize("strategy", ["spread", "binpack", "least-fragmentation"])
 @pytest.mark.parametrize("seed", range(3))
 def test_no_unit_is_overcommitted_as_tasks_come_and_go(strategy, seed):
     rng = random.Random(seed)

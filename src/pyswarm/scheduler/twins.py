@@ -1,0 +1,68 @@
+"""Twins: nodes of one class with the same resources and the same load.
+
+A built-in strategy gives twins the same score, and a tie goes to the node that was known first. So
+only the *first* of each set of twins needs a score. A large swarm has few kinds of nodes, and a
+strategy that packs tasks leaves most nodes either empty or full, so this saves most of the scoring.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Hashable, Sequence
+
+from pyswarm.scheduler.changelog import ChangeLog
+from pyswarm.scheduler.node import NodeInfo
+
+
+def _likeness(info: NodeInfo) -> Hashable:
+    offer = info.offer
+    return (
+        (info.class_id, info.ready, offer.nano_cpus, offer.memory_bytes),
+        (info.active_tasks, info.nano_cpus, info.memory_bytes),
+        *[(kind, one.total, one.whole, one.remainders) for kind, one in info.units.items()],
+    )
+
+
+class Twins:
+    """The first node of each set of twins, and a log of the changes among these nodes."""
+
+    __slots__ = ("first", "changes", "_sets", "_likenesses", "_position")
+
+    def __init__(self) -> None:
+        self.first: dict[int, NodeInfo] = {}
+        self.changes: ChangeLog = ChangeLog()
+        self._sets: dict[Hashable, list[int]] = {}  # the indexes of twins, in ascending order
+        self._likenesses: dict[int, Hashable] = {}
+        self._position = -1
+
+    def catch_up(self, nodes: Sequence[NodeInfo | None], load_changed: ChangeLog) -> None:
+        """Move the nodes that changed to their new twins."""
+        if self._position == load_changed.end:
+            return
+        changed = load_changed.since(self._position)
+        self._position = load_changed.end
+        touched: dict[Hashable, None] = {}
+        for index in range(len(nodes)) if changed is None else changed:
+            if (old := self._likenesses.pop(index, None)) is not None:
+                twins = self._sets[old]
+                del twins[bisect_left(twins, index)]
+                touched[old] = None
+                self._demote(index)
+            if (info := nodes[index]) is not None:
+                new = self._likenesses[index] = _likeness(info)
+                twins = self._sets.setdefault(new, [])
+                if twins and index < twins[0]:
+                    self._demote(twins[0])
+                insort(twins, index)
+                touched[new] = None
+        for likeness in touched:
+            if not (twins := self._sets[likeness]):
+                del self._sets[likeness]
+            elif twins[0] not in self.first and (info := nodes[twins[0]]) is not None:
+                self.first[info.index] = info
+                self.changes.append(info.index)
+        self.changes.trim(len(self._likenesses))
+
+    def _demote(self, index: int) -> None:
+        if self.first.pop(index, None) is not None:
+            self.changes.append(index)
