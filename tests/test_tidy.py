@@ -209,9 +209,36 @@ def test_the_version_is_that_of_the_distribution() -> None:
 
 def test_public_names_are_the_same_for_type_checkers() -> None:
     typed = {found.target for found in imports(modules()["pyswarm"]) if not found.inside}
-    table = {f"{module}.{name}" for name, module in pyswarm._HOME.items()}
-    typed -= {"pyswarm.moved"}
+    homes = pyswarm._NAMES_BY_MODULE
+    table = {f"{module}.{name}" for module in homes for name in homes[module].split()}
+    typed -= {"pyswarm.moved", "pyswarm.exports.on_first_use"}
     assert {target for target in typed if target.startswith("pyswarm.")} == table
+
+
+def test_lazy_tables_list_the_names_that_type_checkers_import() -> None:
+    found = []
+    for module in modules().values():
+        if "on_first_use(" not in module.text or module.name in ("pyswarm", "pyswarm.exports"):
+            continue
+        nodes = list(walk(module.tree))
+        blocks = [one for one in nodes if isinstance(one, ast.If)]
+        (block,) = [one for one in blocks if ast.unparse(one.test) == "TYPE_CHECKING"]
+        typed = {f"{one.module}.{name.name}" for one in block.body for name in one.names}
+        calls = [one for one in nodes if isinstance(one, ast.Call)]
+        (call,) = [one for one in calls if ast.unparse(one.func) == "on_first_use"]
+        homes = ast.literal_eval(call.args[1])
+        table = {f"{home}.{name}" for home in homes for name in homes[home].split()}
+        found += [f"{module.name}: {name} is in only one of the lists" for name in typed ^ table]
+    report(found)
+
+
+def test_no_packages_import_each_other() -> None:
+    graph: dict[str, set[str]] = {}
+    for module in modules().values():
+        if module.name not in {"pyswarm", *import_rules.TABLES_OF_NAMES}:
+            own = (one.target for one in imports(module) if one.target.startswith("pyswarm."))
+            graph.setdefault(module.unit, set()).update({*map(unit_of, own)} - {module.unit})
+    TopologicalSorter(graph).prepare()  # raises CycleError, which names them
 
 
 def test_an_unknown_public_name_is_an_attribute_error() -> None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from pyswarm import moved
+from pyswarm.exports import on_first_use
 
 if TYPE_CHECKING:
     from pyswarm.cluster import Cluster as Cluster, run_in_asyncio as run_in_asyncio
@@ -120,7 +121,7 @@ if TYPE_CHECKING:
         AdmissionRequest as AdmissionRequest,
         SwarmView as SwarmView,
     )
-    from pyswarm.node.convergence import (
+    from pyswarm.node.convergence_results import (
         Blocked as Blocked,
         Converged as Converged,
         Failed as Failed,
@@ -261,7 +262,7 @@ _NAMES_BY_MODULE = {
     """,
     "pyswarm.model.differences": "Difference",
     "pyswarm.node.admission": "AdmissionFunction AdmissionRequest SwarmView",
-    "pyswarm.node.convergence": "Blocked Converged Failed Outcome Progress",
+    "pyswarm.node.convergence_results": "Blocked Converged Failed Outcome Progress",
     "pyswarm.node.inputs": "SessionBroken",
     "pyswarm.node.stack_diff": "StackChange StackDiff",
     "pyswarm.node.stacks": "DeployedStack",
@@ -315,29 +316,14 @@ _NAMES_BY_MODULE = {
     "pyswarm.testing": "LocalSwarm",
 }
 moved.install()
-_HOME = {name: module for module, names in _NAMES_BY_MODULE.items() for name in names.split()}
 
-__all__ = sorted([*_HOME, "__version__"])
+__all__ = sorted([*" ".join(_NAMES_BY_MODULE.values()).split(), "__version__"])
 
 if TYPE_CHECKING:
     __version__: str
 else:
     # Hidden from type checkers: they would accept every misspelt name because of __getattr__.
-
-    def __getattr__(name: str) -> object:
-        """Import the module of ``name`` on first use."""
-        if name == "__version__":
-            from pyswarm.version import version
-
-            value: object = version()
-        elif name in _HOME:
-            from importlib import import_module
-
-            value = getattr(import_module(_HOME[name]), name)
-        else:
-            return moved.released_names(__name__)(name)
-        globals()[name] = value
-        return value
+    __getattr__ = on_first_use(__name__, {**_NAMES_BY_MODULE, "pyswarm.version": "__version__"})
 
     def __dir__() -> list[str]:
         return sorted({*globals(), *__all__})

@@ -63,8 +63,8 @@ from pyswarm.model.states import TaskState
 from pyswarm.model.states import UpdateOrder
 from pyswarm.model.trust import Certificate
 from pyswarm.node.admission import AdmissionFunction
-from pyswarm.node.convergence import Outcome
-from pyswarm.node.convergence import Progress
+from pyswarm.node.convergence_results import Outcome
+from pyswarm.node.convergence_results import Progress
 from pyswarm.node.stack_diff import StackDiff
 from pyswarm.node.stacks import DeployedStack
 from pyswarm.node.whatif import Hypothesis

@@ -45,6 +45,7 @@ MODULES = {
     "daemon.wire_classes": "control.wire_classes",
     "dispatch.networks": "dispatch.network_table",
     "docker.swarm": "sdk.backends.docker",
+    "executors.temporary": "ioutil.temporary",
     "ioutil.operations": "sdk.operations",
     "model.given": "model.specs",
     "model.hostports": "model.host_ports",

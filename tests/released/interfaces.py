@@ -15,7 +15,7 @@ import click
 
 from pyswarm import Cluster, ProcessExecutor
 from pyswarm.cli.commands import pyswarm
-from pyswarm.control.wire_classes import VALUES
+from pyswarm.control.wire_classes import value_classes
 from pyswarm.docker.api.errors import Refused
 from pyswarm.docker.api.routes import TABLES, request_of, route
 from pyswarm.docker.api.versions import MIN_VERSION, version_text
@@ -149,7 +149,7 @@ def verbs() -> Iterator[str]:
 
 def socket_values() -> Iterator[str]:
     """Yield each class that crosses the control socket, with its fields in order."""
-    for name, cls in sorted(VALUES.items()):
+    for name, cls in sorted(value_classes().items()):
         fields = attrs.fields(cls) if attrs.has(cls) else ()
         yield " ".join([name, *(field.name for field in fields)])
 

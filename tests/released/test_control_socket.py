@@ -8,7 +8,7 @@ import attrs
 import pytest
 
 import pyswarm
-from pyswarm.control.wire_classes import VALUES
+from pyswarm.control.wire_classes import value_classes
 from released.test_mixed import FORMATS, HERE, program, release  # noqa: F401 - a fixture
 
 PEER = HERE / "socket_peer.py"
@@ -19,10 +19,10 @@ TODAY = Path(pyswarm.__file__).parents[1]
 def test_values_keep_their_names_and_fields(commit: str) -> None:
     for line in (HERE / commit / "socket_values.txt").read_text().splitlines():
         name, *released = line.split()
-        assert name in VALUES, "a renamed class keeps its old name in wire_classes._RENAMED"
+        assert name in value_classes(), "a renamed class keeps its old name in wire_classes._RENAMED"
         if not released:
             continue  # an enumeration
-        fields = attrs.fields(VALUES[name])
+        fields = attrs.fields(value_classes()[name])
         assert [field.name for field in fields[: len(released)]] == released, name
         for field in fields[len(released) :]:
             assert field.default is not attrs.NOTHING, f"{name}.{field.name} needs a default"

@@ -73,12 +73,10 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "raftnode": IO | {"storage", "typing_extensions"},
     "docker.client": IO,
     "docker.registry": IO | {"h11"},
-    # These two need each other: executors attach tasks to networks, and the data plane finds the
-    # ports and files of tasks.
-    "dataplane": IO | {"executors", "cryptography", "dnslib", "pyroute2"},
+    "dataplane": IO | {"cryptography", "dnslib", "pyroute2"},
     "executors": IO | {"runner", "dataplane", "docker.client", "storage"},
     "runtime": IO | {"dataplane", "executors", "storage", "cryptography"},
-    "runner": IO | {"cattrs", "executors"},
+    "runner": IO | {"cattrs"},
     # The SDK knows the backends only by their protocols. Its table of names is the exception.
     "sdk": IO | {"runner", "runtime", "dataplane", "docker.registry"},
     "sdk.backends.local": FACADE | {"dataplane", "storage", "docker.registry", "opentelemetry"},
@@ -124,6 +122,7 @@ HARMLESS = {
 # fmt: on
 TABLES_OF_NAMES = {"pyswarm.sdk"}  # may name anything, since they import it only on first use
 STDLIB_EXCEPTIONS = {
+    ("node", "pyswarm"): "for an annotation that must not load the scheduler in a client",
     ("sdk", "pyswarm.Cluster"): "for annotations only: a lease gives access to a cluster",
     ("exports", "importlib.import_module"): "names that are imported when first used",
     ("node", "inspect"): "whether an admission function is a coroutine function",
@@ -134,7 +133,6 @@ STDLIB_EXCEPTIONS = {
     ("model", "os.PathLike"): "a path is accepted in place of a string",
     ("env", "os"): "system_entropy, for parts used alone",
     ("env", "random.Random"): "the generator that Rng wraps",
-    ("model", "importlib.import_module"): "names that are imported when first used",
     ("model", "zoneinfo.ZoneInfo"): "the rules of time zones, which are the same everywhere",
     ("sim", "gc"): "how often the collector runs, which no history shows",
     ("model", "zoneinfo.available_timezones"): "their names, for an error",

@@ -10,7 +10,7 @@ renew). The caller passes time (seconds since the epoch, UTC) and entropy. Modul
 from typing import TYPE_CHECKING
 
 from pyswarm.ca.token import HasDigest
-from pyswarm.exports import export_classes
+from pyswarm.exports import export_classes, on_first_use
 from pyswarm.model.identity import Identity
 
 from .errors import (
@@ -24,10 +24,25 @@ from .renewal import Renewal, check_expiry, renewal_time, retry_delay
 from .token import JoinToken, role_of_token
 
 if TYPE_CHECKING:
-    from .certificate import Issuer, NodeCertificate
-    from .keys import create_csr, create_key, lock_key, unlock_key
-    from .root import RootCA, Rotation
-    from .rotation import decide_rotation
+    from pyswarm.ca.certificate import Issuer as Issuer, NodeCertificate as NodeCertificate
+    from pyswarm.ca.keys import (
+        create_csr as create_csr,
+        create_key as create_key,
+        lock_key as lock_key,
+        unlock_key as unlock_key,
+    )
+    from pyswarm.ca.root import RootCA as RootCA, Rotation as Rotation
+    from pyswarm.ca.rotation import decide_rotation as decide_rotation
+else:
+    __getattr__ = on_first_use(
+        __name__,
+        {
+            "pyswarm.ca.certificate": "Issuer NodeCertificate",
+            "pyswarm.ca.keys": "create_csr create_key lock_key unlock_key",
+            "pyswarm.ca.root": "RootCA Rotation",
+            "pyswarm.ca.rotation": "decide_rotation",
+        },
+    )
 
 # fmt: off
 __all__ = [
@@ -39,13 +54,3 @@ __all__ = [
 
 export_classes(globals())
 # fmt: on
-
-
-def __getattr__(name: str) -> object:
-    if name in __all__:
-        from . import certificate, keys, root, rotation
-
-        for module in (certificate, keys, root, rotation):
-            if hasattr(module, name):
-                return globals().setdefault(name, getattr(module, name))
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from pyswarm.daemon.paths import CONTROL as SOCKET, LOCK, control_socket
 from pyswarm.errors import InvalidArgument, Unavailable
 
 if TYPE_CHECKING:
@@ -60,9 +61,6 @@ CONTROL = click.option(
 
 def _is_state_dir(address: str) -> bool:
     """Return whether an address names a state directory, which may not exist yet."""
-    from pyswarm.daemon.host import LOCK
-    from pyswarm.daemon.process import CONTROL as SOCKET
-
     if address == "docker" or "://" in address:
         return False
     if "/" not in address:  # an unrelated directory must not hide a docker context of its name
@@ -72,8 +70,6 @@ def _is_state_dir(address: str) -> bool:
 
 def _socket_of(state_dir: str) -> Path:
     """Return the control socket of a state directory. Raises ``Unavailable`` if there is none."""
-    from pyswarm.daemon.process import control_socket
-
     path = control_socket(Path(state_dir))
     if not path.is_socket():
         is_default = state_dir == str(default_state_dir())

@@ -274,7 +274,7 @@ def backup(source: Path, target: Path, as_json: bool) -> None:
 
 def _backed_up(source: Path, target: Path) -> Backup:
     """Back up through the daemon that answers at ``source``, or else copy the files."""
-    from pyswarm.daemon.process import control_socket
+    from pyswarm.daemon.paths import control_socket
     from pyswarm.runtime.backup import copy_stopped
 
     control = control_socket(source) if source.is_dir() else source

@@ -17,7 +17,8 @@ from pyswarm.agent import Executor
 from pyswarm.cli.options import pairs as pairs
 from pyswarm.cluster import Cluster
 from pyswarm.daemon import HostConfig
-from pyswarm.daemon.process import CONTROL, DaemonConfig, run_daemon
+from pyswarm.daemon.paths import CONTROL
+from pyswarm.daemon.process import DaemonConfig, run_daemon
 from pyswarm.executors import Image
 from pyswarm.ioutil.observe import JsonFormatter
 from pyswarm.ioutil.paths import absolute_socket_path, checked_path

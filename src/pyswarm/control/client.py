@@ -28,10 +28,10 @@ from pyswarm.errors import InvalidArgument, Unavailable, decode_error
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.clock import boot_time
 from pyswarm.ioutil.outcomes import doubted
+from pyswarm.ioutil.paths import checked_path
 from pyswarm.model.formats import CALLS_FORMAT, FORMAT
 from pyswarm.model.limits import invalid_string
 from pyswarm.model.strings import trimmed
-from pyswarm.storage.files import checked_path
 
 SCHEME = "unix://"
 

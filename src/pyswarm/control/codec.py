@@ -22,17 +22,14 @@ from typing import Any
 import attrs
 import msgpack
 
-from pyswarm.document import Place
+from pyswarm.control.wire_classes import MODEL, name_of, value_class
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import wire as model_wire
 from pyswarm.model.formats import FORMAT, within
 from pyswarm.model.labels import FrozenDict
-from pyswarm.scheduler import Plan
-from pyswarm.scheduler.explain import Explanation, Explanations
-from pyswarm.scheduler.scheduler import Scheduler
+from pyswarm.sdk import core
 from pyswarm.sdk.events import blanked
 from pyswarm.sdk.operations import has_state
-from pyswarm.store import Change
 
 DEPTH_MAX = 32  # levels of nested values; a spec has about ten
 
@@ -55,13 +52,9 @@ class Wire:
     def __init__(
         self, handle: Callable[[str, Any], Any], *, trusted: bool, peer_format: int = FORMAT
     ) -> None:
-        from pyswarm.control import wire_classes  # a node without a socket needs few of these
-
         self._handle = handle
         self._decode_model = model_wire.decode_trusted if trusted else model_wire.decode
         self._is_client = trusted
-        self._model, self._others = wire_classes.MODEL, wire_classes.VALUES
-        self._names = wire_classes.NAMES
         self.peer_format = peer_format
 
     def with_handles(self, handle: Callable[[str, Any], Any]) -> Wire:
@@ -77,8 +70,8 @@ class Wire:
         if value is None or type(value) in (bool, int, float, str, bytes):
             return value
         if isinstance(value, Enum):
-            return ["e", self._names.get(type(value), type(value).__name__), value.value]
-        if isinstance(value, Change):
+            return ["e", type(value).__name__, value.value]
+        if type(value).__name__ == "Change" and isinstance(value, core.Change):
             whole = [value.kind, blanked(value.old), blanked(value.new), value.because]
             return ["change", [self.encode(part) for part in whole]]
         if isinstance(value, (set, frozenset)):
@@ -100,23 +93,24 @@ class Wire:
         if has_state(cls):
             warnings = list(getattr(value, "warnings", ()))
             return ["h", value._target, self.encode(value._state), warnings]
-        name = self._names.get(cls)
-        if name in self._model:
+        name = name_of(cls)
+        if name in MODEL:
             known = value if self._is_client else within(value, self.peer_format)
             return ["m", name, model_wire.encode(blanked(known))]
         if name is not None:
             return ["v", name, [self.encode(content) for content in self._contents(value)]]
-        if isinstance(value, Plan):
-            return ["plan", [self.encode(part) for part in _parts(value)]]
         if isinstance(value, datetime):
             return ["at", value.astimezone().isoformat()]
         if isinstance(value, os.PathLike):
             return ["path", os.fsdecode(value)]
-        if isinstance(value, Place):  # the location only: the content has been read
-            file = getattr(value.value, "file", value.file)
-            return ["place", [str(file), value.path, getattr(value.value, "line", 0)]]
         if isinstance(value, (bytearray, memoryview)):
             return bytes(value)
+        # These come last, so that a client imports their classes only if it must.
+        if isinstance(value, core.Place):  # the location only: the content has been read
+            file = getattr(value.value, "file", value.file)
+            return ["place", [str(file), value.path, getattr(value.value, "line", 0)]]
+        if isinstance(value, core.Plan):
+            return ["plan", [self.encode(part) for part in _parts(value)]]
         raise InvalidArgument(
             f"a {cls.__name__} cannot be sent to a daemon",
             hint="functions and open files stay in their process; run a node in this one instead",
@@ -152,15 +146,15 @@ class Wire:
                 return [self._decode(item, depth + 1) for item in content[0]]
             case "t":
                 items = [self._decode(item, depth + 1) for item in content[0]]
-                has_explanations = bool(items) and isinstance(items[0], Explanation)
-                return Explanations(items) if has_explanations else tuple(items)
+                has_explanations = bool(items) and name_of(type(items[0])) == "Explanation"
+                return core.Explanations(items) if has_explanations else tuple(items)
             case "d":
                 below = depth + 1
                 return {self._decode(k, below): self._decode(v, below) for k, v in content[0]}
             case "e":
                 return self._enum(content[0])(content[1])
             case "m":
-                return self._decode_model(self._model[content[0]], content[1])
+                return self._decode_model(MODEL[content[0]], content[1])
             case "v":
                 return self._made(content[0], [self._decode(one, depth + 1) for one in content[1]])
         return self._decode_special(tag, content, depth)
@@ -176,7 +170,7 @@ class Wire:
                 slices = [msgpack.unpackb(one, strict_map_key=False) for one in content[0]]
                 return [self._decode(item, depth + 1) for items in slices for item in items]
             case "change":
-                return Change(*[self._decode(part, depth + 1) for part in content[0]])
+                return core.Change(*[self._decode(part, depth + 1) for part in content[0]])
             case "plan":
                 return _made_of(*[self._decode(part, depth + 1) for part in content[0]])
             case "at":
@@ -185,17 +179,17 @@ class Wire:
                 return Path(content[0])
             case "place":
                 file, path, line = content[0]
-                return Place(_Line(file, line), file, path)
+                return core.Place(_Line(file, line), file, path)
         raise InvalidArgument(f"a value of an unknown kind: {tag!r}")
 
     def _enum(self, name: str) -> Any:
-        cls = self._model.get(name) or self._others[name]
+        cls = MODEL.get(name) or value_class(name)
         if not issubclass(cls, Enum):
             raise InvalidArgument(f"{name} is not an enumeration")
         return cls
 
     def _made(self, name: str, values: list[Any]) -> Any:
-        cls: Any = self._others[name]
+        cls: Any = value_class(name)
         fields = attrs.fields(cls)
         if len(values) > len(fields) and not self._is_client:
             raise InvalidArgument(
@@ -224,7 +218,7 @@ class _Line:
     line: int
 
 
-def _parts(plan: Plan) -> tuple[Any, ...]:
+def _parts(plan: core.Plan) -> tuple[Any, ...]:
     """Return a plan's parts: nodes, networks' drivers and tasks in the scheduler's form."""
     scheduler = plan.scheduler
     planned = [one.task for one in plan.assignments] + [one.task for one in plan.pending]
@@ -239,11 +233,11 @@ def _parts(plan: Plan) -> tuple[Any, ...]:
 
 def _made_of(
     nodes: list[Any], drivers: Any, tasks: list[Any], planned: list[Any], names: Any
-) -> Plan:
-    scheduler = Scheduler()
+) -> core.Plan:
+    scheduler = core.Scheduler()
     scheduler.drivers.update(drivers)
     for node in nodes:
         scheduler.upsert_node(node)
     for task in tasks:
         scheduler.upsert_task(task)
-    return Plan(scheduler, planned, names)
+    return core.Plan(scheduler, planned, names)

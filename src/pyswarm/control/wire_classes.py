@@ -8,60 +8,70 @@ declared with ``metadata=since(FORMAT)``, so that it is not sent to older client
 from __future__ import annotations
 
 from enum import Enum
+from functools import cache
+from importlib import import_module
 
 import attrs
 
-from pyswarm.compose.stack import ExportedStack, External, Stack
-from pyswarm.docker.api.host_operations import HostState, HostStatus, RemoteManager
-from pyswarm.durations import Histogram
-from pyswarm.invariants.state import Violation
-from pyswarm.machine import Caller, Reason
 from pyswarm.model import container, objects, progress, resources, specs, states, trust
-from pyswarm.model.differences import Difference
-from pyswarm.model.requests import Fence, RequestScope
-from pyswarm.node import whatif
-from pyswarm.node.convergence import Blocked, Converged, Failed, Progress
-from pyswarm.node.stack_diff import StackChange, StackDiff
-from pyswarm.node.stacks import DeployedStack
-from pyswarm.runtime.backup import Backup
-from pyswarm.runtime.usage import TaskUsage
-from pyswarm.scheduler.explain import Candidate, Explanation, Rejected
-from pyswarm.scheduler.rebalance import Move
-from pyswarm.scheduler.shape import Level, Needs, PluginNeed, TunnelNeed
-from pyswarm.sdk.authority import RotationProgress
-from pyswarm.sdk.events import Event, Position
-from pyswarm.sdk.logs import TaskLine
-from pyswarm.sdk.raft_status import Follower, LogStatus
-from pyswarm.sdk.rebalancing import Rebalanced
-from pyswarm.sdk.resolution import Resolved
-from pyswarm.sdk.stacks import StackOutcome
-from pyswarm.sdk.status import ManagerState, Status
-from pyswarm.sdk.update_status import SlotStep, UpdateStep
 
-_RENAMED: dict[type, str] = {Reason: "Because"}
+_VALUES_BY_MODULE = {
+    "pyswarm.compose.stack": "ExportedStack External Stack",
+    "pyswarm.docker.api.host_operations": "HostState HostStatus RemoteManager",
+    "pyswarm.durations": "Histogram",
+    "pyswarm.invariants.state": "Violation",
+    "pyswarm.machine": "Caller Reason",
+    "pyswarm.model.differences": "Difference",
+    "pyswarm.model.requests": "Fence RequestScope",
+    "pyswarm.node.convergence_results": "Blocked Converged Failed Progress",
+    "pyswarm.node.stack_diff": "StackChange StackDiff",
+    "pyswarm.node.stacks": "DeployedStack",
+    "pyswarm.node.whatif": "WhatIf AddService ChangeService Scale Remove Drain Lose Rebalance",
+    "pyswarm.runtime.backup": "Backup",
+    "pyswarm.runtime.usage": "TaskUsage",
+    "pyswarm.scheduler.explain": "Candidate Explanation Rejected",
+    "pyswarm.scheduler.rebalance": "Move",
+    "pyswarm.scheduler.shape": "Level Needs PluginNeed TunnelNeed",
+    "pyswarm.sdk.authority": "RotationProgress",
+    "pyswarm.sdk.events": "Event Position",
+    "pyswarm.sdk.logs": "TaskLine",
+    "pyswarm.sdk.raft_status": "Follower LogStatus",
+    "pyswarm.sdk.rebalancing": "Rebalanced",
+    "pyswarm.sdk.resolution": "Resolved",
+    "pyswarm.sdk.stacks": "StackOutcome",
+    "pyswarm.sdk.status": "ManagerState Status",
+    "pyswarm.sdk.update_status": "SlotStep UpdateStep",
+}
+"""Classes that are sent field by field. A client imports only those that it meets."""
 
-_VALUES: tuple[type, ...] = (
-    *(HostState, HostStatus, RemoteManager),
-    *(Status, ManagerState, LogStatus, Follower, Histogram, Violation, Backup, RotationProgress),
-    *(Event, Position, Reason, Caller, TaskLine, TaskUsage, Resolved),
-    *(RequestScope, Fence),
-    *(Converged, Failed, Blocked, Progress, SlotStep, UpdateStep),
-    *(Stack, External, DeployedStack, ExportedStack, StackOutcome),
-    *(StackDiff, StackChange, Difference),
-    *(Explanation, Candidate, Rejected, Level, Needs, PluginNeed, TunnelNeed, Rebalanced, Move),
-    *(whatif.WhatIf, whatif.AddService, whatif.ChangeService, whatif.Scale, whatif.Remove),
-    *(whatif.Drain, whatif.Lose, whatif.Rebalance),
-)
-
-VALUES: dict[str, type] = {_RENAMED.get(cls, cls.__name__): cls for cls in _VALUES}
-"""Classes that are sent field by field."""
+_MODULES = {name: module for module, names in _VALUES_BY_MODULE.items() for name in names.split()}
+_RENAMED = {"Reason": "Because"}  # from the name of the class to its name on the socket
+_VALUES = {_RENAMED.get(name, name): name for name in _MODULES}
 
 MODEL: dict[str, type] = {
     cls.__name__: cls
     for module in (container, objects, progress, resources, specs, states, trust)
     for cls in vars(module).values()
-    if isinstance(cls, type) and (issubclass(cls, Enum) or attrs.has(cls)) and cls not in _VALUES
+    if isinstance(cls, type) and (issubclass(cls, Enum) or attrs.has(cls))
+    if cls.__name__ not in _MODULES
 }
 """Classes that are sent in the form of the Raft log."""
 
-NAMES: dict[type, str] = {cls: name for name, cls in (MODEL | VALUES).items()}
+
+@cache
+def value_class(name: str) -> type:
+    """Return the class that is sent field by field under ``name``. Raises ``KeyError``."""
+    cls: type = getattr(import_module(_MODULES[_VALUES[name]]), _VALUES[name])
+    return cls
+
+
+def value_classes() -> dict[str, type]:
+    """Return all classes that are sent field by field, by their names."""
+    return {name: value_class(name) for name in _VALUES}
+
+
+def name_of(cls: type) -> str | None:
+    """Return the name of a class on the socket, or None if it is not listed."""
+    name = _RENAMED.get(cls.__name__, cls.__name__)
+    is_listed = MODEL.get(name) is cls or (name in _VALUES and value_class(name) is cls)
+    return name if is_listed else None

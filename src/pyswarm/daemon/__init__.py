@@ -5,5 +5,20 @@ from its preparation to its end), ``host`` (init, join, leave, unlock), ``rpc_me
 ``control`` (its control socket), and ``process`` (options, listeners and signals).
 """
 
-from pyswarm.daemon.host import Host as Host, HostConfig as HostConfig, open_host as open_host
-from pyswarm.daemon.rpc_methods import HostMethods as HostMethods
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from pyswarm.exports import on_first_use
+
+if TYPE_CHECKING:
+    from pyswarm.daemon.host import Host as Host, HostConfig as HostConfig, open_host as open_host
+    from pyswarm.daemon.rpc_methods import HostMethods as HostMethods
+else:
+    __getattr__ = on_first_use(
+        __name__,
+        {
+            "pyswarm.daemon.host": "Host HostConfig open_host",
+            "pyswarm.daemon.rpc_methods": "HostMethods",
+        },
+    )

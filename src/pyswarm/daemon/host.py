@@ -27,6 +27,7 @@ from pyswarm import sdk
 from pyswarm.agent import Executor
 from pyswarm.agent.abilities import RestoresTasks
 from pyswarm.daemon.node_runner import FAILED, LEFT, STOPPED, NodeRunner, with_retries
+from pyswarm.daemon.paths import LOCK
 from pyswarm.daemon.saved_addresses import Addresses, AddressFile
 from pyswarm.docker.api.host_operations import (
     DATA_PATH_PORTS,
@@ -80,7 +81,6 @@ W = TypeVar("W", InitSwarm, JoinSwarm)
 
 JOIN_WAIT_S = 20.0  # how long ``join`` waits, as in Docker; joining then continues
 RESUME_S = 5.0  # the interval between two tries to start a node whose address could not be taken
-LOCK = "host.lock"
 
 
 def _resolved(state_dir: str | os.PathLike[str]) -> Path:

@@ -21,6 +21,7 @@ import trio
 from pyswarm.control.server import MakeCluster
 from pyswarm.daemon.control import serving
 from pyswarm.daemon.host import Host, HostConfig, open_host
+from pyswarm.daemon.paths import CONTROL, CONTROL_ADDRESS
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil import private_paths
 from pyswarm.ioutil.errorgroups import plain_errors
@@ -29,15 +30,9 @@ from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.tls_server import TlsFiles, verifying_context
 from pyswarm.storage.files import SystemFiles, replace_file
 
-CONTROL = "control.sock"
-"""The control socket's default name, in the state directory."""
-
 TASKS_SOCKET_SUFFIX = ".api"
 """A daemon with an engine needs a unix socket for containers that mount ``/var/run/docker.sock``.
 If it was given none, it uses the control socket's path with this suffix."""
-
-CONTROL_ADDRESS = "control-address"
-"""The file in the state directory that holds the control socket's path, if that is elsewhere."""
 
 PAGE = "page-address"
 """The file in the state directory that holds the dashboard's address, if that contains a token."""
@@ -69,15 +64,6 @@ class DaemonConfig:
     """Where the dashboard and the metrics are served: ``127.0.0.1:8090``; "" for nowhere."""
     web_certificate: tuple[Path, Path] | None = None
     """The dashboard's certificate and key; None: a self-signed one, if it needs one."""
-
-
-def control_socket(state_dir: Path) -> Path:
-    """Return the path of the control socket of the daemon that uses ``state_dir``."""
-    with suppress(OSError, ValueError):
-        recorded = Path(os.fsdecode((state_dir / CONTROL_ADDRESS).read_bytes()))
-        if recorded.is_socket():
-            return recorded
-    return state_dir / CONTROL
 
 
 def _record_control_socket(control: Path, state_dir: Path) -> None:

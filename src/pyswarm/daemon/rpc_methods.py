@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 import attrs
 
-from pyswarm.daemon.host import Host
 from pyswarm.docker.api.host_operations import HostStatus, InitSwarm, JoinSwarm
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil.addresses import DEFAULT_LISTEN
 from pyswarm.ioutil.loops import trio_loop
 from pyswarm.model import Availability, SwarmSpec
 from pyswarm.sdk.operations import ApiObject, InProcess, reads, writes
+
+if TYPE_CHECKING:
+    from pyswarm.daemon.host import Host
 
 
 class HostMethods(ApiObject, target="daemon"):

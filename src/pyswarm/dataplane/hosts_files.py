@@ -35,11 +35,11 @@ if TYPE_CHECKING:
     from pyswarm.dataplane.dns import Forwarder, NameServer
     from pyswarm.dataplane.dns.forwarder import OpenSocket
 
-from pyswarm.agent import TaskContext, parse_environment
+from pyswarm.agent import TaskContext, TaskRejected, parse_environment
+from pyswarm.agent.context import own_addresses
 from pyswarm.dataplane.host_ports import ADDRESS, DNS, HAS_LOOPBACK_NETWORK
 from pyswarm.dataplane.port_discovery import PortWatcher
-from pyswarm.executors.process.sandbox_plan import hosts_file
-from pyswarm.executors.temporary import PREFIX, TemporaryDirectory
+from pyswarm.ioutil.temporary import PREFIX, TemporaryDirectory
 from pyswarm.model import PortConfig, Task
 from pyswarm.network import Asker, Names, NetworksView
 from pyswarm.network.hosts import HostsTable
@@ -57,6 +57,23 @@ PAUSE_S = 0.1
 OWN_FILES_MAX = 16
 """A task with a host name needs a line that no other task has, and so a file of its own. Beyond
 this many, such tasks get the shared file, and their ``/etc/hosts`` leaves other names to DNS."""
+
+
+HOSTS_FIRST = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n"
+
+
+def hosts_file(task: TaskContext, *, with_hostname: bool = True) -> str:
+    """Return ``/etc/hosts``: the loopback, the service's entries, the task's name."""
+    lines = [HOSTS_FIRST.rstrip("\n")]
+    for entry in task.container.hosts:
+        words = entry.split()
+        if len(words) < 2 or "\n" in entry:
+            raise TaskRejected(f"invalid hosts entry: {entry!r} is not: IP NAME …")
+        lines.append(f"{words[0]}\t{' '.join(words[1:])}")
+    if with_hostname and task.container.hostname:
+        addresses = own_addresses(task.task) or ["127.0.1.1"]
+        lines += [f"{address}\t{task.container.hostname}" for address in addresses]
+    return "\n".join(lines) + "\n"
 
 
 @attrs.define(eq=False)

@@ -1,14 +1,11 @@
-"""Turns the names of a task's user, limits and stop signal into numbers."""
+"""Turns the names of a task's user and limits into numbers."""
 
 from __future__ import annotations
 
 import grp
 import os
 import pwd
-import re
 import resource
-import signal
-import sys
 from collections.abc import Iterable, Sequence
 
 import attrs
@@ -91,21 +88,3 @@ def rlimits(ulimits: Iterable[Ulimit]) -> tuple[tuple[int, int, int], ...]:
             raise TaskRejected(f"ulimit {limit.name}: soft limit must not be above hard: {what}")
         found.append((number, limit.soft, limit.hard))
     return tuple(found)
-
-
-_REAL_TIME = re.compile(r"RTMIN\+(\d+)|RTMAX-(\d+)")
-
-
-def stop_signal(name: str) -> int:
-    """Return the signal's number, by name or number; the default is SIGTERM."""
-    text = name.upper().removeprefix("SIG") or "TERM"
-    if text.isdecimal():
-        number = int(text)
-    elif sys.platform != "darwin" and (found := _REAL_TIME.fullmatch(text)):
-        up, down = found.groups()
-        number = signal.SIGRTMIN + int(up) if up else signal.SIGRTMAX - int(down)
-    else:
-        number = getattr(signal, f"SIG{text}", 0) if text.isalnum() else 0
-    if not 0 < number < signal.NSIG:
-        raise TaskRejected(f"invalid signal: {name}")
-    return int(number)

@@ -5,7 +5,7 @@ state directory or a temporary one. Secrets and configs are in memory (a tmpfs a
 a directory that only the task's user may enter. On a host without a tmpfs they are in such a
 directory on disk, and a warning says so.
 
-An executor that starts removes what killed nodes left (:mod:`pyswarm.executors.temporary`). In a
+An executor that starts removes what killed nodes left (:mod:`pyswarm.ioutil.temporary`). In a
 state directory, logs and volumes stay, and so do all files of the tasks that may have survived
 their node. These tasks have a live directory, ``tasks.live/ID``
 (:mod:`pyswarm.executors.process.survivors`).
@@ -25,9 +25,9 @@ from pathlib import Path
 from pyswarm.agent.executor import TaskFile
 from pyswarm.executors.credentials import User, find_gid, find_uid
 from pyswarm.executors.process.handover import SOCKET
-from pyswarm.executors.temporary import PREFIX, Lock, TemporaryDirectory, remove_tree, sweep
 from pyswarm.executors.volumes import Volumes
 from pyswarm.ioutil.paths import make_directory
+from pyswarm.ioutil.temporary import PREFIX, Lock, TemporaryDirectory, remove_tree, sweep
 from pyswarm.model.references import SECRETS_ROOT
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")

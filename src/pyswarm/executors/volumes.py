@@ -18,9 +18,9 @@ from typing import Any
 
 from pyswarm.agent.executor import TaskRejected
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
-from pyswarm.executors.temporary import remove_tree
 from pyswarm.executors.volume_options import problem_of
 from pyswarm.ioutil.paths import make_directory
+from pyswarm.ioutil.temporary import remove_tree
 from pyswarm.model.engine import Volume
 from pyswarm.model.specs import VolumeOptions
 

@@ -6,6 +6,7 @@ import os
 import subprocess
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from importlib.resources import files
 from typing import Any
 
 from pyswarm.ioutil.fork import no_fork
@@ -13,6 +14,13 @@ from pyswarm.ioutil.fork import no_fork
 # If the host program ignores SIGCHLD or reaps all children, the exit code is lost and `subprocess`
 # reports 0. A shell still learns it, and passes it on as the last line of the error output.
 REPORT_EXIT_CODE = '"$@"; printf "\\n%s" $? >&2'
+
+
+def source(module: str) -> str:
+    """Return a program's source code for Python's ``-c``, because the package may be inside an
+    archive."""
+    package, _, name = module.rpartition(".")
+    return (files(package) / f"{name}.py").read_text(encoding="utf-8")
 
 
 def run_program(

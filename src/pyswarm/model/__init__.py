@@ -1,7 +1,7 @@
 """The data model: specs that users write, objects in the store, and requests that change them.
 
 ``requests`` has the requests, ``session`` the messages between agents and managers. Specs and
-objects are imported at once. The functions and modules in ``LATER`` are imported on first use, so
+objects are imported at once. Most functions and modules are imported on first use, so
 that a program that only uses the scheduler or the address pool does not load two hundred classes of
 requests.
 """
@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pyswarm.exports import export_classes
+from pyswarm.exports import export_classes, on_first_use
 from pyswarm.model.labels import FrozenDict, Labels
 from pyswarm.model.objects import (CSINode, Certificate, Config, Endpoint, Extension, Failure,
     JobStatus, KINDS, KeptRoom, Lock, ManagerStatus, Network, NetworkAttachment, Node,
@@ -38,15 +38,29 @@ from pyswarm.model.states import (Availability, DESIRED_STATES, EndpointMode, Fa
 
 if TYPE_CHECKING:
     from pyswarm.model import requests, session
-    from pyswarm.model.build import service_spec
-    from pyswarm.model.build import ServiceOptions, HandleOf
+    from pyswarm.model.build import HandleOf, ServiceOptions, service_spec
     from pyswarm.model.change import ServiceChanges
-    from pyswarm.model.images import ImageReference
     from pyswarm.model.dictform import from_dict, to_dict
     from pyswarm.model.identity import Identity
+    from pyswarm.model.images import ImageReference
     from pyswarm.model.parse import parse_bytes, parse_duration, parse_ports
     from pyswarm.model.requests import Request
     from pyswarm.model.validate import validate_name, validate_service_spec
+else:
+    __getattr__ = on_first_use(
+        __name__,
+        {
+            "pyswarm.model": "requests session",
+            "pyswarm.model.build": "HandleOf ServiceOptions service_spec",
+            "pyswarm.model.change": "ServiceChanges",
+            "pyswarm.model.dictform": "from_dict to_dict",
+            "pyswarm.model.identity": "Identity",
+            "pyswarm.model.images": "ImageReference",
+            "pyswarm.model.parse": "parse_bytes parse_duration parse_ports",
+            "pyswarm.model.requests": "Request",
+            "pyswarm.model.validate": "validate_name validate_service_spec",
+        },
+    )
 
 __all__ = [
     "DESIRED_STATES", "KINDS", "NANO", "UPDATE_TRANSITIONS", "AttachmentSpec", "Availability",
@@ -73,24 +87,3 @@ __all__ = [
 ]
 
 export_classes(globals())
-
-LATER = {
-    "ImageReference": "images",
-    "ServiceChanges": "change",
-    "ServiceOptions": "build", "HandleOf": "build",
-    "Identity": "identity", "Request": "requests", "from_dict": "dictform",
-    "parse_bytes": "parse", "parse_duration": "parse", "parse_ports": "parse",
-    "requests": "", "service_spec": "build", "session": "", "to_dict": "dictform",
-    "validate_name": "validate", "validate_service_spec": "validate",
-}
-"""The module of each name; "" if the name is itself a module."""
-
-if not TYPE_CHECKING:  # to type checkers it would make every misspelt name Any
-
-    def __getattr__(name: str) -> object:
-        from importlib import import_module
-
-        if name not in LATER:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        module = import_module(f"{__name__}.{LATER[name] or name}")
-        return module if not LATER[name] else globals().setdefault(name, getattr(module, name))

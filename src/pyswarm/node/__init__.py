@@ -6,31 +6,56 @@ only the leader has), ``turn`` (how the leader decides) and ``control`` (what ea
 ``inputs``, ``effects``, ``messages`` and ``config`` are the values that go in and out.
 """
 
-from .calls import Barrier as Barrier
-from .config import NodeConfig as NodeConfig, RecoveredLog as RecoveredLog
-from .effects import (
-    DropLog as DropLog,
-    Halted as Halted,
-    Observed as Observed,
-    PersistLog as PersistLog,
-    Published as Published,
-    Reply as Reply,
-    SaveBlob as SaveBlob,
-    SaveSnapshot as SaveSnapshot,
-    SendTo as SendTo,
-    WrapKeys as WrapKeys,
-)
-from .inputs import (
-    Call as Call,
-    FromExecutor as FromExecutor,
-    FromPeer as FromPeer,
-    KeysWrapped as KeysWrapped,
-    NodeInput as NodeInput,
-    Persisted as Persisted,
-    SessionBroken as SessionBroken,
-    SnapshotSaved as SnapshotSaved,
-    Stop as Stop,
-    Wake as Wake,
-)
-from .machine import NodeMachine as NodeMachine
-from .record import NodeRecord as NodeRecord
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from pyswarm.exports import on_first_use
+
+if TYPE_CHECKING:
+    from pyswarm.node.calls import Barrier as Barrier
+    from pyswarm.node.config import NodeConfig as NodeConfig, RecoveredLog as RecoveredLog
+    from pyswarm.node.effects import (
+        DropLog as DropLog,
+        Halted as Halted,
+        Observed as Observed,
+        PersistLog as PersistLog,
+        Published as Published,
+        Reply as Reply,
+        SaveBlob as SaveBlob,
+        SaveSnapshot as SaveSnapshot,
+        SendTo as SendTo,
+        WrapKeys as WrapKeys,
+    )
+    from pyswarm.node.inputs import (
+        Call as Call,
+        FromExecutor as FromExecutor,
+        FromPeer as FromPeer,
+        KeysWrapped as KeysWrapped,
+        NodeInput as NodeInput,
+        Persisted as Persisted,
+        SessionBroken as SessionBroken,
+        SnapshotSaved as SnapshotSaved,
+        Stop as Stop,
+        Wake as Wake,
+    )
+    from pyswarm.node.machine import NodeMachine as NodeMachine
+    from pyswarm.node.record import NodeRecord as NodeRecord
+else:
+    __getattr__ = on_first_use(
+        __name__,
+        {
+            "pyswarm.node.calls": "Barrier",
+            "pyswarm.node.config": "NodeConfig RecoveredLog",
+            "pyswarm.node.effects": """
+                DropLog Halted Observed PersistLog Published Reply SaveBlob SaveSnapshot SendTo
+                WrapKeys
+            """,
+            "pyswarm.node.inputs": """
+                Call FromExecutor FromPeer KeysWrapped NodeInput Persisted SessionBroken
+                SnapshotSaved Stop Wake
+            """,
+            "pyswarm.node.machine": "NodeMachine",
+            "pyswarm.node.record": "NodeRecord",
+        },
+    )

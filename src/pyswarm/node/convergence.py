@@ -11,10 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-import attrs
-
 from pyswarm.errors import DeadlineExceeded
-from pyswarm.exports import exported_by
 from pyswarm.model import (
     Availability,
     NodeState,
@@ -27,9 +24,14 @@ from pyswarm.model import (
     UpdateOrder,
 )
 from pyswarm.model.backoff import ended_by_itself
-from pyswarm.model.serializable import Serializable, Variant
 from pyswarm.model.step_notes import split
-from pyswarm.model.value import since
+from pyswarm.node.convergence_results import (
+    Blocked as Blocked,
+    Converged as Converged,
+    Failed as Failed,
+    Outcome as Outcome,
+    Progress as Progress,
+)
 from pyswarm.node.waiting import lasting_obstacles, waits_for_place
 from pyswarm.orchestrator.approval import waits_for_person
 from pyswarm.orchestrator.depends_on import awaited_services
@@ -63,59 +65,6 @@ MONITOR_S = 5.0
 START_FIRST_HINT = (
     "a start-first update needs room beside the old tasks: add capacity, or use stop-first"
 )
-
-
-@exported_by("pyswarm")
-@attrs.frozen
-class Converged(Variant):
-    """Every slot has its running task, of the current spec; a job has its completions."""
-
-    service: Service
-    tasks: tuple[Task, ...]
-
-
-@exported_by("pyswarm")
-@attrs.frozen
-class Failed(Variant):
-    """The service cannot converge: ``reason`` says why, ``tasks`` names the failed ones."""
-
-    service: Service
-    reason: str
-    tasks: tuple[Task, ...] = ()
-    last_lines: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
-    """The last output of the first of ``tasks``, if its node can be asked."""
-
-
-@exported_by("pyswarm")
-@attrs.frozen
-class Blocked(Variant):
-    """Only a change can help the service, and ``reason`` says what it waits for.
-
-    ``tasks`` are those that find no node or address, with one of ``explanations`` for each distinct
-    cause. Both are empty if the service waits for something else, such as an update's approval.
-    """
-
-    service: Service
-    reason: str
-    tasks: tuple[Task, ...]
-    explanations: tuple[Explanation, ...]
-
-
-Outcome = Converged | Failed | Blocked
-
-
-@exported_by("pyswarm")
-@attrs.frozen
-class Progress(Serializable):
-    """A service's progress: slots wanted, slots done, and why the others wait."""
-
-    wanted: int
-    done: int
-    waiting: tuple[str, ...] = ()
-
-    def __str__(self) -> str:
-        more = f": {'; '.join(self.waiting)}" if self.waiting else ""
-        return f"{self.done} of {self.wanted} tasks{more}"
 
 
 class Watcher:

@@ -11,6 +11,7 @@ that a controller has written meanwhile is no conflict.
 from __future__ import annotations
 
 import re
+from typing import TYPE_CHECKING
 
 from pyswarm.errors import (
     AlreadyExists,
@@ -29,11 +30,13 @@ from pyswarm.model.requests import (
     SetFinalizer,
     UpdateObject,
 )
-from pyswarm.node.context import Context
 from pyswarm.node.lookup import free_id
 from pyswarm.orchestrator.owners import discard, owner_exists
 from pyswarm.store import Reader, Transaction
 from pyswarm.store.indexes import OWNABLE_KINDS
+
+if TYPE_CHECKING:  # clients use this module's checks, and must not load the scheduler
+    from pyswarm.node.context import Context
 
 RESERVED_PREFIX = "pyswarm."  # of the kinds that pyswarm itself stores as resources
 _KIND = re.compile(r"\w[\w.-]{0,63}")

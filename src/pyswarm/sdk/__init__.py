@@ -27,7 +27,7 @@ if TYPE_CHECKING:
         Task as Task,
     )
     from pyswarm.node.admission import AdmissionFunction as AdmissionFunction
-    from pyswarm.node.convergence import (
+    from pyswarm.node.convergence_results import (
         Blocked as Blocked,
         Converged as Converged,
         Failed as Failed,
@@ -157,7 +157,7 @@ else:
             "pyswarm.ipam": "IpamDriver",
             "pyswarm.model": "Availability Role Service ServiceOptions Swarm Task",
             "pyswarm.node.admission": "AdmissionFunction",
-            "pyswarm.node.convergence": "Blocked Converged Failed Outcome Progress",
+            "pyswarm.node.convergence_results": "Blocked Converged Failed Outcome Progress",
             "pyswarm.node.whatif": """
                 AddService ChangeService Drain Hypothesis Lose Rebalance Remove Scale WhatIf
                 hypotheses

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
         keep_pinned as keep_pinned,
         pin as pin,
     )
+    from pyswarm.document import Place as Place
     from pyswarm.invariants.state import check_view as check_view
     from pyswarm.model import Node as Node
     from pyswarm.model.strings import trimmed as trimmed
@@ -42,15 +43,17 @@ if TYPE_CHECKING:
     from pyswarm.node import stack_rules as stack_rules
     from pyswarm.node.admission import Admission as Admission
     from pyswarm.node.convergence import (
+        Watcher as Watcher,
+        keeps_failing as keeps_failing,
+        monitor_left as monitor_left,
+        starts_after as starts_after,
+    )
+    from pyswarm.node.convergence_results import (
         Blocked as Blocked,
         Converged as Converged,
         Failed as Failed,
         Outcome as Outcome,
         Progress as Progress,
-        Watcher as Watcher,
-        keeps_failing as keeps_failing,
-        monitor_left as monitor_left,
-        starts_after as starts_after,
     )
     from pyswarm.node.explain import (
         explain_service as explain_service,
@@ -137,9 +140,10 @@ if TYPE_CHECKING:
     from pyswarm.runtime.tls import ExternalCA as ExternalCA, TlsNetwork as TlsNetwork
     from pyswarm.runtime.tls.external import probe as probe
     from pyswarm.runtime.usage import TaskUsage as TaskUsage, UsageBroker as UsageBroker
-    from pyswarm.scheduler import Scheduler as Scheduler
+    from pyswarm.scheduler import Plan as Plan, Scheduler as Scheduler
     from pyswarm.scheduler.explain import (
         Explanation as Explanation,
+        Explanations as Explanations,
         show_rejections as show_rejections,
     )
     from pyswarm.scheduler.policy import MakeScheduler as MakeScheduler
@@ -167,6 +171,7 @@ else:
             "pyswarm.dataplane.mesh": "Mesh",
             "pyswarm.dispatch.network_table": "service_on task_on",
             "pyswarm.docker.registry.resolver": "ImageResolver keep_pinned pin",
+            "pyswarm.document": "Place",
             "pyswarm.invariants.state": "check_view",
             "pyswarm.model": "Node",
             "pyswarm.model.strings": "trimmed",
@@ -174,10 +179,8 @@ else:
             "pyswarm.network.answers": "TASKS",
             "pyswarm.node": "stack_rules",
             "pyswarm.node.admission": "Admission",
-            "pyswarm.node.convergence": """
-                Blocked Converged Failed Outcome Progress Watcher keeps_failing monitor_left
-                starts_after
-            """,
+            "pyswarm.node.convergence": "Watcher keeps_failing monitor_left starts_after",
+            "pyswarm.node.convergence_results": "Blocked Converged Failed Outcome Progress",
             "pyswarm.node.explain": "explain_service explain_task",
             "pyswarm.node.locks": "ERROR_CHARACTERS_MAX HELD_SHARE RENEWED RENEW_SHARE check_lock",
             "pyswarm.node.lookup": "find has_label list_objects",
@@ -214,8 +217,8 @@ else:
             "pyswarm.runtime.tls": "ExternalCA TlsNetwork",
             "pyswarm.runtime.tls.external": "probe",
             "pyswarm.runtime.usage": "TaskUsage UsageBroker",
-            "pyswarm.scheduler": "Scheduler",
-            "pyswarm.scheduler.explain": "Explanation show_rejections",
+            "pyswarm.scheduler": "Plan Scheduler",
+            "pyswarm.scheduler.explain": "Explanation Explanations show_rejections",
             "pyswarm.scheduler.policy": "MakeScheduler",
             "pyswarm.scheduler.rebalance": "Move",
             "pyswarm.secretstore": "Kind UnlockKey check_name check_payload_size version_of",

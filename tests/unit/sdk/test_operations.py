@@ -9,13 +9,14 @@ from enum import Enum
 import attrs
 
 from pyswarm import Cluster, Daemon, LocalSwarm, Status
-from pyswarm.control.wire_classes import MODEL, NAMES
+from pyswarm.control.wire_classes import MODEL, value_classes
 from pyswarm.document import Place
 from pyswarm.sdk.operations import ApiObject, all_targets, operation_of, remote_methods
 from pyswarm.store import Change
 
 LIFECYCLE = {"start", "aclose"}
 SENT_IN_PARTS = (Change, Place)
+NAMES = {*MODEL.values(), *value_classes().values()}
 PUBLIC = {cls.__name__: cls for cls in NAMES}  # for names that only type checkers import
 
 

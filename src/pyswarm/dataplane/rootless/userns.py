@@ -23,10 +23,9 @@ from contextlib import suppress
 from functools import cache
 from threading import Lock
 
-from pyswarm.executors.process.launcher import source
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.open_files import restore_limit
-from pyswarm.ioutil.programs import run_program
+from pyswarm.ioutil.programs import run_program, source
 from pyswarm.ipam import Subnet
 
 ENTER = ("unshare", "--user", "--map-current-user", "--keep-caps", "--net")

@@ -7,17 +7,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from pyswarm.exports import on_first_use
+
 if TYPE_CHECKING:
     from pyswarm.docker.registry.client import (
         Credentials as Credentials,
         RegistryClient as RegistryClient,
     )
-
-
-def __getattr__(name: str) -> object:
-    """Import the client on first use: pinning a digest does not need it."""
-    if name not in ("Credentials", "RegistryClient"):
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from pyswarm.docker.registry import client
-
-    return getattr(client, name)
+else:
+    __getattr__ = on_first_use(
+        __name__,
+        {
+            "pyswarm.docker.registry.client": "Credentials RegistryClient",
+        },
+    )

@@ -60,10 +60,10 @@ from pyswarm.executors.container.states import engine_errors, gone_error, is_liv
 from pyswarm.executors.container.task_files import TaskFiles
 from pyswarm.executors.container.volumes import EngineVolumes, make_ready
 from pyswarm.executors.container.watch import EngineWatch
-from pyswarm.executors.credentials import stop_signal
 from pyswarm.executors.field_support import Support
 from pyswarm.executors.images import command_line
 from pyswarm.exports import exported_by
+from pyswarm.ioutil.signals import stop_signal
 from pyswarm.model.engine import Command, Image, Volume
 from pyswarm.model.objects import NodeDescription
 from pyswarm.model.resources import GenericResource

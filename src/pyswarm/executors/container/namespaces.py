@@ -32,12 +32,12 @@ import trio
 from pyswarm.agent import TaskContext, TaskFailed, TaskFile, TemporaryFailure
 from pyswarm.agent.executor import Attachment
 from pyswarm.dataplane.host_ports import in_namespace
-from pyswarm.dataplane.hosts_files import HOSTS, INSIDE
+from pyswarm.dataplane.hosts_files import HOSTS, INSIDE, hosts_file
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal, NoSuchObject, fields
 from pyswarm.executors.container.mutations import create, delete, shield_request
 from pyswarm.executors.container.networks import Endpoints, after_first, connect, on_first_network
 from pyswarm.executors.container.ownership import HOLDER_LABEL, NODE_LABEL
-from pyswarm.executors.process.sandbox_plan import hosts_file, resolver_file
+from pyswarm.executors.process.sandbox_plan import resolver_file
 
 REPOSITORY = "localhost/pyswarm-holder"
 PROGRAM = "holder"

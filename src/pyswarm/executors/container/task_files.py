@@ -24,9 +24,9 @@ from pyswarm.agent import TaskContext, TaskFile, TaskRejected
 from pyswarm.docker.client.addresses import EngineAddress
 from pyswarm.docker.client.engine import items
 from pyswarm.executors.directories import MEMORY_PLACE, is_memory, relative
-from pyswarm.executors.temporary import TemporaryDirectory, is_temporary, sweep
 from pyswarm.ioutil.paths import make_directory
 from pyswarm.ioutil.programs import run_program
+from pyswarm.ioutil.temporary import TemporaryDirectory, is_temporary, sweep
 
 
 class TaskFiles:

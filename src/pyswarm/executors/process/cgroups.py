@@ -22,8 +22,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from pyswarm.agent.executor import TaskRejected
-from pyswarm.executors.temporary import Lock
 from pyswarm.ioutil.paths import make_directory
+from pyswarm.ioutil.temporary import Lock
 from pyswarm.model.resources import NANO, ResourceRequirements
 
 ROOT = Path("/sys/fs/cgroup")

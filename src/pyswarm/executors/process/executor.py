@@ -39,7 +39,6 @@ from pyswarm.agent.executor import (
 )
 from pyswarm.dataplane.host_ports import in_namespace, on_host, reached_at, reached_inside
 from pyswarm.errors import FailedPrecondition, InvalidArgument
-from pyswarm.executors.credentials import stop_signal
 from pyswarm.executors.directories import Directories, sweep_host
 from pyswarm.executors.field_support import (
     NEEDS_ROOT,
@@ -67,6 +66,7 @@ from pyswarm.ioutil import private_paths
 from pyswarm.ioutil.capabilities import can_make_namespaces
 from pyswarm.ioutil.paths import absolute_path, checked_path
 from pyswarm.ioutil.process_table import below, usage_below
+from pyswarm.ioutil.signals import stop_signal
 from pyswarm.ioutil.thread import OwnThread
 from pyswarm.model.engine import Command, Image, Volume
 from pyswarm.model.functions import RUNNER

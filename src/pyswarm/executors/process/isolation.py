@@ -19,9 +19,9 @@ from functools import cache
 from pathlib import Path
 
 from pyswarm.agent.executor import TaskFailed
-from pyswarm.executors.process.launcher import source
 from pyswarm.ioutil import private_paths
 from pyswarm.ioutil.capabilities import effective
+from pyswarm.ioutil.programs import source
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 

@@ -14,13 +14,13 @@ import subprocess
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cache
-from importlib.resources import files
 
 from pyswarm.agent.executor import TaskFailed
 from pyswarm.executors.process.execution import encode_frame
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.fork import no_fork
 from pyswarm.ioutil.open_files import restore_limit
+from pyswarm.ioutil.programs import source
 from pyswarm.ioutil.thread import OwnThread
 
 ZYGOTE = "pyswarm.executors.process.zygote"
@@ -38,13 +38,6 @@ ATTEMPTS = 2
 
 
 @cache
-def source(module: str) -> str:
-    """Return a program's source code for Python's ``-c``, because the package may be inside an
-    archive."""
-    package, _, name = module.rpartition(".")
-    return (files(package) / f"{name}.py").read_text(encoding="utf-8")
-
-
 class ZygoteGone(OSError):
     """The zygote does not answer: it was killed."""
 

@@ -12,7 +12,7 @@ import attrs
 from pyswarm.agent.executor import TaskContext, TaskFailed, TaskRejected
 from pyswarm.agent.health import healthcheck_of, probe_command
 from pyswarm.dataplane.host_ports import chosen_ports
-from pyswarm.executors.credentials import User, find_user, rlimits, stop_signal
+from pyswarm.executors.credentials import User, find_user, rlimits
 from pyswarm.executors.directories import Directories, may_enter
 from pyswarm.executors.images import find_image
 from pyswarm.executors.process.cgroups import Cgroups
@@ -29,8 +29,9 @@ from pyswarm.executors.process.sandbox_plan import WORK, SandboxPlan, TaskDirect
 from pyswarm.executors.process.supervised import MARK, Launch
 from pyswarm.executors.process.survivors import make_survivable
 from pyswarm.executors.process.task import ProcessTask
-from pyswarm.executors.temporary import PREFIX
 from pyswarm.ioutil.capabilities import numbers
+from pyswarm.ioutil.signals import stop_signal
+from pyswarm.ioutil.temporary import PREFIX
 from pyswarm.model.engine import Command, Image
 
 INHERITED = ("PATH", "LANG", "LC_ALL", "LC_CTYPE", "TZ")

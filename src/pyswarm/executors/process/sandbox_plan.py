@@ -16,8 +16,8 @@ from typing import TypeAlias
 
 import attrs
 
-from pyswarm.agent.context import own_addresses
 from pyswarm.agent.executor import TaskContext, TaskRejected
+from pyswarm.dataplane.hosts_files import hosts_file
 from pyswarm.executors.directories import native_path
 from pyswarm.executors.field_support import NEEDS_ROOT, UNKNOWN_MOUNTS
 from pyswarm.executors.process.volume_mounts import VolumeMount
@@ -28,8 +28,6 @@ from pyswarm.ioutil.paths import make_directory
 from pyswarm.model.parse import tmpfs_options
 from pyswarm.model.specs import ContainerSpec, DNSConfig, Mount
 from pyswarm.model.states import MountType
-
-HOSTS_FIRST = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n"
 
 WORK = "/run/pyswarm/work"
 """The working directory of a task whose user may not enter a parent of its directory on the
@@ -307,20 +305,6 @@ def _etc(task: TaskContext, place: TaskDirectories) -> list[Planned]:
         path.chmod(0o644)
         found.append(_bind(str(path), "/etc/resolv.conf"))
     return found
-
-
-def hosts_file(task: TaskContext, *, with_hostname: bool = True) -> str:
-    """Return ``/etc/hosts``: the loopback, the service's entries, the task's name."""
-    lines = [HOSTS_FIRST.rstrip("\n")]
-    for entry in task.container.hosts:
-        words = entry.split()
-        if len(words) < 2 or "\n" in entry:
-            raise TaskRejected(f"invalid hosts entry: {entry!r} is not: IP NAME …")
-        lines.append(f"{words[0]}\t{' '.join(words[1:])}")
-    if with_hostname and task.container.hostname:
-        addresses = own_addresses(task.task) or ["127.0.1.1"]
-        lines += [f"{address}\t{task.container.hostname}" for address in addresses]
-    return "\n".join(lines) + "\n"
 
 
 def resolver_file(container: ContainerSpec, server: str = "") -> str:

@@ -31,10 +31,10 @@ from pyswarm.agent.context import task_context
 from pyswarm.executors.process.handover import OUTCOME, SOCKET
 from pyswarm.executors.process.supervised import MARK, Launch
 from pyswarm.executors.process.task import ProcessTask
-from pyswarm.executors.temporary import remove_tree
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.paths import make_directory
 from pyswarm.ioutil.process_table import kill_rest
+from pyswarm.ioutil.temporary import remove_tree
 from pyswarm.model.objects import Task
 from pyswarm.model.specs import ContainerSpec, PortConfig, TaskSpec
 from pyswarm.model.wire import decode_trusted, encode

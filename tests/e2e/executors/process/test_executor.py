@@ -17,12 +17,13 @@ import trio
 
 from pyswarm.agent import Executor, TaskFailed, TaskFile, TaskRejected
 from pyswarm.executors import Image
-from pyswarm.executors.credentials import User, stop_signal
+from pyswarm.executors.credentials import User
 from pyswarm.executors.directories import Directories
 from pyswarm.executors.images import NOT_A_CONTAINER
 from pyswarm.executors.process.executor import ProcessExecutor
-from pyswarm.executors.temporary import sweep
 from pyswarm.ioutil.process_table import children_of, is_alive
+from pyswarm.ioutil.signals import stop_signal
+from pyswarm.ioutil.temporary import sweep
 from pyswarm.model.resources import GenericResource
 from pyswarm.model.specs import ContainerSpec, LogDriver, Privileges, Ulimit
 from pyswarm.testing.executors import Bench, ShellBehaviours

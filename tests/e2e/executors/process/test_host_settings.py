@@ -17,7 +17,7 @@ from pyswarm.agent import task_context
 from pyswarm.dataplane.dns import ResolvFile
 from pyswarm.executors import ProcessExecutor
 from pyswarm.executors.process.sandbox_plan import resolver_file
-from pyswarm.executors.temporary import TemporaryDirectory, remove_tree, sweep
+from pyswarm.ioutil.temporary import TemporaryDirectory, remove_tree, sweep
 from pyswarm.model import Task, TaskSpec
 
 HOST_PROGRAM = r"""
