@@ -7,25 +7,28 @@ import inspect
 import re
 import sys
 from importlib import import_module
-from importlib.metadata import version as installed_version
 from pathlib import Path
 from types import UnionType
 from typing import Any, get_type_hints, is_typeddict
 
 from sphinx.pycode import ModuleAnalyzer
+from sphinx.util.docutils import SphinxDirective
 
-from pyswarm import blocking
+import pyswarm
 from pyswarm.exports import defining_module
 from pyswarm.ioutil.operations import ApiObject
-from pyswarm.sdk.sync import SyncProxy
+from pyswarm.model import ServiceOptions
+
+HERE = Path(__file__).parent
 
 gc.set_threshold(1_000_000)  # Sphinx keeps its trees, so frequent collections only cost time
 
 project = "pyswarm"
 author = "the pyswarm contributors"
-release = version = installed_version("pyswarm-orchestrator")
+release = version = pyswarm.__version__
 
-extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.autosummary", "sphinx.ext.napoleon"]
+autosummary_generate = False
 myst_enable_extensions = ["colon_fence", "deflist"]
 myst_heading_anchors = 4
 exclude_patterns = ["_build"]
@@ -58,11 +61,7 @@ def public_objects(module: str) -> dict[str, Any]:
     return objects
 
 
-# The blocking classes are derived on first use, and their stub file lists them.
-STUB = Path(blocking.__file__).with_suffix(".pyi").read_text(encoding="utf-8")
-blocking.__all__ = ["Block", "Startable", "Stream", *re.findall(r"^class ([A-Z]\w+)", STUB, re.M)]
-
-MODULES = sorted(page.stem for page in (Path(__file__).parent / "api").glob("*.rst"))
+MODULES = ["pyswarm", *sorted(page.stem for page in (HERE / "api").glob("pyswarm.*.rst"))]
 OBJECTS = {module: public_objects(module) for module in MODULES}
 
 # A class that several modules export is documented once, in the module that it names as its own.
@@ -118,12 +117,25 @@ def list_constants(
     if what != "module":
         return
     for name, thing in OBJECTS.get(module, {}).items():
-        if not is_constant(thing) or name.startswith("_"):
-            continue
-        lines += ["", f".. py:data:: {name}"]
-        if isinstance(thing, int | float | str | UnionType):
-            lines.append(f"   :value: {thing!r}")
-        lines += ["", *(f"   {line}" for line in constant_docstring(name, thing)), ""]
+        if is_constant(thing) and not name.startswith("_"):
+            lines += constant_entry(name, thing)
+
+
+class Constant(SphinxDirective):
+    """``.. constant:: NAME`` documents a constant or type alias of ``pyswarm``."""
+
+    required_arguments = 1
+
+    def run(self) -> list[Any]:
+        (name,) = self.arguments
+        return self.parse_text_to_nodes("\n".join(constant_entry(name, getattr(pyswarm, name))))
+
+
+def constant_entry(name: str, thing: Any) -> list[str]:
+    lines = ["", f".. py:data:: {name}"]
+    if isinstance(thing, int | float | str | UnionType):
+        lines.append(f"   :value: {thing!r}")
+    return [*lines, "", *(f"   {line}" for line in constant_docstring(name, thing)), ""]
 
 
 def constant_docstring(name: str, thing: Any) -> list[str]:
@@ -137,11 +149,37 @@ def constant_docstring(name: str, thing: Any) -> list[str]:
 
 def hide_constructor(app: Any, what: str, name: str, thing: Any, *_: object) -> Any:
     """Collections and handles come from a ``Cluster``, so their constructors are not for users."""
-    is_internal = what == "class" and issubclass(thing, ApiObject | SyncProxy)
+    is_internal = what == "class" and issubclass(thing, ApiObject)
     return ("", None) if is_internal and not name.endswith(".LocalSwarm") else None
 
 
+# What api.md describes once, by class. Sphinx shows an inherited member under each subclass.
+SHORT_FORMS = ("parallelism", "delay", "failure_action", "monitor", "max_failure_ratio", "order")
+OTHER_SPELLINGS = {
+    "ServiceOptions": {"dir", "force_update"},
+    "ServiceChanges": {*ServiceOptions.__annotations__, *SHORT_FORMS},
+    "ServiceHandle": {"force_update"},
+}
+
+
+def skip_repetition(app: Any, what: str, name: str, *_: object) -> bool | None:
+    """Leave out ``to_dict`` and the other spellings of a keyword or method."""
+    cls = app.env.temp_data.get("autodoc:class")
+    if what == "module":
+        return None
+    is_repeated = name == "to_dict" and cls != "Serializable"
+    return True if is_repeated or name in OTHER_SPELLINGS.get(cls, ()) else None
+
+
+def link_pages(app: Any, what: str, name: str, thing: Any, options: Any, lines: list[str]) -> None:
+    """Turn ``docs/locks.md``, which readers of the source can follow, into a link."""
+    lines[:] = [re.sub(r"`*docs/([\w-]+)\.md(#[\w-]+)?`*", r":doc:`/\1`", line) for line in lines]
+
+
 def setup(app: Any) -> None:
+    app.add_directive("constant", Constant)
+    app.connect("autodoc-skip-member", skip_repetition)
+    app.connect("autodoc-process-docstring", link_pages, priority=600)
     app.connect("autodoc-skip-member", skip_reexport)
     app.connect("autodoc-process-docstring", list_reexports)
     app.connect("autodoc-process-docstring", list_constants)
