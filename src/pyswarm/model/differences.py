@@ -33,11 +33,14 @@ IN_ORDER = ("command", "args", "test")  # lists whose order matters; they are sh
 @exported_by("pyswarm")
 @attrs.frozen
 class Difference:
-    """A change of one field, or of one entry of a list or mapping; "" if it was or is absent."""
+    """A change of one field, or of one entry of a list or mapping."""
 
     field: str
+    """The field's name."""
     old: str = ""
+    """The old value, or ``""`` if there was none."""
     new: str = ""
+    """The new value, or ``""`` if there is none."""
 
     def __str__(self) -> str:
         if self.old and self.new:

@@ -62,12 +62,16 @@ class UpdateService:
 @value
 @attrs.frozen(weakref_slot=False)
 class RemoveService:
+    """Remove a service and stop its tasks."""
+
     service_id: str
 
 
 @value
 @attrs.frozen(weakref_slot=False)
 class CreateNetwork:
+    """Create a network."""
+
     spec: NetworkSpec
     id: str = ""
 
@@ -75,6 +79,8 @@ class CreateNetwork:
 @value
 @attrs.frozen(weakref_slot=False)
 class RemoveNetwork:
+    """Remove a network that no service uses."""
+
     id: str
 
 
@@ -107,12 +113,16 @@ class UpdateSecret:
 @value
 @attrs.frozen(weakref_slot=False)
 class RemoveSecret:
+    """Remove a secret that no service uses."""
+
     id: str
 
 
 @value
 @attrs.frozen(weakref_slot=False)
 class CreateConfig:
+    """Create a config with a sealed payload."""
+
     spec: ConfigSpec
     payload: Sealed | None = None
     id: str = ""
@@ -133,12 +143,16 @@ class UpdateConfig_:
 @value
 @attrs.frozen(weakref_slot=False)
 class RemoveConfig:
+    """Remove a config that no service uses."""
+
     id: str
 
 
 @value
 @attrs.frozen(weakref_slot=False)
 class CreateVolume:
+    """Create a cluster volume."""
+
     spec: VolumeSpec
     id: str = ""
 
@@ -146,6 +160,8 @@ class CreateVolume:
 @value
 @attrs.frozen(weakref_slot=False)
 class UpdateVolume:
+    """Replace the spec of a cluster volume."""
+
     id: str
     version: int
     spec: VolumeSpec
@@ -154,6 +170,8 @@ class UpdateVolume:
 @value
 @attrs.frozen(weakref_slot=False)
 class RemoveVolume:
+    """Remove a cluster volume."""
+
     id: str
     force: bool = False
 
@@ -161,6 +179,8 @@ class RemoveVolume:
 @value
 @attrs.frozen(weakref_slot=False)
 class CreateExtension:
+    """Register a kind of custom objects."""
+
     spec: ExtensionSpec
     id: str = ""
 
@@ -168,12 +188,16 @@ class CreateExtension:
 @value
 @attrs.frozen(weakref_slot=False)
 class RemoveExtension:
+    """Remove a kind of custom objects."""
+
     id: str
 
 
 @value
 @attrs.frozen(weakref_slot=False)
 class CreateResource:
+    """Create a custom object of a registered kind."""
+
     spec: ResourceSpec
     id: str = ""
 
@@ -181,6 +205,8 @@ class CreateResource:
 @value
 @attrs.frozen(weakref_slot=False)
 class UpdateResource:
+    """Replace the spec of a custom object."""
+
     id: str
     version: int
     spec: ResourceSpec
@@ -189,6 +215,8 @@ class UpdateResource:
 @value
 @attrs.frozen(weakref_slot=False)
 class RemoveResource:
+    """Remove a custom object."""
+
     id: str
 
 
@@ -246,6 +274,8 @@ class RecordOutcomes:
 @value
 @attrs.frozen(weakref_slot=False)
 class UpdateNode:
+    """Replace the spec of a node."""
+
     node_id: str
     version: int
     spec: NodeSpec
@@ -278,6 +308,8 @@ class UpdateSwarm:
 @value
 @attrs.frozen(weakref_slot=False)
 class RemoveTask:
+    """Remove one task."""
+
     task_id: str
 
 
@@ -331,6 +363,8 @@ class AcquireLock:
 @value
 @attrs.frozen(weakref_slot=False)
 class RenewLock:
+    """Extend the lease of a lock's holder or waiter."""
+
     id: str = attrs.field(default="", metadata=since(3))
 
 

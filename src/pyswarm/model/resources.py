@@ -12,13 +12,16 @@ UNIT = 1000  # Thousandths in one unit of a generic resource
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class GenericResource(Spec):
-    """A number of units of a kind (``count``), named units of it (``names``), or a share of one
-    unit (``thousandths``). A share that is assigned to a task has its unit in ``names``."""
+    """An amount of a custom resource, such as GPUs."""
 
     kind: str
+    """The resource's name."""
     count: int = 0
+    """A number of whole units."""
     names: tuple[str, ...] = ()
+    """Named units. A share that is assigned to a task has its unit here."""
     thousandths: int = attrs.field(default=0, metadata=since(4))
+    """A share of one unit."""
     numbered: tuple[str, ...] = attrs.field(default=(), eq=False, metadata=since(4))
     """Which of a node's counted units ("0", "1" and so on) a task's ``count`` stands for. Counted
     units are interchangeable, so comparisons ignore this."""
@@ -31,11 +34,14 @@ class GenericResource(Spec):
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class Resources(Spec):
-    """Amounts of nano-CPUs, memory in bytes, and generic resources in order of kind."""
+    """What a node offers, or what a task reserves."""
 
     nano_cpus: int = 0
+    """CPUs, in billionths."""
     memory_bytes: int = 0
+    """Memory, in bytes."""
     generic: tuple[GenericResource, ...] = ()
+    """Custom resources, sorted by kind."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
@@ -43,23 +49,32 @@ class Limits(Spec):
     """The most that a task may use; 0 means no limit. The scheduler ignores limits."""
 
     nano_cpus: int = 0
+    """CPUs, in billionths."""
     memory_bytes: int = 0
+    """Memory, in bytes."""
     pids: int = 0
+    """The number of processes."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class ResourceRequirements(Spec):
-    """Limits and reservations of a task. The scheduler counts reservations only."""
+    """What a task reserves, and how much it may use."""
 
     limits: Limits = Limits()
+    """The most that the task may use. The scheduler ignores it."""
     reservations: Resources = Resources()
+    """What a node must have free for the task."""
     swap_bytes: int | None = None
+    """The swap space that it may use in addition to its memory. -1 means no limit."""
     memory_swappiness: int | None = None
+    """From 0 to 100: how readily the kernel swaps the task's memory."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class Platform(Spec):
-    """Operating system and architecture (``arm/v7`` with a variant). In a spec, empty means any."""
+    """An operating system and architecture. In a spec, an empty field matches any."""
 
     os: str = ""
+    """The operating system, such as ``"linux"``."""
     architecture: str = ""
+    """The architecture with any variant, such as ``"amd64"`` or ``"arm/v7"``."""

@@ -60,47 +60,62 @@ class GenericSpec(Spec):
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class RestartPolicy(Spec):
-    """The rules for replacing ended tasks. ``None`` means Swarm's default (any, 5 s, no limit)."""
+    """The rules for replacing tasks that have ended."""
 
     condition: RestartCondition = RestartCondition.ANY
+    """After which kinds of ending a task is replaced."""
     delay: float | None = None
+    """The seconds before the replacement starts. None means 5."""
     max_attempts: int = attrs.field(default=0, metadata=at_least(0))
+    """How often a slot's task is replaced at most. 0 means no limit."""
     window: float = 0.0
+    """The seconds over which attempts are counted. 0 counts all of them."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class Preference(Spec):
-    """Spread tasks over the values of ``node.labels.KEY`` or ``engine.labels.KEY``."""
+    """A placement preference, which spreads tasks evenly over the values of a label."""
 
     spread: str
+    """The label, as ``node.labels.KEY`` or ``engine.labels.KEY``."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class Placement(Spec):
-    """Constraints and preferences for nodes, and the most tasks on each node (0: no limit)."""
+    """Which nodes a service's tasks may run on, and how they are spread."""
 
     constraints: tuple[str, ...] = ()
+    """Conditions that a node must meet, such as ``"node.labels.zone==east"``."""
     preferences: tuple[Preference, ...] = ()
+    """The labels to spread over, in order of precedence."""
     max_replicas: int = attrs.field(default=0, metadata=at_least(0))
+    """The largest number of tasks on one node. 0 means no limit."""
     platforms: tuple[Platform, ...] = ()
+    """The platforms that tasks may run on. Empty means any."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class LogDriver(Spec):
-    """The driver for the output of tasks; without a name, the default of swarm or node applies."""
+    """The driver that stores the output of tasks."""
 
     name: str = ""
+    """The driver's name. If it is empty, the default of the swarm or the node applies."""
     options: Labels = no_labels
+    """The driver's options, such as ``max-size``."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class NetworkAttachmentConfig(Spec):
-    """A network to attach a task to. ``target`` is its id, or a name that the request resolves."""
+    """A network that a service's tasks are attached to."""
 
     target: str
+    """The network's id. A request may also give its name."""
     aliases: tuple[str, ...] = ()
+    """Further DNS names of the service on this network."""
     addresses: tuple[str, ...] = ()
+    """Fixed addresses that a standalone container asks for."""
     driver_options: Labels = no_labels
+    """Options for the network's driver."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
@@ -113,32 +128,42 @@ class ResourceReference(Spec):
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class TaskSpec(Spec):
-    """The spec of each task of a service. Exactly one runtime is set.
-
-    ``given`` names parts that the request had without content, such as ``Placement``. As in Docker,
-    the API returns them as empty rather than absent. They have no other meaning.
-    """
+    """The spec of each task of a service. Exactly one of ``container``, ``attachment`` and
+    ``generic`` is set."""
 
     container: ContainerSpec | None = None
+    """The program to run, as a container, process or function."""
     attachment: AttachmentSpec | None = None
+    """The standalone container that this task attaches to a network."""
     generic: GenericSpec | None = None
+    """The payload for a custom runtime."""
     resources: ResourceRequirements = ResourceRequirements()
+    """What each task reserves, and how much it may use."""
     restart: RestartPolicy | None = None
+    """When ended tasks are replaced. None means always, after 5 seconds."""
     placement: Placement = Placement()
+    """Where tasks may run."""
     log_driver: LogDriver | None = None
+    """Where the output is stored. None means the swarm's default."""
     networks: tuple[NetworkAttachmentConfig, ...] = ()
+    """The networks that each task is attached to."""
     force_update: int = 0
+    """A counter. Changing it replaces every task."""
     resource_references: tuple[ResourceReference, ...] = ()
+    """The custom objects that the task uses."""
     given: tuple[str, ...] = ()
+    """The sections that a Docker client sent empty, such as ``Placement``. The Engine API returns
+    them as empty instead of absent. They have no other effect."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class Replicated(Spec, Variant):
-    """A fixed number of tasks, in slots from 1."""
+    """The mode of a service with a fixed number of tasks."""
 
     replicas: int = attrs.field(
         default=1, metadata=at_least(0, "Number of replicas must be non-negative")
     )
+    """The number of tasks. Their slots are numbered from 1."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
@@ -148,14 +173,16 @@ class Global(Spec, Variant):
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class ReplicatedJob(Spec, Variant):
-    """A job in slots. ``total_completions`` None: as many as may run at once."""
+    """The mode of a job that runs until a number of its tasks have completed."""
 
     max_concurrent: int = attrs.field(
         default=1, metadata=at_least(0, "Maximum concurrent jobs must not be negative")
     )
+    """How many tasks run at once."""
     total_completions: int | None = attrs.field(
         default=None, metadata=at_least(0, "Total completed jobs must not be negative")
     )
+    """How many tasks must complete. None means ``max_concurrent``."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
@@ -176,86 +203,119 @@ MODE_WORDS: dict[type, str] = {
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class UpdateConfig(Spec):
-    """The settings of a rolling update or rollback. ``parallelism`` 0: all slots at once.
-
-    ``monitor`` None: 30 s for an update, 5 s for a rollback.
-    """
+    """The settings of a rolling update or rollback."""
 
     parallelism: int = attrs.field(default=1, metadata=at_least(0))
+    """How many slots are replaced at once. 0 means all of them."""
     delay: float = 0.0
+    """The seconds between two batches."""
     failure_action: FailureAction = FailureAction.PAUSE
+    """What happens when too many of the new tasks fail."""
     monitor: float | None = None
+    """The seconds for which each new task is watched for failure. None means 30 for an update, and
+    5 for a rollback."""
     max_failure_ratio: float = 0.0
+    """The fraction of tasks that may fail before ``failure_action`` applies."""
     order: UpdateOrder = UpdateOrder.STOP_FIRST
+    """Whether a slot's old task stops before or after its new one starts."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class PortConfig(Spec):
-    """A published port. ``published_port`` 0: the swarm chooses (in ingress mode 30000-32767)."""
+    """A published port."""
 
     target_port: int = attrs.field(metadata=at_least(0))
+    """The port on which the task listens."""
     published_port: int = attrs.field(default=0, metadata=at_least(0))
+    """The port on the nodes. With 0 the swarm chooses one, in ingress mode from 30000 to 32767."""
     protocol: Protocol = Protocol.TCP
+    """The transport protocol."""
     publish_mode: PublishMode = PublishMode.INGRESS
+    """Whether the port is open on every node, or only where a task runs."""
     name: str = ""
+    """An optional name for the port."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class EndpointSpec(Spec):
-    """How clients reach a service: by a virtual IP or its tasks' addresses, and by its published
-    ports."""
+    """How clients reach a service."""
 
     mode: EndpointMode = EndpointMode.VIP
+    """Whether the service's name resolves to a virtual IP or to its tasks."""
     ports: tuple[PortConfig, ...] = ()
+    """The published ports."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class ServiceSpec(Spec):
-    """The spec of a service: its name, the spec of its tasks, and how many of them to run."""
+    """The desired state of a service. :func:`service_spec` builds one from flat keywords."""
 
     name: str
+    """The service's name, which is unique in the swarm."""
     task: TaskSpec
+    """What each task runs, and where."""
     mode: ServiceMode = Replicated()
+    """How many tasks run, and whether they are expected to complete."""
     labels: Labels = no_labels
+    """Labels of the service itself."""
     update: UpdateConfig | None = None
+    """The settings of rolling updates. None means the defaults."""
     rollback: UpdateConfig | None = None
+    """The settings of rollbacks. None means the defaults."""
     endpoint: EndpointSpec | None = None
+    """The published ports and the endpoint mode."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class IPAMConfig(Spec):
-    """A subnet of a network, as requested or as allocated, in text form."""
+    """A subnet of a network, as requested or as allocated."""
 
     subnet: str = ""
+    """The subnet in CIDR notation."""
     range: str = ""
+    """The part of the subnet that addresses are allocated from, in CIDR notation."""
     gateway: str = ""
+    """The gateway's address."""
     reserved: Labels = no_labels
+    """Addresses that are never allocated, by name."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class IPAMOptions(Spec):
-    """The subnets of a network; without any it gets one from the swarm's pools. ``options`` are for
-    the driver; the built-in one has none, but keeps and shows them."""
+    """How a network gets its subnets."""
 
     driver: str = ""
+    """The name of a custom IPAM driver. Empty means the built-in one."""
     configs: tuple[IPAMConfig, ...] = ()
+    """The requested subnets. Without any, the network gets one from the swarm's pools."""
     options: Labels = no_labels
+    """Options for the driver. The built-in one stores and shows them, but has none."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class NetworkSpec(Spec):
-    """The spec of a network. ``ingress``: for published ports. ``internal``: no outside access."""
+    """The desired state of a network."""
 
     name: str
+    """The network's name, which is unique in the swarm."""
     labels: Labels = no_labels
+    """Labels of the network."""
     driver: str = "overlay"
+    """The network driver."""
     driver_options: Labels = no_labels
+    """The driver's options, such as ``encrypted``."""
     ipv6: bool = False
+    """Whether IPv6 is enabled."""
     internal: bool = False
+    """Whether the network gives no access to the outside."""
     attachable: bool = False
+    """Whether standalone containers may attach to it."""
     ingress: bool = False
+    """Whether this is the network that carries published ports."""
     ipam: IPAMOptions = IPAMOptions()
+    """The network's subnets."""
     config_from: str = ""
+    """The node-local network that the configuration is taken from."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
@@ -263,87 +323,125 @@ class Driver(Spec):
     """A plugin by name, with its options."""
 
     name: str
+    """The plug-in's name."""
     options: Labels = no_labels
+    """The options that it receives."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class SecretSpec(Spec):
-    """The spec of a secret, whose sealed payload is kept apart. ``templating_options`` are for the
-    driver ``templating``; the built-in one has none, but keeps and shows them."""
+    """The desired state of a secret, without its payload."""
 
     name: str
+    """The secret's name, which is unique in the swarm."""
     labels: Labels = no_labels
+    """Labels of the secret."""
     templating: str = ""
+    """``"golang"`` expands the payload as a template for each task."""
     driver: Driver | None = None
+    """The driver that supplies the payload, if the swarm does not store it."""
     templating_options: Labels = no_labels
+    """Options for the template driver. The built-in one stores and shows them, but has none."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class ConfigSpec(Spec):
-    """The spec of a config, without its payload. Unlike Docker, pyswarm has drivers for configs."""
+    """The desired state of a config, without its payload."""
 
     name: str
+    """The config's name, which is unique in the swarm."""
     labels: Labels = no_labels
+    """Labels of the config."""
     templating: str = ""
+    """``"golang"`` expands the payload as a template for each task."""
     driver: Driver | None = None
+    """The driver that supplies the payload. Docker has drivers only for secrets."""
     templating_options: Labels = no_labels
+    """Options for the template driver. The built-in one stores and shows them, but has none."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class NodeSpec(Spec):
-    """The settings of a node. ``name`` is free text; lists show the host name."""
+    """The settings of a node."""
 
     name: str = ""
+    """Free text. Lists show the node's host name instead."""
     labels: Labels = no_labels
+    """Labels that constraints see as ``node.labels.*``."""
     desired_role: Role = Role.WORKER
+    """The role that the node should have."""
     membership: Membership = Membership.ACCEPTED
+    """Whether the node was accepted into the swarm."""
     availability: Availability = Availability.ACTIVE
+    """Whether the node takes tasks."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class ExternalCA(Spec):
-    """An external CA that signs in place of the swarm's, under the root ``ca_cert`` (PEM)."""
+    """An external CA that signs node certificates in place of the swarm's own."""
 
     url: str
+    """The address that signing requests are sent to."""
     protocol: str = "cfssl"
+    """The protocol of that server."""
     options: Labels = no_labels
+    """Options that are stored with the CA."""
     ca_cert: bytes = b""
+    """The root certificate that it signs under, in PEM format."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class CAConfig(Spec):
-    """The settings for certificates. A new root, or a new ``force_rotate``, starts a rotation."""
+    """The settings for node certificates."""
 
     node_cert_expiry: float = 2160 * 3600.0
+    """The lifetime of a node certificate, in seconds."""
     external_cas: tuple[ExternalCA, ...] = ()
+    """External CAs that sign in place of the swarm's own."""
     signing_ca_cert: bytes = b""
+    """The desired root certificate, in PEM format. A new one starts a rotation."""
     signing_ca_key: bytes = attrs.field(default=b"", repr=False)
+    """Its private key, in PEM format."""
     force_rotate: int = 0
+    """A counter. Changing it starts a rotation to a generated root."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class RaftSettings(Spec):
-    """The settings of Raft. The ticks are only stored, for compatibility with Docker."""
+    """The settings of the managers' log."""
 
     snapshot_interval: int = attrs.field(default=10_000, metadata=at_least(0))
+    """The number of log entries between snapshots."""
     keep_old_snapshots: int = attrs.field(default=0, metadata=at_least(0))
+    """The number of older snapshots to keep."""
     log_entries_for_slow_followers: int = attrs.field(default=500, metadata=at_least(0))
+    """The number of entries that are kept behind a snapshot."""
     heartbeat_tick: int = 1
+    """It is only stored, for compatibility with Docker."""
     election_tick: int = 10
+    """It is only stored, for compatibility with Docker."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
 class SwarmSpec(Spec):
-    """The settings of the swarm. Its name is always ``default``."""
+    """The settings of the swarm."""
 
     name: str = "default"
+    """The name is always ``"default"``."""
     labels: Labels = no_labels
+    """Labels of the swarm."""
     task_history_retention_limit: int = 5
+    """How many tasks are kept for each slot, including ended ones."""
     raft: RaftSettings = RaftSettings()
+    """The settings of the managers' log."""
     heartbeat_period: float = 5.0
+    """The seconds between a node's heartbeats."""
     ca: CAConfig = CAConfig()
+    """The settings for node certificates."""
     autolock: bool = False
+    """Whether a restarted manager needs the unlock key."""
     default_log_driver: LogDriver | None = None
+    """The log driver of services that name none."""
 
 
 @attrs.frozen(weakref_slot=False, repr=False)

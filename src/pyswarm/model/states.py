@@ -27,19 +27,33 @@ class TaskState(Grade):
     """The observed state of a task (``state``), or the one it should reach (``desired_state``)."""
 
     NEW = 0
+    """The task has been created."""
     PENDING = 64
+    """It has its addresses, and waits for a node."""
     ASSIGNED = 192
+    """The scheduler has chosen its node."""
     ACCEPTED = 256
+    """The node has received it."""
     PREPARING = 320
+    """The node is preparing it, for example by pulling its image."""
     READY = 384
+    """It is prepared, and can start."""
     STARTING = 448
+    """It is starting, or waits for its first successful health check."""
     RUNNING = 512
+    """It runs, and is healthy if it has a health check."""
     COMPLETE = 576
+    """It ended by itself with exit code 0."""
     SHUTDOWN = 640
+    """The swarm stopped it."""
     FAILED = 704
+    """It ended with an error, or became unhealthy."""
     REJECTED = 768
+    """The node could not run it."""
     REMOVE = 800
+    """As a desired state: stop the task, and then delete it."""
     ORPHANED = 832
+    """Its node was down for so long that its resources were freed."""
 
 
 DESIRED_STATES = (
@@ -53,10 +67,12 @@ DESIRED_STATES = (
 
 
 class Role(Grade):
-    """The role of a node. A manager is a worker too."""
+    """The role of a node."""
 
     WORKER = 0
+    """The node runs tasks."""
     MANAGER = 1
+    """The node also holds the swarm's state and serves the API."""
 
     @property
     def organizational_unit(self) -> str:
@@ -68,66 +84,92 @@ class Membership(Grade):
     """Whether a node was accepted into the swarm."""
 
     PENDING = 0
+    """The node has not been accepted yet."""
     ACCEPTED = 1
+    """The node is a member."""
 
 
 class Availability(Grade):
-    """Whether a node takes new tasks (active), only keeps its own (pause), or neither (drain)."""
+    """Whether a node takes tasks."""
 
     ACTIVE = 0
+    """The node takes new tasks."""
     PAUSE = 1
+    """It keeps its tasks, but takes no new ones."""
     DRAIN = 2
+    """Its tasks move to other nodes."""
 
 
 class NodeState(Grade):
     """The state of a node, by its heartbeats."""
 
     UNKNOWN = 0
+    """The leader has not heard from the node yet."""
     DOWN = 1
+    """Its heartbeats have stopped, and its tasks are replaced."""
     READY = 2
+    """Its heartbeats arrive."""
     DISCONNECTED = 3
+    """Docker defines this state. pyswarm does not use it."""
 
 
 class Reachability(Grade):
-    """Whether the leader can reach a manager; added to answers, never stored."""
+    """Whether the leader can reach a manager. It is added to replies, and never stored."""
 
     UNKNOWN = 0
+    """There is no information yet."""
     UNREACHABLE = 1
+    """The manager does not answer."""
     REACHABLE = 2
+    """The manager answers."""
 
 
 class RestartCondition(Choice):
-    """The kind of end after which a task is restarted."""
+    """When a task that has ended is replaced."""
 
     NONE = "none"
+    """Never."""
     ON_FAILURE = "on-failure"
+    """Unless it completed successfully."""
     ANY = "any"
+    """Always."""
 
 
 class FailureAction(Choice):
-    """The reaction of an update to too many failed tasks."""
+    """What an update does when too many of its tasks fail."""
 
     PAUSE = "pause"
+    """It stops replacing tasks."""
     CONTINUE = "continue"
+    """It goes on."""
     ROLLBACK = "rollback"
+    """It returns the service to its previous spec."""
 
 
 class UpdateOrder(Choice):
-    """Whether an update stops the old task of a slot first, or starts the new one first."""
+    """The order in which an update replaces a slot's task."""
 
     STOP_FIRST = "stop-first"
+    """The old task stops before the new one starts."""
     START_FIRST = "start-first"
+    """The old task stops once the new one runs."""
 
 
 class UpdateState(Choice):
     """The state of a rolling update or rollback."""
 
     UPDATING = "updating"
+    """Tasks are being replaced."""
     PAUSED = "paused"
+    """The update waits, because tasks failed or it needs approval."""
     COMPLETED = "completed"
+    """All tasks have the new spec."""
     ROLLBACK_STARTED = "rollback_started"
+    """Tasks are returning to the previous spec."""
     ROLLBACK_PAUSED = "rollback_paused"
+    """The rollback stopped because tasks failed."""
     ROLLBACK_COMPLETED = "rollback_completed"
+    """All tasks have the previous spec again."""
 
     @property
     def is_under_way(self) -> bool:
@@ -159,44 +201,60 @@ of the service starts again at None, and a rollback, automatic or manual, at ROL
 
 
 class EndpointMode(Choice):
-    """The addresses behind a service's name: one virtual IP, or those of all its tasks."""
+    """What a service's name resolves to."""
 
     VIP = "vip"
+    """One virtual IP, which balances connections over the tasks."""
     DNSRR = "dnsrr"
+    """The addresses of all its tasks."""
 
 
 class PublishMode(Choice):
-    """Whether a published port is open on every node, or only where a task runs."""
+    """Where a published port is open."""
 
     INGRESS = "ingress"
+    """On every node, through the routing mesh."""
     HOST = "host"
+    """Only on the nodes that run a task."""
 
 
 class Protocol(Choice):
     """The transport protocol of a port."""
 
     TCP = "tcp"
+    """The Transmission Control Protocol."""
     UDP = "udp"
+    """The User Datagram Protocol."""
     SCTP = "sctp"
+    """The Stream Control Transmission Protocol."""
 
 
 class MountType(Choice):
     """The kind of a mount."""
 
     BIND = "bind"
+    """A file or directory of the node."""
     VOLUME = "volume"
+    """A volume on the node, which outlives its tasks if it has a name."""
     TMPFS = "tmpfs"
+    """A directory in memory."""
     NPIPE = "npipe"
+    """A Windows named pipe."""
     CLUSTER = "cluster"
+    """A CSI cluster volume."""
     IMAGE = "image"
+    """The files of an image."""
 
 
 class TaskOrigin(Grade):
-    """Why a task was created. Restarts and failures of an update are counted by it."""
+    """Why a task was created."""
 
     CREATED = 0
+    """Its slot is new."""
     RESTARTED = 1
+    """It replaces a task that ended."""
     UPDATED = 2
+    """It replaces a task with an older spec."""
 
 
 UNKNOWN_WORDS: dict[type[Enum], str] = {

@@ -62,9 +62,11 @@ class AdmissionRequest:
     """The second argument of an admission function. It is valid only during the call."""
 
     caller: Caller
+    """Who made the request."""
     old: ServiceSpec | None
     """The spec that would be replaced; None for a new service."""
     view: SwarmView = attrs.field(repr=False)
+    """The swarm, with all earlier requests applied."""
     is_rollback: bool = False
     """Whether the spec is the service's previous one, in a manual or automatic rollback."""
     is_dry_run: bool = False

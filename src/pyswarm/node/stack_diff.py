@@ -41,20 +41,22 @@ from pyswarm.store import Reader, Store
 @exported_by("pyswarm")
 @attrs.frozen
 class StackChange(Serializable):
-    """The change of one network, secret, config or service, called ``name`` in the swarm.
-
-    ``starts`` and ``stops`` have the node of each task that starts or stops at once, ``later`` has
-    the current nodes of tasks that a rolling update replaces afterwards.
-    """
+    """How a deployment changes one network, secret, config or service."""
 
     kind: str
+    """The kind of the object."""
     name: str
+    """Its name in the swarm."""
     action: str
     """``create``, ``update`` or ``remove``."""
     fields: tuple[Difference, ...] = ()
+    """The fields that change."""
     starts: tuple[str, ...] = ()
+    """The node of each task that starts at once."""
     stops: tuple[str, ...] = ()
+    """The node of each task that stops at once."""
     later: tuple[str, ...] = ()
+    """The current node of each task that a rolling update replaces afterwards."""
     waits: tuple[str, ...] = ()
     """The reason for each task that would find no node."""
 
@@ -86,11 +88,14 @@ def _is_later(name: str) -> bool:
 @exported_by("pyswarm")
 @attrs.frozen
 class StackDiff(Serializable):
-    """All changes of a deployment. The object is false if there are none."""
+    """The changes that a deployment would make. It is false if there are none."""
 
     stack: str
+    """The stack's name."""
     changes: tuple[StackChange, ...] = ()
+    """One entry for each object that changes."""
     warnings: tuple[str, ...] = ()
+    """Warnings about the files, or about what could not be compared."""
 
     def __bool__(self) -> bool:
         return bool(self.changes)

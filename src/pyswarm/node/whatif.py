@@ -81,44 +81,50 @@ class Lose(_Nodes):
 @exported_by("pyswarm")
 @attrs.frozen
 class AddService:
-    """A service is created."""
+    """The hypothesis that a service is created."""
 
     spec: ServiceSpec
+    """The new service's spec."""
 
 
 @exported_by("pyswarm")
 @attrs.frozen
 class ChangeService:
-    """The service with the name in ``spec`` gets this spec."""
+    """The hypothesis that a service is updated."""
 
     spec: ServiceSpec
+    """The new spec. Its name selects the service."""
 
 
 @exported_by("pyswarm")
 @attrs.frozen
 class Remove:
-    """A service is removed."""
+    """The hypothesis that a service is removed."""
 
     service: str
+    """The service's name."""
 
 
 @exported_by("pyswarm")
 @attrs.frozen
 class Scale:
-    """A replicated service gets another number of replicas."""
+    """The hypothesis that a replicated service is scaled."""
 
     service: str
+    """The service's name."""
     replicas: int
+    """Its new number of replicas."""
 
 
 @exported_by("pyswarm")
 @attrs.frozen
 class Rebalance:
-    """Tasks of these services (by default, of all) move to the nodes where they would be placed
-    now."""
+    """The hypothesis that tasks move to the nodes where they would be placed now."""
 
     services: tuple[str, ...] = attrs.field(default=(), converter=tuple)
+    """The services whose tasks move. Empty means all."""
     max_moves: int | None = None
+    """The largest number of moves."""
 
 
 Hypothesis = Rebalance | Drain | Lose | AddService | ChangeService | Remove | Scale | Together
@@ -156,9 +162,10 @@ def _is_constraint(word: str) -> bool:
 @exported_by("pyswarm")
 @attrs.frozen
 class WhatIf(Serializable):
-    """The predicted effects. ``changes`` are the net writes, each with its reason."""
+    """The predicted effects of a change."""
 
     changes: tuple[Change[StoreObject | None], ...]
+    """The net writes to the store, each with its reason."""
     placement: Plan
     """The nodes for tasks that would be created or moved."""
     warning: str = ""

@@ -56,13 +56,16 @@ class Backup(Serializable):
     """The description of a backup."""
 
     path: Path
+    """The backup's directory."""
     version: int
     """The index of the last entry that is certainly in the backup; 0 for a copy of a stopped
     manager's directory, which has all that the manager had."""
     taken_at: float
     """Seconds since the epoch."""
     node_id: str
+    """The manager that wrote it."""
     swarm_id: str
+    """The id of its swarm."""
     locked: bool
     """Whether opening the backup needs the unlock key that was valid when it was taken."""
     files: Mapping[str, tuple[int, str]] = attrs.field(repr=False)

@@ -50,20 +50,32 @@ _IN_ORDER = (Assignments, HeartbeatAnswer, SessionChanged, StatusRecorded)
 @exported_by("pyswarm")
 @attrs.frozen
 class DriverRequest:
-    """The payload that is needed, and the task that needs it: the first on its node."""
+    """A request for a payload, made for the first task on a node that needs it."""
 
     kind: str
+    """``"secret"`` or ``"config"``."""
     name: str
+    """The name of the secret or config."""
     labels: Mapping[str, str]
+    """Its labels."""
     options: Mapping[str, str]
+    """Its driver options."""
     service_id: str
+    """The id of the task's service."""
     service_name: str
+    """The name of that service."""
     service_labels: Mapping[str, str]
+    """The labels of that service."""
     task_id: str
+    """The task's id."""
     task_name: str
+    """The task's name."""
     image: str
+    """The task's image."""
     node_id: str
+    """The id of the task's node."""
     node_hostname: str
+    """The host name of that node."""
 
 
 _NOTHING = TaskSpec()

@@ -30,12 +30,16 @@ KNOWN_SINCE = 2  # the format of the first version that answers
 @value
 @attrs.frozen(weakref_slot=False)
 class TaskUsage(Serializable):
-    """The resources that a task uses: CPU seconds since its start, resident bytes, processes."""
+    """The resources that a task uses."""
 
     task_id: str
+    """The task's id."""
     cpu_seconds: float = 0.0
+    """Its CPU time since it started."""
     memory_bytes: int = 0
+    """Its resident memory."""
     processes: int = 0
+    """The number of its processes."""
 
 
 @value

@@ -34,11 +34,14 @@ SHOWN_MAX = 5  # rejected nodes shown in text for each filter; all are in `rejec
 
 @attrs.frozen
 class Rejected:
-    """A node that cannot take the task: what it lacks, and the later filters it fails too."""
+    """A node that cannot take a task."""
 
     node: str
+    """The node's name."""
     missing: str
+    """What it lacks."""
     also: tuple[str, ...] = ()
+    """The later filters that it fails too."""
 
 
 @attrs.frozen
@@ -72,19 +75,22 @@ class Candidate:
 
 @attrs.frozen
 class Explanation(Serializable):
-    """The placement of a task, and the reasons for it. ``reason`` is empty if the task is placed.
-
-    ``note`` says why a placed task does not start or run yet, and why earlier ones failed there;
-    ``lacks`` names what is unavailable to it on that node.
-    """
+    """Where a task is placed, and why."""
 
     task_id: str
+    """The task's id."""
     node: str
+    """The name of its node, if it has one."""
     reason: str
+    """Why it has no node. It is empty if the task is placed."""
     rejections: Mapping[str, tuple[Rejected, ...]]
+    """The nodes that cannot take it, by the filter that rejects them."""
     ranking: tuple[Candidate, ...]
+    """The nodes that can take it, best first."""
     note: str = ""
+    """Why a placed task does not run yet, and why earlier ones failed on that node."""
     lacks: str = ""
+    """What is unavailable to the task on that node."""
     errors: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
     """The nodes that a custom strategy could not score, each with the exception."""
     last_lines: tuple[str, ...] = attrs.field(default=(), metadata=since(3))

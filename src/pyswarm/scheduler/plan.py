@@ -38,12 +38,16 @@ ROWS_MAX = 100  # rows that `str(plan)` shows; it counts the rest
 
 @attrs.frozen
 class Assignment:
-    """A task and the name of its node. ``slot`` is 0 for a global service."""
+    """The placement of one task."""
 
     service: str
+    """The name of its service."""
     slot: int
+    """Its slot, or 0 in a global service."""
     node: str
+    """The name of its node."""
     task: Task = attrs.field(repr=False)
+    """The task itself."""
 
     @property
     def units(self) -> dict[str, tuple[str, ...]]:

@@ -114,19 +114,26 @@ EVENT_KINDS: tuple[EventKind, ...] = get_args(EventKind)
 @exported_by("pyswarm")
 @attrs.frozen
 class Event(Serializable):
-    """One object changed. ``old`` is None after its creation, ``new`` after its removal."""
+    """A change of one object."""
 
     version: int
     """The entry that changed it: what ``events(after=…)`` takes."""
     time: float
     """Cluster time of the entry, seconds since the epoch."""
     kind: EventKind
+    """The kind of the object, such as ``"service"``."""
     action: Action
+    """``"create"``, ``"update"`` or ``"remove"``."""
     id: str
+    """The object's id."""
     name: str
+    """The object's name."""
     because: Reason
+    """The reason for the change. :attr:`reason` has it in words."""
     old: EventObject | None = attrs.field(repr=False)
+    """The object before the change, or None if it was created."""
     new: EventObject | None = attrs.field(repr=False)
+    """The object after the change, or None if it was removed."""
     is_last: bool = attrs.field(default=True, repr=False)
     """Whether this is the entry's last event of the kinds asked for."""
     epoch: int = attrs.field(default=0, repr=False)

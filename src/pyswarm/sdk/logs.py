@@ -111,12 +111,19 @@ class TaskLine(Serializable):
     """
 
     task_id: str
+    """The id of the task that wrote the line."""
     task_name: str
+    """That task's name."""
     node_id: str
+    """That task's node."""
     stream: str
+    """``"stdout"`` or ``"stderr"``."""
     time: float
+    """When the line was written."""
     data: bytes
+    """The line, without its newline."""
     service_id: str = ""
+    """That task's service."""
     timestamps: bool = attrs.field(default=False, repr=False)
     details: bool = attrs.field(default=False, repr=False)
 
@@ -270,6 +277,7 @@ class LogOptions(TypedDict, total=False):
     details: bool
     """``str(line)`` says which node, service and task it is from."""
     stdout: bool
+    """Whether to include standard output."""
     stderr: bool
     """The streams to read; both by default."""
 

@@ -15,13 +15,17 @@ class Follower(Serializable):
     """Another manager, as the leader sees it."""
 
     node_id: str
+    """The manager's node id."""
     addr: str
+    """Its advertised address."""
     is_voter: bool
+    """Whether it counts towards the quorum."""
     state: str
     """``probe``, ``replicate`` or ``snapshot``: how it is being brought up to date."""
     lag: int
     """Entries that it lacks."""
     reachability: str
+    """Whether it answers the leader."""
     heard_ago_s: float | None
     """Seconds since it last answered; None: not in this term."""
 
@@ -32,22 +36,29 @@ class LogStatus(Serializable):
     """One manager's replica of the log. Indexes count entries."""
 
     member_id: int
+    """This manager's id in the Raft group."""
     epoch: int
     """New after the swarm was restored, or started again with ``force_new_cluster``."""
     role: str
     """``leader``, ``follower``, ``candidate`` …"""
     term: int
+    """The current Raft term."""
     elections: int
     """The number of elections that this member has started since its own start."""
     voters: int
+    """The number of members that vote."""
     learners: int
+    """The number of members that receive the log without voting."""
     first_index: int
     """The first entry in memory; what came before is in the snapshot."""
     last_index: int
+    """The last entry in this manager's log."""
     stable_index: int
     """The last entry on this member's disk."""
     commit_index: int
+    """The last entry that it knows to be committed."""
     applied_index: int
+    """The last entry that it has applied to its store."""
     snapshot_index: int
     """The last entry that the latest snapshot includes."""
     snapshots: int

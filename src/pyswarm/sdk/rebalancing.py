@@ -24,14 +24,14 @@ if TYPE_CHECKING:
 @exported_by("pyswarm")
 @attrs.frozen
 class Rebalanced(Serializable):
-    """The result of a rebalance: all moves that were planned, and those that were made.
-
-    ``failure`` says why it stopped early; it is "" if it did not. After a dry run nothing was made.
-    """
+    """The result of a rebalance."""
 
     moves: tuple[core.Move, ...]
+    """The moves that were planned."""
     made: tuple[core.Move, ...] = ()
+    """The moves that were made. It is empty after a dry run."""
     failure: str = ""
+    """Why the rebalance stopped early, if it did."""
 
     def __str__(self) -> str:
         if not self.moves:

@@ -32,15 +32,15 @@ COMPARED_MAX = 1000  # names that are compared with a wrong one
 @exported_by("pyswarm")
 @attrs.frozen(repr=False)
 class Resolved(Serializable):
-    """The addresses of a name. ``addresses`` is empty if no task runs and is healthy.
-
-    They can be connected to from here if this node has a task on the network that shares the host's
-    own network. Otherwise they are the network's own (``is_reachable`` is False).
-    """
+    """The addresses of a name."""
 
     name: str
+    """The name that was looked up."""
     addresses: tuple[str, ...]
+    """Its addresses. It is empty if no task runs and is healthy."""
     is_reachable: bool = True
+    """Whether this process can connect to them. That needs a task of this node that is on the
+    network and shares the host's own network."""
 
     @property
     def address(self) -> str:

@@ -75,10 +75,12 @@ FASTER = (AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSeq
 @exported_by("pyswarm")
 @attrs.frozen
 class StackOutcome(Serializable):
-    """The outcomes of a stack's services, in order of their creation."""
+    """The result of waiting for a stack."""
 
     stack: str
+    """The stack's name."""
     outcomes: tuple[core.Outcome, ...]
+    """The outcome of each service, in order of creation."""
 
     @property
     def is_converged(self) -> bool:

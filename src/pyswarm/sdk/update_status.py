@@ -30,26 +30,31 @@ SLOTS_SHOWN_MAX = 20  # the most slots that one step lists
 @exported_by("pyswarm")
 @attrs.frozen
 class SlotStep(Serializable):
-    """One slot: its name (``web.3``), the state of its newest task, and that task's error."""
+    """One slot during an update."""
 
     name: str
+    """The slot's name, such as ``web.3``."""
     state: TaskState
+    """The state of its newest task."""
     error: str = ""
+    """That task's error."""
 
 
 @exported_by("pyswarm")
 @attrs.frozen
 class UpdateStep(Serializable):
-    """The progress of an update. ``done`` of ``total`` slots run the new spec; ``failures`` counts
-    the tasks that failed so far.
-    """
+    """The progress of an update."""
 
     done: int
+    """The number of slots that run the new spec."""
     total: int
+    """The number of slots."""
     state: UpdateState | None
     """None if the service needs no update."""
     message: str
+    """The progress in words."""
     failures: int = 0
+    """The number of tasks that have failed so far."""
     slots: tuple[SlotStep, ...] = ()
     """The slots that are in progress, at most 20."""
     verify_s: int | None = None

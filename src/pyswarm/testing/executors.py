@@ -134,6 +134,7 @@ Check = Callable[[Bench], Awaitable[None]]
 
 
 async def describes_itself(bench: Bench) -> None:
+    """Check that the description is complete and stable."""
     described = bench.executor.describe()
     assert described.hostname, "the node description must have a host name"
     assert described.resources.nano_cpus > 0, "the node description must report at least one CPU"
@@ -144,11 +145,13 @@ async def describes_itself(bench: Bench) -> None:
 
 
 async def keeps_the_protocol(bench: Bench) -> None:
+    """Check that the executor has all methods of ``Executor``."""
     assert isinstance(bench.executor, Executor)
     await trio.lowlevel.checkpoint()
 
 
 async def tells_exit_codes(bench: Bench) -> None:
+    """Check that ``wait`` returns the exit code, also repeatedly."""
     for code in (0, 3):
         id = await bench.start(bench.behaviours.exits(code))
         for _ in range(2):  # also when it has long ended
@@ -156,6 +159,7 @@ async def tells_exit_codes(bench: Bench) -> None:
 
 
 async def refuses_unknown_images(bench: Bench) -> None:
+    """Check that an unknown image raises ``TaskRejected``."""
     container = attrs.evolve(bench.behaviours.exits(0), image="no/such-image:1")
     try:
         await bench.executor.prepare(bench.task(container))
@@ -181,6 +185,7 @@ async def refuses_what_it_cannot_give(bench: Bench) -> None:
 
 
 async def knows_what_it_does_not_have(bench: Bench) -> None:
+    """Check that an unknown task raises ``TaskGone``, except in ``remove``."""
     executor = bench.executor
     for operation in (executor.start, executor.wait, executor.shutdown, executor.terminate):
         try:
@@ -192,6 +197,7 @@ async def knows_what_it_does_not_have(bench: Bench) -> None:
 
 
 async def takes_repeated_calls_as_done(bench: Bench) -> None:
+    """Check that ``prepare``, ``start`` and ``shutdown`` are idempotent."""
     task = bench.task(bench.behaviours.runs("ready"))
     for _ in range(2):
         await bench.executor.prepare(task)
@@ -207,6 +213,7 @@ async def takes_repeated_calls_as_done(bench: Bench) -> None:
 
 
 async def keeps_what_a_task_prints(bench: Bench) -> None:
+    """Check the contents of a log, and the options ``tail`` and ``since``."""
     id = await bench.start(bench.behaviours.says("one", "two", "", "four"))
     followed = [line async for line in bench.executor.logs(id, follow=True)]
     assert [line.data for line in followed] == [b"one", b"two", b"", b"four"]
@@ -225,6 +232,7 @@ async def keeps_what_a_task_prints(bench: Bench) -> None:
 
 
 async def shows_lines_as_they_come(bench: Bench) -> None:
+    """Check that a followed log is live, and ends with its task."""
     id = await bench.running("here")  # a follower saw the line while the task runs
     seen: list[LogLine] = []
 
@@ -238,6 +246,7 @@ async def shows_lines_as_they_come(bench: Bench) -> None:
 
 
 async def follows_from_before_the_start(bench: Bench) -> None:
+    """Check that a log can be followed before its task starts."""
     task, never = bench.task(bench.behaviours.says("a", "b")), bench.task(bench.behaviours.exits(0))
     printed: dict[str, list[bytes]] = {}
 
@@ -255,12 +264,14 @@ async def follows_from_before_the_start(bench: Bench) -> None:
 
 
 async def stops_what_listens(bench: Bench) -> None:
+    """Check that ``shutdown`` returns as soon as a task obeys it."""
     id = await bench.running(grace=CHECK_SECONDS_MAX * 2)
     await bench.executor.shutdown(id)
     await bench.executor.wait(id)
 
 
 async def ends_what_does_not_listen(bench: Bench) -> None:
+    """Check that a task is killed after its grace period."""
     for grace in (0.2, 0.0):
         id = await bench.start(bench.behaviours.ignores_stop("stubborn"), grace=grace)
         await bench.line(id, "stubborn")
@@ -269,6 +280,7 @@ async def ends_what_does_not_listen(bench: Bench) -> None:
 
 
 async def terminates_at_once(bench: Bench) -> None:
+    """Check that ``terminate`` ignores the grace period."""
     id = await bench.start(bench.behaviours.ignores_stop("stubborn"), grace=1000.0)
     await bench.line(id, "stubborn")
     await bench.executor.terminate(id)
@@ -276,6 +288,7 @@ async def terminates_at_once(bench: Bench) -> None:
 
 
 async def stops_what_never_ran(bench: Bench) -> None:
+    """Check that a prepared task can be stopped and removed."""
     task = bench.task(bench.behaviours.exits(0))
     await bench.executor.prepare(task)
     await bench.executor.shutdown(task.id)
@@ -284,6 +297,7 @@ async def stops_what_never_ran(bench: Bench) -> None:
 
 
 async def stops_what_has_ended(bench: Bench) -> None:
+    """Check that stopping an ended task keeps its exit code."""
     id = await bench.start(bench.behaviours.exits(5))
     await bench.executor.wait(id)
     await bench.executor.shutdown(id)
@@ -292,6 +306,7 @@ async def stops_what_has_ended(bench: Bench) -> None:
 
 
 async def removes_everything(bench: Bench) -> None:
+    """Check that ``remove`` deletes a running task and its log."""
     id = await bench.running(grace=1000.0)
     for _ in range(2):
         await bench.executor.remove(id)
@@ -304,6 +319,7 @@ async def removes_everything(bench: Bench) -> None:
 
 
 async def hands_over_the_environment(bench: Bench) -> None:
+    """Check that a task receives its variables."""
     shows = bench.behaviours.shows_env
     assert await bench.run(shows("GREETING"), env=("GREETING=hello world",)) == ["hello world"]
     assert await bench.run(shows("PYSWARM_SERVICE_NAME")) == ["bench"]
@@ -311,6 +327,7 @@ async def hands_over_the_environment(bench: Bench) -> None:
 
 
 async def hands_over_files(bench: Bench) -> None:
+    """Check that a task receives its secrets and configs."""
     files = (
         TaskFile("secret", "password", "/run/secrets/db/password", b"hunter2"),
         TaskFile("config", "app", "/etc/app.conf", b"x = 1"),
@@ -339,6 +356,7 @@ async def probes_health(bench: Bench) -> None:
 
 
 async def keeps_tasks_apart(bench: Bench) -> None:
+    """Check that stopping one task leaves another running."""
     one, two = await bench.running("one"), await bench.running("two")
     await bench.executor.shutdown(one)
     usage = await bench.executor.stats(two)
@@ -347,6 +365,7 @@ async def keeps_tasks_apart(bench: Bench) -> None:
 
 
 async def survives_cancelled_calls(bench: Bench) -> None:
+    """Check that cancelling ``wait`` or ``stats`` does not affect the task."""
     id = await bench.running(grace=CHECK_SECONDS_MAX * 2)
     with trio.move_on_after(0):
         await bench.executor.wait(id)
@@ -357,6 +376,7 @@ async def survives_cancelled_calls(bench: Bench) -> None:
 
 
 async def survives_a_cancelled_start(bench: Bench) -> None:
+    """Check that a task can be removed after its start was cancelled."""
     task = bench.task(bench.behaviours.runs("ready"))
     await bench.executor.prepare(task)
     with trio.move_on_after(0):
@@ -367,6 +387,7 @@ async def survives_a_cancelled_start(bench: Bench) -> None:
 
 
 async def closes_with_tasks_running(bench: Bench) -> None:
+    """Check that ``aclose`` ends running tasks, and can be repeated."""
     id = await bench.running(grace=1000.0)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(bench.executor.wait, id)
