@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import ast
 import gc
 import inspect
 import re
 import sys
+from functools import cache
 from importlib import import_module
 from pathlib import Path
 from types import UnionType
-from typing import Any, get_type_hints, is_typeddict
+from typing import Any, get_args, get_type_hints, is_typeddict
 
 from sphinx.pycode import ModuleAnalyzer
 from sphinx.util.docutils import SphinxDirective
@@ -40,7 +42,6 @@ suppress_warnings = [
 autodoc_member_order = "bysource"
 autodoc_default_options = {
     "members": True,
-    "undoc-members": True,
     "show-inheritance": True,
     # Show inherited members, except for those of these classes.
     "inherited-members": "object,BaseException,OSError,AttributeError,dict,tuple,int,str,Enum",
@@ -162,13 +163,49 @@ OTHER_SPELLINGS = {
 }
 
 
-def skip_repetition(app: Any, what: str, name: str, *_: object) -> bool | None:
-    """Leave out ``to_dict`` and the other spellings of a keyword or method."""
-    cls = app.env.temp_data.get("autodoc:class")
+def choose_members(app: Any, what: str, name: str, *_: object) -> bool | None:
+    """Leave out ``to_dict`` and other spellings, and show what is described in another class."""
     if what == "module":
         return None
-    is_repeated = name == "to_dict" and cls != "Serializable"
-    return True if is_repeated or name in OTHER_SPELLINGS.get(cls, ()) else None
+    module, owner = (app.env.temp_data.get(f"autodoc:{key}") for key in ("module", "class"))
+    if name in OTHER_SPELLINGS.get(owner, ()) or (name == "to_dict" and owner != "Serializable"):
+        return True
+    return False if borrowed_docstring(f"{module}.{owner}", name) else None
+
+
+def describe_member(app: Any, what: str, name: str, thing: Any, _: Any, lines: list[str]) -> None:
+    if what == "attribute" and not any(lines):
+        owner, _, member = name.rpartition(".")
+        lines[:] = borrowed_docstring(owner, member)
+    elif what == "exception" and isinstance(getattr(thing, "code", None), str):
+        lines += ["", f"Its ``code`` is ``{thing.code!r}``.", ""]
+
+
+def borrowed_docstring(owner: str, name: str) -> list[str]:
+    """Return the description of an attribute that a handle forwards from its value, or of a keyword
+    that a ``TypedDict`` inherits. autodoc finds neither."""
+    module, _, class_name = owner.rpartition(".")
+    cls = OBJECTS.get(module, {}).get(class_name)
+    if name not in getattr(cls, "__annotations__", ()):
+        return []
+    if is_typeddict(cls):
+        sources = typeddict_bases(cls)
+    else:
+        sources = get_args(getattr(cls, "__orig_bases__", [None])[0])
+    for source in filter(inspect.isclass, sources):
+        described = ModuleAnalyzer.for_module(source.__module__).find_attr_docs()
+        if found := described.get((source.__name__, name)):
+            return found
+    return []
+
+
+@cache
+def typeddict_bases(cls: type) -> list[type]:
+    """Return all bases of a ``TypedDict``. Before Python 3.12, only its source records them."""
+    (definition,) = ast.parse(inspect.getsource(cls)).body
+    names = vars(sys.modules[cls.__module__])
+    bases = [one for base in definition.bases if is_typeddict(one := names.get(ast.unparse(base)))]
+    return [*bases, *(one for base in bases for one in typeddict_bases(base))]
 
 
 def link_pages(app: Any, what: str, name: str, thing: Any, options: Any, lines: list[str]) -> None:
@@ -178,7 +215,8 @@ def link_pages(app: Any, what: str, name: str, thing: Any, options: Any, lines: 
 
 def setup(app: Any) -> None:
     app.add_directive("constant", Constant)
-    app.connect("autodoc-skip-member", skip_repetition)
+    app.connect("autodoc-skip-member", choose_members)
+    app.connect("autodoc-process-docstring", describe_member, priority=400)
     app.connect("autodoc-process-docstring", link_pages, priority=600)
     app.connect("autodoc-skip-member", skip_reexport)
     app.connect("autodoc-process-docstring", list_reexports)
