@@ -18,8 +18,8 @@ from sphinx.util.docutils import SphinxDirective
 
 import pyswarm
 from pyswarm.exports import defining_module
-from pyswarm.ioutil.operations import ApiObject
 from pyswarm.model import ServiceOptions
+from pyswarm.sdk.operations import ApiObject
 
 HERE = Path(__file__).parent
 
