@@ -20,9 +20,13 @@ class ManagerState(Serializable):
     """One manager, as this node sees it."""
 
     node_id: str
+    """The manager's node id."""
     hostname: str
+    """Its host name."""
     addr: str
+    """Its advertised address."""
     is_leader: bool
+    """Whether it is the leader."""
     reachability: str
     """``reachable``, ``unreachable`` or ``unknown``. A follower does not know about the others, but
     a manager without a leader reports which of them still answer it."""
@@ -34,11 +38,17 @@ class Status(Serializable):
     """One node's view of itself and its swarm. Fields that a worker cannot know are empty."""
 
     node_id: str
+    """This node's id."""
     hostname: str
+    """Its host name."""
     swarm_id: str
+    """The id of its swarm."""
     addr: str
+    """Its advertised address."""
     role: Role
+    """Its current role."""
     is_leader: bool
+    """Whether it is the leader."""
     leader_id: str
     """The id of the leader, "" while there is none or it is not known."""
     has_session: bool
@@ -50,10 +60,13 @@ class Status(Serializable):
     version: int
     """The last entry installed in this member's store."""
     commit_index: int
+    """The index of the last log entry that it knows to be committed."""
     managers: tuple[ManagerState, ...]
+    """The managers that it knows."""
     nodes: Mapping[str, int]
     """Number of nodes by state (ready, down, unknown, disconnected)."""
     services: int
+    """The number of services."""
     tasks: Mapping[str, int]
     """Number of tasks by observed state."""
     lag_s: float
