@@ -7,8 +7,8 @@ import gc
 import inspect
 import re
 import sys
-from functools import cache
 from importlib import import_module
+from itertools import product
 from pathlib import Path
 from types import UnionType
 from typing import Any, get_args, get_type_hints, is_typeddict
@@ -163,43 +163,42 @@ OTHER_SPELLINGS = {
 }
 
 
-def choose_members(app: Any, what: str, name: str, *_: object) -> bool | None:
-    """Leave out ``to_dict`` and other spellings, and show what is described in another class."""
-    if what == "module":
-        return None
-    module, owner = (app.env.temp_data.get(f"autodoc:{key}") for key in ("module", "class"))
-    if name in OTHER_SPELLINGS.get(owner, ()) or (name == "to_dict" and owner != "Serializable"):
-        return True
-    return False if borrowed_docstring(f"{module}.{owner}", name) else None
+def skip_repetition(app: Any, what: str, name: str, *_: object) -> bool | None:
+    """Leave out ``to_dict``, and the other spellings of a keyword or method."""
+    owner = app.env.temp_data.get("autodoc:class")
+    is_repeated = name == "to_dict" and owner != "Serializable"
+    is_skipped = is_repeated or name in OTHER_SPELLINGS.get(owner, ()) or owner == "FrozenDict"
+    return True if what != "module" and is_skipped else None
 
 
-def describe_member(app: Any, what: str, name: str, thing: Any, _: Any, lines: list[str]) -> None:
-    if what == "attribute" and not any(lines):
-        owner, _, member = name.rpartition(".")
-        lines[:] = borrowed_docstring(owner, member)
-    elif what == "exception" and isinstance(getattr(thing, "code", None), str):
+def add_error_code(app: Any, what: str, name: str, thing: Any, _: Any, lines: list[str]) -> None:
+    if what == "exception" and isinstance(getattr(thing, "code", None), str):
         lines += ["", f"Its ``code`` is ``{thing.code!r}``.", ""]
 
 
-def borrowed_docstring(owner: str, name: str) -> list[str]:
-    """Return the description of an attribute that a handle forwards from its value, or of a keyword
-    that a ``TypedDict`` inherits. autodoc finds neither."""
-    module, _, class_name = owner.rpartition(".")
-    cls = OBJECTS.get(module, {}).get(class_name)
-    if name not in getattr(cls, "__annotations__", ()):
-        return []
-    if is_typeddict(cls):
-        sources = typeddict_bases(cls)
-    else:
-        sources = get_args(getattr(cls, "__orig_bases__", [None])[0])
-    for source in filter(inspect.isclass, sources):
-        described = ModuleAnalyzer.for_module(source.__module__).find_attr_docs()
-        if found := described.get((source.__name__, name)):
-            return found
-    return []
+def attribute_docstrings(cls: type) -> dict[tuple[str, str], list[str]]:
+    """Return autodoc's own table of the attribute docstrings in the module of ``cls``."""
+    return ModuleAnalyzer.for_module(cls.__module__).find_attr_docs()
 
 
-@cache
+def borrow_docstrings(app: Any) -> None:
+    """Describe the attributes that a handle forwards from its value, and the keywords that a
+    ``TypedDict`` inherits. autodoc finds neither."""
+    for cls in HOMES:
+        if is_typeddict(cls):
+            sources = typeddict_bases(cls)
+        elif issubclass(cls, pyswarm.Handle):
+            sources = [one for one in get_args(cls.__orig_bases__[0]) if inspect.isclass(one)]
+        else:
+            continue
+        for source, name in product(sources, cls.__annotations__):
+            found = attribute_docstrings(source).get((source.__name__, name))
+            if isinstance(forwarded := getattr(source, name, None), property):
+                found = (inspect.getdoc(forwarded) or "").splitlines()
+            if found:
+                attribute_docstrings(cls).setdefault((cls.__name__, name), found)
+
+
 def typeddict_bases(cls: type) -> list[type]:
     """Return all bases of a ``TypedDict``. Before Python 3.12, only its source records them."""
     (definition,) = ast.parse(inspect.getsource(cls)).body
@@ -215,8 +214,9 @@ def link_pages(app: Any, what: str, name: str, thing: Any, options: Any, lines: 
 
 def setup(app: Any) -> None:
     app.add_directive("constant", Constant)
-    app.connect("autodoc-skip-member", choose_members)
-    app.connect("autodoc-process-docstring", describe_member, priority=400)
+    app.connect("autodoc-skip-member", skip_repetition)
+    app.connect("autodoc-process-docstring", add_error_code)
+    app.connect("builder-inited", borrow_docstrings)
     app.connect("autodoc-process-docstring", link_pages, priority=600)
     app.connect("autodoc-skip-member", skip_reexport)
     app.connect("autodoc-process-docstring", list_reexports)

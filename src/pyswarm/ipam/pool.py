@@ -27,7 +27,9 @@ from .journal import Journal
 from .ranges import Ranges
 
 DEFAULT_POOLS = ("10.0.0.0/8",)
+"""Docker's default address pools."""
 DEFAULT_SUBNET_SIZE = 24
+"""The default prefix length of a subnet."""
 SUBNET_SIZE_MAX = 29
 """The longest prefix that ``swarm init`` accepts, as in Docker: six usable addresses a network."""
 

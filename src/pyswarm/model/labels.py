@@ -39,6 +39,7 @@ class FrozenDict(dict[K, V]):
 
 
 Labels = Mapping[str, str]
+"""Labels or options, by key."""
 
 no_labels: Labels = FrozenDict()
 """The empty mapping: the default of every field of labels or options."""

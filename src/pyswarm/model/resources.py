@@ -6,7 +6,8 @@ import attrs
 
 from pyswarm.model.value import Spec, since
 
-NANO = 1_000_000_000  # Nano-CPUs in one CPU
+NANO = 1_000_000_000
+"""The number of nano-CPUs in one CPU."""
 UNIT = 1000  # Thousandths in one unit of a generic resource
 
 

@@ -191,6 +191,7 @@ class GlobalJob(Spec, Variant):
 
 
 ServiceMode = Replicated | Global | ReplicatedJob | GlobalJob
+"""The modes of a service."""
 
 MODE_WORDS: dict[type, str] = {
     Replicated: "replicated",

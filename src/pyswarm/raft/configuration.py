@@ -146,6 +146,7 @@ class UpdateMember:
 
 
 MembershipChange: TypeAlias = AddMember | PromoteMember | DemoteMember | RemoveMember | UpdateMember
+"""A change of the group's configuration."""
 
 
 def changed(configuration: Configuration, change: MembershipChange) -> Configuration:

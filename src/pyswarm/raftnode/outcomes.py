@@ -11,7 +11,8 @@ from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.ioutil.waiter import Waiter, checked_timeout
 from pyswarm.raft import Ready
 
-RETRY_SECONDS = 0.05  # the interval between two tries while there is no leader
+RETRY_SECONDS = 0.05
+"""The interval between two tries while there is no leader."""
 
 
 async def retry_until(

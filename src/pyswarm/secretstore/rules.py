@@ -14,6 +14,7 @@ from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound
 from pyswarm.model.specs import ConfigSpec, SecretSpec
 
 Kind = Literal["secret", "config"]
+"""The two kinds of payload."""
 
 DATA_BYTES_LIMIT = 512_000
 """Payloads must be smaller than this, for secrets and configs (500 KB in Docker's guide; newer

@@ -20,6 +20,7 @@ from pyswarm.raft.entry import Entry, HardState
 from pyswarm.raft.snapshot import Snapshot
 
 Done = Callable[[BaseException | None], None]
+"""Called with None once a write is on disk, or with its error."""
 
 
 class SyncTimes(Durations):

@@ -24,12 +24,14 @@ from pyswarm.templating.values import Failure, field_of, show
 if TYPE_CHECKING:
     from jinja2 import Environment, Template
 
-STEPS_MAX = 20_000  # this takes some hundredths of a second
+STEPS_MAX = 20_000
+"""The most steps that one expansion may take. They last some hundredths of a second."""
 WORK_MAX = 4 * OUTPUT_MAX  # characters that all steps together may create
 CACHED_TEXT_MAX = 4096
 CACHE_MAX = 512  # cached templates. The fields of services use the same few repeatedly.
 NAME = "expansion"  # the name of every template in Swarm's error messages
-Lookup = Callable[[str], str]  # a custom function from string to string; raises :class:`Failure`
+Lookup = Callable[[str], str]
+"""A custom function from string to string. It reports errors as :class:`Failure`."""
 
 
 @attrs.frozen(eq=False)

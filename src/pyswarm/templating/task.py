@@ -25,7 +25,8 @@ from pyswarm.templating.errors import TemplateError
 from pyswarm.templating.lexer import go_quote
 from pyswarm.templating.values import Failure, Struct
 
-DRIVER = "golang"  # the only template driver
+DRIVER = "golang"
+"""The name of the only template driver."""
 PAYLOAD_FUNCTIONS = ("secret", "config", "env")
 
 
