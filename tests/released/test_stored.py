@@ -121,7 +121,7 @@ async def test_objects_locks_and_policies(stored: Path) -> None:
             handle = await manager.objects(type(spec)).get("one")
             assert (handle.spec, handle.status, handle.labels) == (spec, STATUS, {"team": "a"})
             generation = handle.generation
-            handle = await manager.objects(type(spec)).apply("one", spec, labels={"team": "a"})
+            handle = await manager.objects(type(spec)).apply("one", handle.spec, labels={"team": "a"})
             assert (handle.spec, handle.generation) == (spec, generation), "nothing has changed"
 
         # The holder crashed with the manager, so the lock is free when its lease has expired.

@@ -134,6 +134,12 @@ STDLIB_EXCEPTIONS = {
     ("env", "os"): "system_entropy, for parts used alone",
     ("env", "random.Random"): "the generator that Rng wraps",
     ("model", "zoneinfo.ZoneInfo"): "the rules of time zones, which are the same everywhere",
+    ("model", "annotationlib.Format"): "the type hints of an application's values",
+    ("model", "inspect"): "the same",
+    ("model", "sys"): "the modules in which those hints are evaluated",
+    ("model", "pathlib.Path"): "a class of such values; no file is opened",
+    ("model", "pathlib.PurePath"): "the same",
+    ("model", "uuid.UUID"): "the same",
     ("sim", "gc"): "how often the collector runs, which no history shows",
     ("model", "zoneinfo.available_timezones"): "their names, for an error",
 }

@@ -22,6 +22,9 @@ CONTEXT_FILE = ".pyswarm-task"
 ARGUMENTS_FILE = ".pyswarm-arguments"
 """The name of the secret file that holds the arguments of a call."""
 
+ARGUMENT_TYPES_FILE = ".pyswarm-argument-types"
+"""The name of the secret file that holds the type tags of those arguments, if they have any."""
+
 
 def service_command(function: object) -> tuple[str, ...]:
     """Return the command of a service whose tasks run ``function``."""

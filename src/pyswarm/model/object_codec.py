@@ -1,99 +1,174 @@
-"""Converts an application's attrs classes and dataclasses to the JSON that is stored, and back.
+"""The JSON in which the specs and statuses of an application's objects are stored.
 
 Versions of an application share objects during a rolling upgrade. A field that the stored JSON
 lacks gets its default, and a field that the class lacks is ignored. To write such fields back, an
 update compares the stored JSON with what this class makes of it: whatever is missing there is
 unknown here.
+
+Type tags, if there are any, are stored under the key ``$types``. Earlier releases keep that key as
+an unknown field when they change the data, so the tags come with a checksum of the data that they
+describe.
 """
 
 from __future__ import annotations
 
-import dataclasses
 import json
-from collections.abc import Mapping, Set
-from functools import cache, partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
-
-import attrs
+import zlib
+from collections.abc import Mapping
+from contextlib import suppress
+from enum import Enum
+from typing import Any, Generic, TypeVar
 
 from pyswarm.errors import InvalidArgument, UndecodableObject
-
-if TYPE_CHECKING:
-    from cattrs import Converter
+from pyswarm.model.converters import dumps, from_data, to_data
+from pyswarm.model.round_trip import ConversionError, at, check_same, is_record, limited_depth
+from pyswarm.model.type_tags import Tagged, join_tags, split_tags, untag
 
 T = TypeVar("T")
 
-_dumps = json.JSONEncoder(sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode
+TYPES_KEY = "$types"
 
 
 class ObjectCodec(Generic[T]):
     """The conversions for one class."""
 
     def __init__(self, cls: type[T]) -> None:
-        if not isinstance(cls, type) or not (attrs.has(cls) or dataclasses.is_dataclass(cls)):
+        if not is_record(cls):
             raise InvalidArgument(
-                f"the kind of an object must be an attrs class or a dataclass, not {cls!r}",
+                "the kind of an object must be an attrs class, a dataclass or a Pydantic model, "
+                f"not {cls!r}",
                 hint="decorate the class with @attrs.frozen or @dataclass",
             )
-        self.cls: type[T] = cast("type[T]", cls)
+        self.cls = cls
 
     def encode(self, spec: T, stored: bytes = b"") -> bytes:
         """Return the JSON of ``spec``, with the fields of ``stored`` that this class lacks.
 
-        Raises ``InvalidArgument`` for a spec that could not be read back.
+        Raises ``InvalidArgument`` for a spec that would not be read back as it is.
         """
         name = self.cls.__name__
         if type(spec) is not self.cls:
             raise InvalidArgument(f"the spec must be a {name}, not a {type(spec).__name__}")
         try:
-            data = _plain(spec)
-            _converter().structure(data, self.cls)
-            if stored:
-                before = json.loads(stored)
-                data = _with_unknown(data, before, self._known(before, data))
-            return _dumps(data).encode()
-        except Exception as problem:  # also from the class's own validators and converters
+            data = to_data(spec, self.cls, "json")
+            return _serialize(self._merged(spec, data, _parse(stored)) if stored else data)
+        except ConversionError as problem:
             raise InvalidArgument(
-                f"this {name} cannot be stored: {_describe(problem)}",
-                hint="give each field a value of its declared type, which cattrs can convert",
+                f"this {name} cannot be stored: {problem}",
+                hint="give each field a value of its declared type, and let the constructor "
+                "accept the values of the fields unchanged",
+                details={"field": f"${problem.path}"},
             ) from problem
 
     def decode(self, payload: bytes, name: str) -> T:
         """Return the spec of the object called ``name``. Raises ``UndecodableObject``."""
         try:
-            return _converter().structure(json.loads(payload), self.cls)
-        except Exception as problem:
+            spec: T = from_data(at("", _parse, payload), self.cls, "json")
+        except ConversionError as problem:
             raise UndecodableObject(
-                f"the object {name} is not a valid {self.cls.__name__}: {_describe(problem)}",
+                f"the object {name} is not a valid {self.cls.__name__}: {problem}",
                 hint="give new fields a default, or replace the object's spec",
             ) from problem
+        return spec
 
-    def _known(self, stored: Any, new: Any) -> Any:
-        """Return the part of ``stored`` that this class represents."""
+    def _merged(self, spec: T, data: Any, stored: Any) -> Any:
+        """Add the unknown fields of ``stored``, unless they would change what ``data`` means."""
         try:
-            return _plain(_converter().structure(stored, self.cls))
-        except Exception:  # the update repairs an undecodable object, and replaces whole fields
-            return {key: stored[key] for key in new if key in stored}
+            known = to_data(from_data(stored, self.cls, "json"), self.cls, "json")
+        except ConversionError:  # the update repairs the object, and replaces whole fields
+            if not type(data) is type(stored) is dict:
+                return data
+            known = {key: stored[key] for key in data if key in stored}
+        merged = _with_unknown(data, stored, known)
+        # What is stored comes first, so that writing 2.0 over 2 is no change.
+        for candidate in [stored, merged] if merged == stored else [merged]:
+            with suppress(ConversionError):
+                at("", check_same, spec, from_data(candidate, self.cls, "json"))
+                return candidate
+        return data
 
 
 def encode_status(status: object) -> bytes:
-    """Return the JSON of a mapping, attrs object or dataclass. Raises ``InvalidArgument``."""
+    """Return the JSON of a status. Raises ``InvalidArgument``.
+
+    A status has no declared class to be read with, so the application's own classes and enums in it
+    become plain data.
+    """
+    if not isinstance(status, Mapping) and not is_record(type(status)):
+        raise InvalidArgument(
+            f"a status must be a dict of JSON data, but it is a {type(status).__name__}",
+            hint="return a dict, an attrs object, a dataclass or a Pydantic model",
+        )
     try:
-        data = _plain(dict(status) if isinstance(status, Mapping) else status)
-        if isinstance(data, dict):
-            return _dumps(data).encode()
-        reason = f"it is a {type(status).__name__}"
-    except (TypeError, ValueError) as problem:
-        reason = str(problem)
-    raise InvalidArgument(f"a status must be a dict of JSON data: {reason}")
+        value = dict(status) if isinstance(status, Mapping) else status
+        data = to_data(value, Any, "json", lambda cls: is_record(cls) or issubclass(cls, Enum))
+        if type(data) is not dict:
+            raise ConversionError("the model does not convert to a dict")
+        return _serialize(data)
+    except ConversionError as problem:
+        raise InvalidArgument(
+            f"a status must be a dict of JSON data: {problem}",
+            hint="convert the value to a string, a number, a list or a dict",
+            details={"field": f"${problem.path}"},
+        ) from problem
 
 
-def _plain(value: object) -> Any:
-    return json.loads(json.dumps(_converter().unstructure(value)))
+def decode_status(stored: bytes) -> Any:
+    """Return the status that :func:`encode_status` stored."""
+    return from_data(_parse(stored or b"{}"), Any, "json")
+
+
+def plain_json(stored: bytes) -> Any:
+    """Return a stored spec or status as JSON data, without its type tags."""
+    data = json.loads(stored or b"{}")
+    if type(data) is dict and _is_tag_table(data.get(TYPES_KEY)):
+        del data[TYPES_KEY]
+    return data
+
+
+def _serialize(data: Any) -> bytes:
+    with limited_depth():
+        plain, tags = split_tags(_sorted(data))
+        text: str = at("", dumps, plain)
+    if type(plain) is dict and TYPES_KEY in plain and (tags or _is_tag_table(plain[TYPES_KEY])):
+        raise ConversionError(f"the key {TYPES_KEY} is reserved")
+    if tags:
+        text = dumps(plain | {TYPES_KEY: {"crc32": zlib.crc32(text.encode()), "tags": tags}})
+    encoded: bytes = at("", text.encode)
+    return encoded
+
+
+def _parse(stored: bytes) -> Any:
+    data = json.loads(stored)
+    if type(data) is not dict or not _is_tag_table(data.get(TYPES_KEY)):
+        return data
+    table = data.pop(TYPES_KEY)
+    is_current = table["crc32"] == zlib.crc32(dumps(data).encode())
+    return join_tags(data, table["tags"]) if is_current else data
+
+
+def _is_tag_table(data: object) -> bool:
+    return type(data) is dict and data.keys() == {"crc32", "tags"}
+
+
+def _sorted(data: Any) -> Any:
+    """Put keys in the order in which they are stored, which the positions of tags refer to."""
+    if type(data) is Tagged:
+        return Tagged(data.tag, _sorted(data.data))
+    if type(data) is dict:
+        return {key: _sorted(data[key]) for key in sorted(data, key=lambda key: untag(key)[1])}
+    return [_sorted(item) for item in data] if type(data) is list else data
+
+
+def _text(data: Any) -> str:
+    return dumps(split_tags(data)[0])
 
 
 def _with_unknown(new: Any, stored: Any, known: Any) -> Any:
     """Return ``new`` with everything that ``stored`` has and ``known`` lacks."""
+    stored, known = untag(stored)[1], untag(known)[1]
+    if type(new) is Tagged:
+        return Tagged(new.tag, _with_unknown(new.data, stored, known))
     if stored == known or not type(new) is type(stored) is type(known):
         return new
     if isinstance(new, dict):
@@ -111,54 +186,11 @@ def _items_with_unknown(new: list[Any], stored: list[Any], known: list[Any]) -> 
     """Pair each new item with an equal old one, or else with the unpaired one at its position."""
     places: dict[str, list[int]] = {}
     for place in reversed(range(len(known))):
-        places.setdefault(_dumps(known[place]), []).append(place)
-    origins = [equal.pop() if (equal := places.get(_dumps(item))) else None for item in new]
+        places.setdefault(_text(known[place]), []).append(place)
+    origins = [equal.pop() if (equal := places.get(_text(item))) else None for item in new]
     unpaired = {place for rest in places.values() for place in rest}
     merged = []
     for place, (item, origin) in enumerate(zip(new, origins, strict=True)):
         old = place if origin is None and place in unpaired else origin
         merged.append(item if old is None else _with_unknown(item, stored[old], known[old]))
     return merged
-
-
-def _describe(problem: Exception) -> str:
-    from cattrs import BaseValidationError, transform_error
-    from cattrs.v import format_exception
-
-    def explain(error: BaseException, hint: Any) -> str:
-        is_specific = isinstance(error, (TypeError, ValueError))
-        return str(error) if is_specific else format_exception(error, hint)
-
-    if isinstance(problem, BaseValidationError):
-        return "; ".join(transform_error(problem, format_exception=explain))
-    return str(problem)
-
-
-_ACCEPTED: dict[type, tuple[type, ...]] = {
-    str: (str,),
-    bool: (bool,),
-    int: (int, str),  # the keys of a dict are strings in JSON
-    float: (float, int, str),
-}
-
-
-def _checked(content: Any, hint: Any) -> Any:
-    """Read a plain value. cattrs alone would turn None into "None", and 1.5 into 1."""
-    if hint in _ACCEPTED and type(content) not in _ACCEPTED[hint]:
-        raise TypeError(f"expected {hint.__name__}, not {type(content).__name__}")
-    return hint(content)
-
-
-@cache
-def _converter() -> Converter:
-    from decimal import Decimal
-
-    from cattrs.preconf.json import make_converter
-
-    # Sets are sorted so that equal specs have equal JSON in every process.
-    converter = make_converter(unstruct_collection_overrides={Set: partial(sorted, key=_dumps)})
-    for plain in _ACCEPTED:
-        converter.register_structure_hook(plain, _checked)
-    converter.register_unstructure_hook(Decimal, str)
-    converter.register_structure_hook(Decimal, lambda content, _: Decimal(content))
-    return converter

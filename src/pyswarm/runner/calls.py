@@ -14,17 +14,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
-from pyswarm.model.functions import ARGUMENTS_FILE
+from pyswarm.model.functions import ARGUMENT_TYPES_FILE, ARGUMENTS_FILE
+from pyswarm.model.round_trip import ConversionError
 from pyswarm.runner.functions import finish, load
-from pyswarm.runner.values import (
-    convert_arguments,
-    describe,
-    from_data,
-    pack,
-    result_hint,
-    to_data,
-    unpack,
-)
+from pyswarm.runner.values import pack, pack_result, unpack_arguments
 
 RESULT_BYTES_MAX = 8 * 1024 * 1024
 """In base64, a result must fit into the part of a task's log that survives rotation."""
@@ -56,15 +49,16 @@ def answer(name: str) -> NoReturn:
 
 
 def _call(name: str) -> bytes:
-    stored = Path(os.environ["PYSWARM_SECRETS_DIR"], ARGUMENTS_FILE).read_bytes()
+    secrets = Path(os.environ["PYSWARM_SECRETS_DIR"])
+    packed, types = (secrets / ARGUMENTS_FILE).read_bytes(), secrets / ARGUMENT_TYPES_FILE
+    tags = types.read_bytes() if types.exists() else b""
     function = load(name)
-    args, kwargs = unpack(stored)
-    args, kwargs = convert_arguments(function, args, kwargs, from_data)
+    args, kwargs = unpack_arguments(function, packed, tags)
     result = finish(function, function(*args, **kwargs))
     try:
-        reply = pack({"result": to_data(result, result_hint(function))})
-    except Exception as error:
-        raise TypeError(f"the result cannot be sent: {describe(error)}") from None
+        reply = pack_result(function, result)
+    except ConversionError as error:
+        raise TypeError(f"the result cannot be sent: {error}") from None
     if len(reply) > RESULT_BYTES_MAX:
         raise ValueError(
             f"the result has {len(reply)} bytes, which is above the limit of {RESULT_BYTES_MAX}; "
@@ -74,10 +68,20 @@ def _call(name: str) -> bytes:
 
 
 def _described(error: BaseException) -> list[str]:
+    """Return an exception's class, message and traceback, whatever its own methods do."""
     cls = type(error)
     name = f"{cls.__module__}.{cls.__qualname__}".removeprefix("builtins.")
-    trace = "".join(traceback.format_exception(error))
-    return [name, str(error)[:ERROR_CHARACTERS_MAX], trace[-ERROR_CHARACTERS_MAX:]]
+    try:
+        message = str(error)
+    except BaseException:
+        message = "<exception str() failed>"
+    try:
+        trace = "".join(traceback.format_exception(error))
+    except BaseException:
+        trace = "".join(traceback.format_tb(error.__traceback__))
+    texts = [name, message[:ERROR_CHARACTERS_MAX], trace[-ERROR_CHARACTERS_MAX:]]
+    # An undecodable file name leaves surrogates, which the caller could neither print nor log.
+    return [text.encode(errors="backslashreplace").decode() for text in texts]
 
 
 def reply_in(stdout: str) -> bytes:

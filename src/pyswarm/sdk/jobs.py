@@ -30,7 +30,7 @@ from pyswarm.keywords import checks_keywords
 from pyswarm.model import Task, TaskState
 from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.build import ServiceOptions
-from pyswarm.model.functions import ARGUMENTS_FILE, CALL, RUNNER, function_name
+from pyswarm.model.functions import ARGUMENT_TYPES_FILE, ARGUMENTS_FILE, CALL, RUNNER, function_name
 from pyswarm.model.limits import KIB, MIB, Limit
 from pyswarm.model.serializable import Serializable
 from pyswarm.sdk import core
@@ -93,7 +93,8 @@ class Job:
     options: Mapping[str, Any] = attrs.field(repr=False)  # they may hold credentials
     timeout: float | None = None
     retries: int = 0
-    arguments: bytes = attrs.field(default=b"", repr=False)
+    files: Mapping[str, bytes] = attrs.field(factory=dict, repr=False)
+    """Secrets that exist only for this job, by their file names."""
 
     def __attrs_post_init__(self) -> None:
         if type(self.retries) is not int or self.retries < 0:
@@ -146,9 +147,9 @@ class _Attempt:
         options |= {"mode": "replicated-job", "restart_condition": "none"}
         async with held(self.cluster, name, LEASE_S, None) as lease:
             owned = lease._cluster_for(lease._id)
-            if job.arguments:
-                secret = await owned.secrets.create(name, job.arguments)
-                file = {"id": secret.id, "source": name, "target": ARGUMENTS_FILE}
+            for number, (target, data) in enumerate(job.files.items(), 1):
+                secret = await owned.secrets.create(f"{name}-{number}", data)
+                file = {"id": secret.id, "source": secret.name, "target": target}
                 options["secrets"] = [*options.get("secrets", ()), file]
             service = await owned.services.create(name, **options)
             while True:
@@ -266,8 +267,8 @@ class FunctionCaller(ApiObject):
         """
         name = function_name(function)
         known = _importable(function, name) if callable(function) else None
-        arguments = _packed_arguments(name, known, args, kwargs)
-        job = attrs.evolve(self._job, command=(*RUNNER, CALL, name), arguments=arguments)
+        files = _argument_files(name, known, args, kwargs)
+        job = attrs.evolve(self._job, command=(*RUNNER, CALL, name), files=files)
         return _returned(name, known, await run_job(self._cluster, job))
 
     def __repr__(self) -> str:
@@ -289,20 +290,15 @@ def _importable(function: Callable[..., Any], name: str) -> Callable[..., Any]:
     return function
 
 
-def _packed_arguments(
+def _argument_files(
     name: str, function: core.values.Function, args: Sequence[object], kwargs: Mapping[str, object]
-) -> bytes:
+) -> dict[str, bytes]:
     try:
-        packed = core.values.pack(
-            core.values.convert_arguments(function, args, kwargs, core.values.to_data)
-        )
-        if len(packed) <= ARGUMENT_BYTES.maximum:  # fail here, rather than on the node
-            args, kwargs = core.values.unpack(packed)
-            core.values.convert_arguments(function, args, kwargs, core.values.from_data)
+        packed, tags = core.values.pack_arguments(function, args, kwargs)
     except (TypeError, ValueError) as error:
         raise InvalidArgument(f"invalid arguments for {name}: {error}") from None
     ARGUMENT_BYTES.check(len(packed))
-    return packed
+    return {ARGUMENTS_FILE: packed} | ({ARGUMENT_TYPES_FILE: tags} if tags else {})
 
 
 def _returned(name: str, function: core.values.Function, done: CompletedRun) -> object:
@@ -315,12 +311,10 @@ def _returned(name: str, function: core.values.Function, done: CompletedRun) -> 
             raise RemoteError.of(f"{place} ended without a result: {why}", traceback=end)
         reply = core.values.unpack(packed)
         if "error" not in reply:
-            return core.values.from_data(reply["result"], core.values.result_hint(function))
+            return core.values.result_in(function, reply)
         kind, message, traceback = map(str, reply["error"])
     except RemoteError:
         raise
-    except Exception as error:  # also from the validators of the result's class
-        raise RemoteError.of(
-            f"{place} sent an invalid result: {core.values.describe(error)}"
-        ) from error
+    except Exception as error:  # a reply of any shape
+        raise RemoteError.of(f"{place} sent an invalid result: {error}") from error
     raise RemoteError.of(f"{place} raised {kind}: {message}", kind, message, traceback)

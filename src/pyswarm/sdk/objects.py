@@ -8,7 +8,6 @@ not fit the class never breaks a list or a watch.
 from __future__ import annotations
 
 import builtins
-import json
 from collections.abc import Mapping, Sequence
 from typing import Generic, Literal, TypeVar
 
@@ -16,7 +15,7 @@ from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequen
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.observe import log_event
 from pyswarm.model import Resource
-from pyswarm.model.object_codec import ObjectCodec
+from pyswarm.model.object_codec import ObjectCodec, decode_status, plain_json
 from pyswarm.model.serializable import Json
 from pyswarm.model.strings import trimmed
 from pyswarm.sdk import core
@@ -67,7 +66,7 @@ class ObjectHandle(ApiObject, Generic[S]):
     @property
     def status(self) -> dict[str, Json]:
         """What the kind's controller last returned; empty until then."""
-        status: dict[str, Json] = json.loads(self._resource.status or b"{}")
+        status: dict[str, Json] = decode_status(self._resource.status)
         return status
 
     @property
@@ -106,9 +105,9 @@ class ObjectHandle(ApiObject, Generic[S]):
             "id": self.id,
             "kind": self.kind,
             "name": self.name,
-            "spec": json.loads(self._resource.spec.payload),
+            "spec": plain_json(self._resource.spec.payload),
             "labels": dict(self.labels),
-            "status": self.status,
+            "status": plain_json(self._resource.status),
             "error": self.error,
             "version": self.version,
             "generation": self.generation,

@@ -5,13 +5,15 @@ from __future__ import annotations
 import dataclasses
 import enum
 import json
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
+from typing import Any
 
 import attrs
+import pydantic
 import pytest
 
 from pyswarm import InvalidArgument, UndecodableObject
-from pyswarm.model.object_codec import ObjectCodec
+from pyswarm.model.object_codec import ObjectCodec, decode_status, encode_status, plain_json
 
 
 class Tier(enum.Enum):
@@ -89,3 +91,100 @@ def test_an_undecodable_spec_names_the_field_and_can_be_replaced() -> None:
 def test_a_spec_that_could_not_be_read_back_is_refused(spec) -> None:
     with pytest.raises(InvalidArgument, match="Database"):
         CODEC.encode(spec)
+
+
+def kind_with(hint, value):
+    return dataclasses.make_dataclass("Kind", [("field", hint)])(value)
+
+
+@dataclasses.dataclass
+class FastDisk(Disk):
+    iops: int = 0
+
+
+@attrs.frozen
+class Quota:
+    size: int = attrs.field(converter=lambda kib: kib * 1024)
+
+
+@dataclasses.dataclass
+class Visits:
+    seen: list[int] = dataclasses.field(init=False, default_factory=list)
+
+
+def visited() -> Visits:
+    visits = Visits()
+    visits.seen.append(1)
+    return visits
+
+
+def cyclic() -> list:
+    items: list = []
+    items.append(items)
+    return items
+
+
+class Login(pydantic.BaseModel):
+    password: pydantic.SecretStr
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "path"),
+    [
+        (list[str], "a.org", "$.field"),
+        (list[Disk], [Disk(1), FastDisk(1)], "$.field[1]"),
+        (dict[str, Disk], {"a": Disk("1")}, "$.field['a'].size"),
+        (Quota, Quota(1), "$.field.size"),
+        (Visits, visited(), "$.field.seen"),
+        (Any, Disk(1), "$.field"),
+        (Any, {1: "a", "1": "b"}, "$.field"),
+        (date, "2026-01-02", "$.field"),
+        (Login, Login(password="hunter2"), "$.field.password"),
+        (Any, cyclic(), "$"),
+    ],
+    ids=range(10),
+)
+def test_a_value_that_would_change_is_refused_with_its_path(hint, value, path) -> None:
+    spec = kind_with(hint, value)
+    with pytest.raises(InvalidArgument) as refused:
+        ObjectCodec(type(spec)).encode(spec)
+    assert refused.value.details["field"] == path
+    assert "hunter2" not in str(refused.value)
+
+
+class Setting(pydantic.BaseModel):
+    model_config = pydantic.ConfigDict(strict=True)
+
+    value: str = pydantic.Field(alias="Value")
+    limits: dict[Tier, int] = {}
+    zones: set[str] = set()
+    site: pydantic.HttpUrl | None = None
+    at: datetime = datetime(2026, 1, 2, tzinfo=UTC)
+
+
+def test_a_pydantic_model_is_a_spec_and_keeps_unknown_fields() -> None:
+    spec = Setting(Value="blue", limits={Tier.GOLD: 1}, zones=set("dcab"), site="https://a.example")
+    codec = ObjectCodec(Setting)
+    stored = codec.encode(spec, b'{"value": "red", "newer": 1}')
+    assert codec.decode(stored, "colour") == spec
+    assert (json.loads(stored)["newer"], json.loads(stored)["zones"]) == (1, ["a", "b", "c", "d"])
+    assert codec.decode(codec.encode(Setting(Value="x")), "colour") == Setting(Value="x")
+    with pytest.raises(UndecodableObject, match=r"@ \$\.value"):
+        codec.decode(b'{"value": 1}', "colour")
+
+
+def test_tags_are_ignored_once_an_earlier_release_has_changed_the_data() -> None:
+    spec = kind_with(str | date, date(2026, 1, 2))
+    codec = ObjectCodec(type(spec))
+    stored = codec.encode(spec)
+    assert plain_json(stored) == {"field": "2026-01-02"}
+    assert codec.decode(stored.replace(b"2026-01-02", b"never"), "one").field == "never"
+
+
+def test_classes_in_a_status_become_plain_data() -> None:
+    status = {"tier": Tier.GOLD, "disks": [Disk(1)], "by_tier": {Tier.GOLD: 1}}
+    expected = {"tier": "gold", "disks": [{"size": 1}], "by_tier": {"gold": 1}}
+    assert decode_status(encode_status(status)) == expected
+    assert decode_status(encode_status(Database("16")))["spares"] == []
+    with pytest.raises(InvalidArgument, match=r"not plain data.*\['a'\]\[0\]"):
+        encode_status({"a": [object()]})

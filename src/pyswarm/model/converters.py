@@ -1,0 +1,631 @@
+"""Converts an application's values to plain data and back, by their type hints.
+
+This is the one conversion behind objects, statuses and ``cluster.call``. :func:`to_data` reads its
+own output back and compares it with the value, so a value either returns equal and of the same
+type, or is refused with the path of the field. The data never names a class to import: a reader
+builds only built-in classes and those that its own hints declare.
+
+There is a small converter class for each kind of hint. Where a hint admits several classes, the
+converter adds a tag (:mod:`pyswarm.model.type_tags`).
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import json
+import sys
+import types
+import typing
+from base64 import b85decode, b85encode
+from collections import Counter, OrderedDict, abc, defaultdict, deque
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from functools import cached_property, lru_cache
+from pathlib import Path, PurePath, PurePosixPath
+from typing import Any, Literal, Protocol, get_args, get_origin
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import attrs
+
+from pyswarm.model.labels import FrozenDict
+from pyswarm.model.round_trip import (
+    ConversionError,
+    at,
+    check_same,
+    is_model,
+    is_record,
+    limited_depth,
+)
+from pyswarm.model.type_hints import evaluate, field_hints, substitute
+from pyswarm.model.type_tags import Tagged, split_tags, untag
+
+Format = Literal["json", "msgpack"]
+"""MessagePack has bytes and keys of any primitive type. In JSON, both become strings."""
+
+dumps = json.JSONEncoder(sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode
+
+
+def to_data(
+    value: object, hint: Any, format: Format, exempt: Callable[[type], bool] | None = None
+) -> Any:
+    """Return the tagged data of a value. Raises ``ConversionError`` unless :func:`from_data` would
+    return the same value. Values whose class is ``exempt`` may come back as plain data."""
+    with limited_depth():
+        data = at("", _converter(hint, format).write, value)
+        at("", check_same, value, from_data(data, hint, format), exempt)
+    return data
+
+
+def from_data(data: object, hint: Any, format: Format) -> Any:
+    """Return the value that tagged or plain data stands for. Raises ``ConversionError``."""
+    with limited_depth():
+        return at("", _converter(hint, format).read, data)
+
+
+class _Converter(Protocol):
+    def write(self, value: Any) -> Any: ...
+
+    def read(self, data: Any) -> Any: ...
+
+
+def _converter(hint: Any, format: Format) -> _Converter:
+    try:
+        return _cached_converter(hint, format)
+    except TypeError:  # the hint is not hashable
+        return _new_converter(hint, format)
+
+
+def _new_converter(hint: Any, format: Format) -> _Converter:
+    hint = _unwrapped(hint)
+    cls = get_origin(hint) or hint
+    if cls in (typing.Union, types.UnionType):
+        return _Union(hint, format)
+    if cls is Literal:
+        return _Choice(get_args(hint), "one of the values of the Literal", format)
+    if not isinstance(cls, type):
+        return _Untyped(format)
+    if issubclass(cls, Enum):
+        return _Enum(cls, format)
+    if is_model(cls):
+        return _Model(cls)
+    if is_record(cls):
+        return _Record(hint, format)
+    if issubclass(cls, dict) and hasattr(cls, "__required_keys__"):
+        return _TypedDict(hint, format)
+    if issubclass(cls, tuple) and hasattr(cls, "_fields"):
+        return _NamedTuple(hint, format)
+    if base := next((base for base in cls.__mro__ if base in _SCALARS), None):
+        return _Scalar(cls, base, format)
+    if issubclass(cls, Mapping):
+        return _Mapping(hint, format)
+    if cls in _ABSTRACT or issubclass(cls, _COLLECTIONS):
+        return _Collection(hint, format)
+    return _Untyped(format)
+
+
+_cached_converter = lru_cache(maxsize=4096)(_new_converter)
+
+
+def _unwrapped(hint: Any) -> Any:
+    """Remove aliases and qualifiers such as ``NewType``, ``Annotated`` and ``Final``."""
+    origin = get_origin(hint) or hint
+    if hasattr(hint, "__supertype__"):
+        return _unwrapped(hint.__supertype__)
+    if type(origin).__name__ == "TypeAliasType":
+        names = getattr(sys.modules.get(origin.__module__), "__dict__", {})
+        bound = dict(zip(origin.__type_params__, get_args(hint), strict=False))
+        return _unwrapped(substitute(evaluate(origin.__value__, names), bound))
+    if get_origin(hint) in (typing.Annotated, typing.Final, typing.Required, typing.NotRequired):
+        return _unwrapped(get_args(hint)[0])
+    return type(None) if hint is None else hint
+
+
+def _expect(value: object, accepted: type | tuple[type, ...], name: str) -> None:
+    if not isinstance(value, accepted):
+        raise ConversionError(f"expected {name}, not {type(value).__name__}")
+
+
+def _tagged_unless(default: type, value: object, data: Any) -> Any:
+    """Tag ``data`` with the class of ``value``, unless the reader would choose that anyway."""
+    if type(value) is default or type(data) is Tagged:
+        return data
+    return Tagged(type(value).__name__, data)
+
+
+def _plain(data: Any) -> Any:
+    return split_tags(data)[0]
+
+
+# -- single values
+
+
+@attrs.frozen
+class _Form:
+    """How the values of a class are represented."""
+
+    classes: tuple[type, ...]
+    """The classes that the data may have."""
+    write: Callable[[Any], Any]
+    read: Callable[[Any, Any], Any] = lambda cls, data: cls(data)
+
+
+def _iso_form(cls: Any) -> _Form:
+    return _Form((str,), cls.isoformat, lambda cls, data: cls.fromisoformat(data))
+
+
+_SCALARS: dict[type, _Form] = {
+    type(None): _Form((type(None),), lambda _: None, lambda _, data: None),
+    bool: _Form((bool,), bool),
+    int: _Form((int, str), int),  # a field may have changed its type from str
+    float: _Form((float, int, str), float),
+    str: _Form((str,), str.__str__),
+    bytes: _Form((bytes,), bytes),
+    bytearray: _Form((bytes,), bytes),
+    Decimal: _Form((str, int, float), str),
+    UUID: _Form((str,), str),
+    PurePath: _Form((str,), str),
+    datetime: _iso_form(datetime),
+    date: _iso_form(date),
+    time: _iso_form(time),
+    timedelta: _Form((float, int), timedelta.total_seconds, lambda cls, data: cls(seconds=data)),
+}
+_BYTES_IN_JSON = _Form(
+    (str,), lambda value: b85encode(value).decode(), lambda cls, data: cls(b85decode(data))
+)
+
+_ALSO_ACCEPTED: dict[type, tuple[type, ...]] = {
+    int: (bool,),
+    float: (int, bool),
+    bytes: (bytearray,),
+    date: (datetime,),
+    PurePath: (type(Path()), PurePosixPath),
+}
+"""The built-in classes that type checkers accept in place of another."""
+
+_ZONE_TAG = "datetime in "
+
+
+class _Scalar:
+    def __init__(self, cls: type, base: type, format: Format) -> None:
+        self._cls = type(cls()) if cls in (Path, PurePath) else cls
+        self._name = cls.__name__
+        self._format: Format = format
+        is_text = format == "json" and base in (bytes, bytearray)
+        self._form = _BYTES_IN_JSON if is_text else _SCALARS[base]
+        self._base = base
+        others = _ALSO_ACCEPTED.get(cls, ())
+        self._others = {one.__name__: one for one in others if one is not self._cls}
+
+    def write(self, value: Any) -> Any:
+        if type(value) in self._others.values():
+            return _tagged_unless(
+                self._cls, value, _converter(type(value), self._format).write(value)
+            )
+        _expect(value, self._base, self._name)
+        data = self._form.write(value)
+        if self._format == "json" and type(data) is str and not data.isascii():
+            data.encode()  # refuses lone surrogates
+        if type(value) is datetime and isinstance(value.tzinfo, ZoneInfo) and value.tzinfo.key:
+            return Tagged(_ZONE_TAG + value.tzinfo.key, data)
+        return data
+
+    def read(self, data: Any) -> Any:
+        tag, data = untag(data)
+        if tag.startswith(_ZONE_TAG) and self._cls in (date, datetime):
+            zone = ZoneInfo(tag.removeprefix(_ZONE_TAG))
+            return datetime.fromisoformat(data).astimezone(zone)
+        if tag in self._others:
+            return _converter(self._others[tag], self._format).read(data)
+        if type(data) not in self._form.classes:
+            raise ConversionError(f"expected {self._name}, not {type(data).__name__}")
+        try:
+            return data if type(data) is self._cls else self._form.read(self._cls, data)
+        except (ValueError, ArithmeticError):
+            raise ConversionError(f"this is not a valid {self._name}") from None
+
+
+class _Choice:
+    """One of some fixed values."""
+
+    def __init__(self, values: Iterable[Any], name: str, format: Format) -> None:
+        self._values, self._name = values, name
+        self._untyped = _Untyped(format)
+
+    def write(self, value: Any) -> Any:
+        return _plain(self._untyped.write(value.value if isinstance(value, Enum) else value))
+
+    def read(self, data: Any) -> Any:
+        data = _plain(data)
+        for value in self._values:
+            if (written := self.write(value)) == data and type(written) is type(data):
+                return value
+        raise ConversionError(f"expected {self._name}")
+
+
+class _Enum(_Choice):
+    def __init__(self, cls: type[Enum], format: Format) -> None:
+        super().__init__(cls, f"a member of {cls.__name__}", format)
+        self._cls = cls
+
+    def write(self, value: Any) -> Any:
+        _expect(value, self._cls, self._cls.__name__)
+        return super().write(value)
+
+    def read(self, data: Any) -> Any:
+        try:
+            return self._cls(_plain(data))
+        except ValueError:  # the member's value may not be plain data, as a tuple is not
+            return super().read(data)
+
+
+# -- collections
+
+_COLLECTIONS = (list, tuple, set, frozenset, deque)
+_MAPPINGS = (dict, defaultdict, OrderedDict, Counter, FrozenDict, types.MappingProxyType)
+_ABSTRACT: dict[Any, type] = {
+    abc.Iterable: list,
+    abc.Collection: list,
+    abc.Sequence: tuple,
+    abc.MutableSequence: list,
+    abc.Set: frozenset,
+    abc.MutableSet: set,
+    abc.Mapping: dict,
+    abc.MutableMapping: dict,
+}
+"""The class that is built for an abstract hint, unless a tag names another."""
+
+
+def _class_named(tag: str, classes: Iterable[type], default: type) -> Any:
+    return next((cls for cls in classes if cls.__name__ == tag), default) if tag else default
+
+
+class _Collection:
+    def __init__(self, hint: Any, format: Format) -> None:
+        cls, self._hints = get_origin(hint) or hint, get_args(hint)
+        self._cls: Any = _ABSTRACT.get(cls, cls)
+        self._is_fixed = cls is tuple and bool(self._hints) and self._hints[-1] is not ...
+        self._format: Format = format
+
+    @cached_property
+    def _items(self) -> list[_Converter]:
+        hints = self._hints if self._is_fixed else self._hints[:1] or (Any,)
+        return [_converter(hint, self._format) for hint in hints]
+
+    def _paired(self, items: Any) -> Iterable[tuple[int, tuple[_Converter, Any]]]:
+        if self._is_fixed and len(items) != len(self._items):
+            raise ConversionError(f"expected {len(self._items)} items, not {len(items)}")
+        converters = self._items if self._is_fixed else self._items * len(items)
+        return enumerate(zip(converters, items, strict=True))
+
+    def write(self, value: Any) -> Any:
+        _expect(value, _COLLECTIONS, self._cls.__name__)
+        data = [at(f"[{i}]", one.write, item) for i, (one, item) in self._paired(value)]
+        if isinstance(value, set | frozenset) and self._format == "json":
+            data.sort(key=lambda item: dumps(_plain(item)))  # equal sets must have equal JSON
+        return _tagged_unless(self._cls, value, data)
+
+    def read(self, data: Any) -> Any:
+        tag, data = untag(data)
+        _expect(data, list, self._cls.__name__)
+        items = [at(f"[{i}]", one.read, item) for i, (one, item) in self._paired(data)]
+        return _class_named(tag, _COLLECTIONS, self._cls)(items)
+
+
+class _NamedTuple(_Collection):
+    def __init__(self, hint: Any, format: Format) -> None:
+        super().__init__(hint, format)
+        self._hint, self._is_fixed = hint, True
+
+    @cached_property
+    def _items(self) -> list[_Converter]:
+        hints = field_hints(self._hint)
+        return [_converter(hints.get(name, Any), self._format) for name in self._cls._fields]
+
+    def read(self, data: Any) -> Any:
+        data = untag(data)[1]
+        _expect(data, list, self._cls.__name__)
+        return self._cls(*[at(f"[{i}]", one.read, item) for i, (one, item) in self._paired(data)])
+
+
+class _Mapping:
+    def __init__(self, hint: Any, format: Format) -> None:
+        cls = get_origin(hint) or hint
+        self._cls = _ABSTRACT.get(cls, cls)
+        self._hints = (*get_args(hint), Any, Any)[:2]
+        self._format: Format = format
+
+    @cached_property
+    def _keys(self) -> _Converter:
+        return _converter(self._hints[0], self._format)
+
+    @cached_property
+    def _values(self) -> _Converter:
+        return _converter(self._hints[1], self._format)
+
+    def write(self, value: Any) -> Any:
+        _expect(value, Mapping, self._cls.__name__)
+        data = {
+            at(f"[{key!r}]", self._write_key, key): at(f"[{key!r}]", self._values.write, item)
+            for key, item in value.items()
+        }
+        if len({untag(key)[1] for key in data}) < len(value):
+            raise ConversionError("two keys would be stored as the same string")
+        return _tagged_unless(self._cls, value, data)
+
+    def _write_key(self, key: Any) -> Any:
+        tag, data = untag(self._keys.write(key))
+        if type(data) in (list, dict) or (self._format == "json" and type(data) is not str):
+            data = dumps(_plain(data))
+            with suppress(ConversionError):
+                check_same(key, at("", self._read_key, data))
+                return data
+            tag = type(key).__name__
+        return Tagged(tag, data) if tag else data
+
+    def read(self, data: Any) -> Any:
+        tag, data = untag(data)
+        _expect(data, dict, self._cls.__name__)
+        items = {}
+        for key, item in data.items():
+            step = f"[{untag(key)[1]!r}]"
+            items[at(step, self._read_key, key)] = at(step, self._values.read, item)
+        cls = _class_named(tag, _MAPPINGS, self._cls)
+        if cls is defaultdict:
+            factory = get_origin(self._hints[1]) or self._hints[1]
+            is_class = isinstance(factory, type) and factory not in (Any, types.UnionType)
+            return defaultdict(factory if is_class else None, items)
+        return items if cls is dict else cls(items)
+
+    def _read_key(self, key: Any) -> Any:
+        try:
+            return at("", self._keys.read, key)
+        except ConversionError:
+            tag, text = untag(key)
+            with suppress(ValueError, TypeError):
+                data = json.loads(text)
+                return self._keys.read(Tagged(tag, data) if tag else data)
+            raise
+
+
+# -- classes with fields
+
+
+@attrs.frozen
+class _Field:
+    name: str
+    keyword: str
+    converter: _Converter
+    is_required: bool
+
+
+class _Record:
+    """An attrs class or a dataclass. Fields that its constructor does not take are not stored."""
+
+    def __init__(self, hint: Any, format: Format) -> None:
+        self._hint, self._cls = hint, get_origin(hint) or hint
+        self._format: Format = format
+
+    @cached_property
+    def fields(self) -> list[_Field]:
+        hints = field_hints(self._hint)
+        found = []
+        for name, keyword, fallback, is_required in self._declared():
+            converter = _converter(hints.get(name, fallback), self._format)
+            found.append(_Field(name, keyword, converter, is_required))
+        return found
+
+    def _declared(self) -> list[tuple[str, str, Any, bool]]:
+        if attrs.has(self._cls):
+            return [
+                (one.name, one.alias, one.type or Any, one.default is attrs.NOTHING)
+                for one in attrs.fields(self._cls)
+                if one.init
+            ]
+        return [
+            (one.name, one.name, Any, one.default is one.default_factory is dataclasses.MISSING)
+            for one in dataclasses.fields(self._cls)
+            if one.init
+        ]
+
+    def write(self, value: Any) -> Any:
+        _expect(value, self._cls, self._cls.__name__)
+        return {
+            field.name: at(f".{field.name}", field.converter.write, getattr(value, field.name))
+            for field in self.fields
+        }
+
+    def read(self, data: Any) -> Any:
+        data = untag(data)[1]
+        _expect(data, dict, self._cls.__name__)
+        keywords = {}
+        for field in self.fields:
+            if field.name in data:
+                item = data[field.name]
+                keywords[field.keyword] = at(f".{field.name}", field.converter.read, item)
+            elif field.is_required:
+                raise ConversionError("a required field is missing", f".{field.name}")
+        return self._cls(**keywords)
+
+
+class _TypedDict(_Record):
+    def _declared(self) -> list[tuple[str, str, Any, bool]]:
+        # __required_keys__ misses a NotRequired in a string annotation.
+        annotations = self._cls.__annotations__
+        required = {
+            key
+            for key in self._cls.__required_keys__
+            if "NotRequired[" not in str(annotations[key])
+        }
+        return [(name, name, Any, name in required) for name in annotations]
+
+    def write(self, value: Any) -> Any:
+        _expect(value, dict, self._cls.__name__)
+        known = {field.name: field.converter for field in self.fields}
+        untyped = _Untyped(self._format)
+        return {key: at(f".{key}", known.get(key, untyped).write, value[key]) for key in value}
+
+    def read(self, data: Any) -> Any:
+        known = super().read(data)
+        rest = {key: item for key, item in untag(data)[1].items() if key not in known}
+        return known | _Untyped(self._format).read(rest)
+
+
+class _Model:
+    """A Pydantic model, which converts itself. Fields go by their names, not their aliases, where
+    Pydantic can read them that way (from version 2.11)."""
+
+    def __init__(self, cls: Any) -> None:
+        self._cls = cls
+        by_name = "by_name" in inspect.signature(cls.model_validate_json).parameters
+        self._options = {"by_name": True} if by_name else {}
+
+    def write(self, value: Any) -> Any:
+        _expect(value, self._cls, self._cls.__name__)
+        options = {"round_trip": True, "by_alias": not self._options, "warnings": False}
+        try:
+            return _with_sorted_sets(value, value.model_dump(mode="json", **options))
+        except ValueError:  # Pydantic does not say which field it could not convert
+            for name in self._cls.model_fields:
+                at(f".{name}", lambda one: value.model_dump(mode="json", include={one}), name)
+            raise
+
+    def read(self, data: Any) -> Any:
+        try:
+            return self._cls.model_validate_json(dumps(_plain(data)), **self._options)
+        except ValueError as error:
+            if not hasattr(error, "errors"):
+                raise
+            first = error.errors()[0]  # the text of the whole error would show the input
+            steps = [f"[{step}]" if type(step) is int else f".{step}" for step in first["loc"]]
+            raise ConversionError(first["msg"], "".join(steps)) from None
+
+
+def _with_sorted_sets(value: Any, data: Any) -> Any:
+    """Sort the lists in ``data`` that Pydantic made from sets."""
+    if getattr(value, "__pydantic_root_model__", False):
+        return _with_sorted_sets(value.root, data)
+    if type(data) is dict and is_record(type(value)):
+        return {key: _with_sorted_sets(getattr(value, key, None), data[key]) for key in data}
+    if type(data) is dict and isinstance(value, Mapping) and len(value) == len(data):
+        return dict(zip(data, map(_with_sorted_sets, value.values(), data.values()), strict=True))
+    if type(data) is list and isinstance(value, _COLLECTIONS) and len(value) == len(data):
+        items = list(map(_with_sorted_sets, value, data))
+        return sorted(items, key=dumps) if isinstance(value, set | frozenset) else items
+    return data
+
+
+# -- hints that admit several classes
+
+_PRIMITIVES = (type(None), bool, int, float, str)
+_BUILT_IN: dict[str, type] = {
+    cls.__name__: cls for cls in (*_SCALARS, *_ALSO_ACCEPTED[PurePath], *_COLLECTIONS, *_MAPPINGS)
+}
+
+
+class _Untyped:
+    """A value without a usable hint. Only built-in classes can be read back."""
+
+    def __init__(self, format: Format) -> None:
+        self._format: Format = format
+
+    def write(self, value: Any) -> Any:
+        cls = type(value)
+        converter = _converter(cls, self._format)
+        if isinstance(converter, _Untyped):
+            raise ConversionError(
+                f"a {cls.__name__} is not plain data, and no type hint converts it"
+            )
+        data = converter.write(value)
+        if _BUILT_IN.get(cls.__name__) is not cls:
+            return _plain(data)  # enough if the field has a converter of its own
+        return _tagged_unless(type(data), value, data)
+
+    def read(self, data: Any) -> Any:
+        tag, plain = untag(data)
+        cls = datetime if tag.startswith(_ZONE_TAG) else _BUILT_IN.get(tag, type(plain))
+        if cls is type(plain) and cls not in (list, dict):
+            return plain
+        if cls not in _BUILT_IN.values():
+            raise ConversionError(f"a {cls.__name__} is not plain data")
+        return _converter(cls, self._format).read(data)
+
+
+class _Union:
+    """Untagged data is read as the member that fits it best. The order of the members plays no
+    part, because Python considers ``A | B`` and ``B | A`` equal and caches one for the other."""
+
+    def __init__(self, hint: Any, format: Format) -> None:
+        self._hint = hint
+        self._format: Format = format
+
+    @cached_property
+    def _members(self) -> list[tuple[Any, _Converter]]:
+        hints = sorted(map(_unwrapped, get_args(self._hint)), key=_name_of)
+        return [(get_origin(hint) or hint, _converter(hint, self._format)) for hint in hints]
+
+    def write(self, value: Any) -> Any:
+        errors = []
+        for cls, member in sorted(self._members, key=lambda one: one[0] is not type(value)):
+            try:
+                data = at("", member.write, value)
+                if not self._returns(data, value):
+                    data = Tagged(type(value).__name__, untag(data)[1])
+                    at("", check_same, value, at("", self.read, data))
+                return data
+            except ConversionError as error:
+                errors.append((cls, error))
+        raise self._error(errors, value)
+
+    def _returns(self, data: Any, value: Any) -> bool:
+        with suppress(ConversionError):
+            at("", check_same, value, self.read(data))
+            return True
+        return False
+
+    def read(self, data: Any) -> Any:
+        tag, plain = untag(data)
+        if not tag and type(plain) is int and any(cls is float for cls, _ in self._members):
+            return plain
+        errors = []
+        for cls, member in sorted(
+            self._members, key=lambda one: _misfit(one[0], one[1], tag, plain)
+        ):
+            try:
+                return at("", member.read, data)
+            except ConversionError as error:
+                errors.append((cls, error))
+        raise self._error(errors, plain)
+
+    def _error(self, errors: list[tuple[Any, ConversionError]], value: Any) -> ConversionError:
+        """Prefer the error of a member that accepted the value's outer shape."""
+        for cls, error in errors:
+            if error.path or not error.reason.startswith("expected") or cls is type(value):
+                return error
+        names = " | ".join(_name_of(cls) for cls, _ in self._members)
+        return ConversionError(f"expected {names}, not {type(value).__name__}")
+
+
+def _name_of(hint: Any) -> str:
+    name: str = getattr(hint, "__name__", "")
+    return f"{name}[{', '.join(map(_name_of, get_args(hint)))}]" if get_args(hint) else name
+
+
+def _misfit(cls: Any, member: _Converter, tag: str, data: Any) -> tuple[int, int]:
+    """Rank a member of a union for some data. The lowest is tried first."""
+    if tag and _name_of(cls) == tag.partition(" ")[0]:
+        return 0, 0
+    if tag and isinstance(cls, type) and issubclass(_BUILT_IN.get(tag, object), cls):
+        return 1, 0
+    if type(data) is dict and (isinstance(member, _Record) or is_model(cls)):
+        names = (
+            [one.name for one in member.fields] if isinstance(member, _Record) else cls.model_fields
+        )
+        return 3, len(data.keys() ^ set(names))
+    if not tag and (cls is type(data) or cls is Literal):
+        return 2 if cls in _PRIMITIVES or cls is Literal else 4, 0
+    return 6 if cls in _PRIMITIVES or isinstance(member, _Untyped) else 5, 0

@@ -1,0 +1,109 @@
+"""Compares a value with what was read back from its data."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from decimal import Decimal
+from typing import Any
+
+import attrs
+
+
+class ConversionError(Exception):
+    """A value cannot be converted. Callers turn this into the error that suits them.
+
+    The message never contains the value, which may be a password.
+    """
+
+    def __init__(self, reason: str, path: str = "") -> None:
+        super().__init__(reason)
+        self.reason = reason
+        self.path = path
+
+    def __str__(self) -> str:
+        return f"{self.reason} @ ${self.path}"
+
+
+def at(step: str, function: Callable[..., Any], *args: object) -> Any:
+    """Call ``function``, and add ``step`` to the path of its error."""
+    try:
+        return function(*args)
+    except ConversionError as error:
+        error.path = step + error.path
+        raise
+    except RecursionError:
+        raise
+    except Exception as error:  # from the application's validators and converters
+        raise ConversionError(str(error) or type(error).__name__, step) from error
+
+
+@contextmanager
+def limited_depth() -> Iterator[None]:
+    """Report unbounded recursion as a ``ConversionError``."""
+    try:
+        yield
+    except RecursionError:
+        raise ConversionError("the value contains itself or is nested too deeply") from None
+
+
+def is_model(cls: Any) -> bool:
+    """Return whether a class is a Pydantic model, without importing Pydantic."""
+    return isinstance(cls, type) and hasattr(cls, "model_validate_json")
+
+
+def is_record(cls: Any) -> bool:
+    """Return whether a class is an attrs class, a dataclass or a Pydantic model."""
+    return isinstance(cls, type) and (
+        attrs.has(cls) or dataclasses.is_dataclass(cls) or is_model(cls)
+    )
+
+
+def check_same(value: Any, back: Any, exempt: Callable[[type], bool] | None = None) -> None:
+    """Raise ``ConversionError`` unless ``back`` is equal to ``value`` and of the same type, at
+    every depth. Values whose class is ``exempt`` are not compared."""
+    cls = type(value)
+    if cls is not type(back):
+        if exempt is not None and exempt(cls):
+            return
+        raise ConversionError(f"this {cls.__name__} would be read back as {type(back).__name__}")
+    if cls in _PRIMITIVES and value == back:
+        return
+    if is_record(cls):
+        fields, fields_back = _fields(value), _fields(back)
+        for name in fields | fields_back:
+            at(f".{name}", check_same, fields.get(name), fields_back.get(name), exempt)
+    elif isinstance(value, list | tuple | deque) and len(value) == len(back):
+        for index, pair in enumerate(zip(value, back, strict=True)):
+            at(f"[{index}]", check_same, *pair, exempt)
+    elif isinstance(value, Mapping | set | frozenset) and len(value) == len(back):
+        keys = {key: key for key in back}
+        for key in value:
+            if key in keys:
+                at(f"[{key!r}]", check_same, key, keys[key], exempt)
+                if isinstance(value, Mapping):
+                    at(f"[{key!r}]", check_same, value[key], back[key], exempt)
+            elif exempt is None or not exempt(type(key)):
+                raise ConversionError(f"a {type(key).__name__} key or member would be changed")
+        if hasattr(value, "move_to_end") and list(value) != list(back):
+            raise ConversionError("the order of the keys would be lost")
+    elif not (repr(value) == repr(back) if isinstance(value, float | Decimal) else value == back):
+        raise ConversionError(f"this {cls.__name__} would be read back with a different value")
+
+
+_PRIMITIVES = frozenset({str, int, bool, bytes, type(None)})
+
+
+def _fields(record: Any) -> dict[str, Any]:
+    """Return the fields that are stored, or that take part in comparisons."""
+    cls = type(record)
+    if is_model(cls):
+        fields = {name: getattr(record, name, None) for name in cls.model_fields}
+        return fields | (record.model_extra or {}) | (record.__pydantic_private__ or {})
+    if attrs.has(cls):
+        names = [field.name for field in attrs.fields(cls) if field.init or field.eq]
+    else:
+        names = [field.name for field in dataclasses.fields(cls) if field.init or field.compare]
+    return {name: getattr(record, name, None) for name in names}

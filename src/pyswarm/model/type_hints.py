@@ -1,0 +1,81 @@
+"""Evaluates the annotations of an application's functions and classes.
+
+Each annotation is evaluated on its own, and one that only type checkers can read counts as ``Any``,
+so that it does not affect the others.
+"""
+
+from __future__ import annotations
+
+import inspect
+import sys
+import typing
+from collections.abc import Callable, Mapping
+from types import SimpleNamespace
+from typing import Any, TypeVar, get_args, get_origin
+
+if sys.version_info >= (3, 14):
+    from annotationlib import Format
+
+    # Annotations are lazy here, and evaluating them all fails for names under TYPE_CHECKING.
+    _SIGNATURE_OPTIONS = {"annotation_format": Format.FORWARDREF}
+    _ANNOTATION_OPTIONS = {"format": Format.FORWARDREF}
+else:
+    _SIGNATURE_OPTIONS: dict[str, Any] = {}
+    _ANNOTATION_OPTIONS: dict[str, Any] = {}
+
+
+def signature_of(function: Callable[..., Any]) -> inspect.Signature | None:
+    """Return a signature with evaluated annotations, or None for a built-in that has none."""
+    try:
+        signature = inspect.signature(function, **_SIGNATURE_OPTIONS)
+    except ValueError:
+        return None
+    names = getattr(inspect.unwrap(function), "__globals__", {})
+    parameters = [
+        parameter.replace(annotation=evaluate(parameter.annotation, names))
+        for parameter in signature.parameters.values()
+    ]
+    result = evaluate(signature.return_annotation, names)
+    return signature.replace(parameters=parameters, return_annotation=result)
+
+
+def field_hints(hint: Any) -> dict[str, Any]:
+    """Return the annotations of a class and its bases. For ``Box[int]``, ``T`` becomes ``int``."""
+    cls = get_origin(hint) or hint
+    bound = dict(zip(getattr(cls, "__parameters__", ()), get_args(hint), strict=False))
+    bases = {get_origin(base): base for base in vars(cls).get("__orig_bases__", ())}
+    hints: dict[str, Any] = {}
+    for base in reversed(cls.__bases__):
+        hints |= field_hints(bases.get(base, base))
+    names = getattr(sys.modules.get(cls.__module__), "__dict__", {})
+    local = {name: one for name, one in vars(cls).items() if isinstance(one, type)}
+    local |= {one.__name__: one for one in (cls, *getattr(cls, "__type_params__", ()))}
+    for name, annotation in inspect.get_annotations(cls, **_ANNOTATION_OPTIONS).items():
+        hints[name] = evaluate(annotation, names, local)
+    return {name: substitute(one, bound) for name, one in hints.items()}
+
+
+def evaluate(
+    annotation: object, names: dict[str, Any], local: Mapping[str, Any] | None = None
+) -> Any:
+    """Return the type that an annotation stands for, without ``Annotated``."""
+    if annotation is inspect.Parameter.empty:
+        return Any
+    holder = SimpleNamespace(__annotations__={"hint": annotation})
+    try:
+        return typing.get_type_hints(holder, names, dict(local or {}))["hint"]
+    except (NameError, AttributeError, SyntaxError):
+        return Any
+    except TypeError:  # Final and ClassVar are valid only in a class, and hold one type
+        if not isinstance(annotation, str):
+            return annotation
+        return evaluate(annotation.partition("[")[2].removesuffix("]"), names, local)
+
+
+def substitute(hint: Any, bound: Mapping[Any, Any]) -> Any:
+    """Replace the type variables in a hint."""
+    if isinstance(hint, TypeVar):
+        return bound.get(hint, hint)
+    if bound and get_origin(hint) and (variables := getattr(hint, "__parameters__", ())):
+        return hint[tuple(bound.get(one, one) for one in variables)]
+    return hint

@@ -1,0 +1,66 @@
+"""Remembers the classes of values that plain data and a type hint do not determine.
+
+A ``Sequence[int]`` may be a list or a tuple, and a ``str | date`` is a string in JSON either way.
+The converters wrap such data in :class:`Tagged`. Before it is stored or sent, :func:`split_tags`
+moves the tags into a separate table, so the data itself stays readable for people, for other tools
+and for releases that know no tags.
+
+A tag only selects among built-in classes and those that the reader's own hint names. It never makes
+the reader import anything.
+"""
+
+from __future__ import annotations
+
+from itertools import count
+from typing import Any
+
+import attrs
+
+Tags = dict[str, list[int]]
+"""For each tag, the positions of its values in a depth-first walk of the data."""
+
+
+@attrs.frozen
+class Tagged:
+    """Plain data, with the name of the class that it stands for."""
+
+    tag: str
+    data: Any
+
+
+def untag(data: Any) -> tuple[str, Any]:
+    """Return the tag, which is empty if there is none, and the data."""
+    return (data.tag, data.data) if type(data) is Tagged else ("", data)
+
+
+def split_tags(tagged: Any) -> tuple[Any, Tags]:
+    """Return the plain data, and its tags."""
+    tags: Tags = {}
+    positions = count()
+
+    def walk(data: Any) -> Any:
+        position = next(positions)
+        if type(data) is Tagged:
+            tags.setdefault(data.tag, []).append(position)
+            data = data.data
+        if type(data) is dict:
+            return {walk(key): walk(item) for key, item in data.items()}
+        return [walk(item) for item in data] if type(data) is list else data
+
+    return walk(tagged), tags
+
+
+def join_tags(plain: Any, tags: Tags) -> Any:
+    """Undo :func:`split_tags`."""
+    by_position = {position: tag for tag, found in tags.items() for position in found}
+    positions = count()
+
+    def walk(data: Any) -> Any:
+        tag = by_position.get(next(positions))
+        if type(data) is dict:
+            data = {walk(key): walk(item) for key, item in data.items()}
+        elif type(data) is list:
+            data = [walk(item) for item in data]
+        return data if tag is None else Tagged(tag, data)
+
+    return walk(plain) if tags else plain
