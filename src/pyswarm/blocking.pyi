@@ -242,8 +242,15 @@ class Locks(SyncProxy):
     def list(self, name: str | None = None, *, stale: bool = False) -> builtins.list[Lock]:
         """Return the holders and waiters of all locks, or of the lock ``name``.
 
-        The result is sorted by name. A lock's holder comes first, followed by its waiters in order
+        The result is sorted by name. A lock's holders come first, followed by its waiters in order
         of arrival. A lock that nobody holds is not listed.
+        """
+    def release(self, name: str) -> None:
+        """Take a lock from all its holders, and grant it to the next in its queue.
+
+        This is for operators. The swarm refuses the former holders' fenced writes at once. Their
+        blocks are cancelled with ``LeaseLost`` at their next renewal, within a quarter of their
+        ``ttl``, and keep running until then. Raises ``NotFound`` if nobody holds the lock.
         """
 
 class Lease(SyncProxy):
@@ -530,6 +537,12 @@ class Cluster(Block[Cluster]):
     @property
     def node(self) -> NodeHandle:
         """This node, as the swarm last described it."""
+    def now(self) -> float:
+        """Return the swarm's time in seconds since the Unix epoch, without waiting.
+
+        It is the clock of every ``created_at``, and is virtual in a test with virtual time. Away
+        from the leader, it is as accurate as this host's clock.
+        """
     def status(self) -> Status:
         """Return this node's view of itself and the swarm, without waiting. Works on workers."""
     def wait_ready(self, *, timeout: float | None = None) -> None:
@@ -652,11 +665,13 @@ class Cluster(Block[Cluster]):
         *,
         ttl: float | str = 10.0,
         timeout: float | None = None,
+        limit: int = 1,
     ) -> Startable[Lease]:
         """Hold a swarm-wide lock during the block: ``async with cluster.lock("migrate") as lease``.
 
         Callers get the lock in order of arrival; it is not reentrant. Entering raises
-        ``DeadlineExceeded`` after ``timeout`` seconds, and with 0 at once if the lock is held.
+        ``DeadlineExceeded`` after ``timeout`` seconds, and with 0 at once if the lock is held. Up
+        to ``limit`` callers hold it at the same time, as they would a semaphore.
 
         The lease is renewed in the background. If this process dies, the swarm frees the lock after
         ``ttl`` seconds. If renewals fail, the block is cancelled before then, and raises

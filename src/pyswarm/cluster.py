@@ -215,7 +215,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         )
         how = sdk.resuming(unlock_key)
         prepare = sdk.reopen_or_found(settings, swarm, how)
-        return _start_node(cls, settings, prepare, sdk.at_once, shared)
+        if shared:
+            return _share_node(cls, settings, (prepare, sdk.at_once), (prepare, sdk.at_once))
+        return _start_node(cls, settings, prepare, sdk.at_once)
 
     @classmethod
     @checks_keywords
@@ -248,7 +250,11 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         swarm = sdk.new_swarm(default_addr_pools=default_addr_pools, subnet_size=subnet_size)
         how = sdk.resuming(unlock_key)
         replica = sdk.Replica(settings, swarm, how, peers, secret, managers, timeout)
-        return _start_node(cls, settings, replica.prepare, replica.wait, shared, timeout)
+        if shared:
+            later = replica.without_timeout()
+            takeover = later.prepare, later.wait
+            return _share_node(cls, settings, (replica.prepare, replica.wait), takeover, timeout)
+        return _start_node(cls, settings, replica.prepare, replica.wait)
 
     @classmethod
     @checks_keywords
@@ -301,6 +307,14 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     def node(self) -> sdk.NodeHandle:
         """This node, as the swarm last described it."""
         return sdk.own_node(self._backend)
+
+    def now(self) -> float:
+        """Return the swarm's time in seconds since the Unix epoch, without waiting.
+
+        It is the clock of every ``created_at``, and is virtual in a test with virtual time. Away
+        from the leader, it is as accurate as this host's clock.
+        """
+        return self._backend.cluster_time()
 
     @reads(on_workers=True)
     async def status(self) -> sdk.Status:
@@ -483,19 +497,21 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
     @checks_keywords
     def lock(
-        self, name: str, *, ttl: float | str = 10.0, timeout: float | None = None
+        self, name: str, *, ttl: float | str = 10.0, timeout: float | None = None, limit: int = 1
     ) -> Startable[sdk.Lease]:
         """Hold a swarm-wide lock during the block: ``async with cluster.lock("migrate") as lease``.
 
         Callers get the lock in order of arrival; it is not reentrant. Entering raises
-        ``DeadlineExceeded`` after ``timeout`` seconds, and with 0 at once if the lock is held.
+        ``DeadlineExceeded`` after ``timeout`` seconds, and with 0 at once if the lock is held. Up
+        to ``limit`` callers hold it at the same time, as they would a semaphore.
 
         The lease is renewed in the background. If this process dies, the swarm frees the lock after
         ``ttl`` seconds. If renewals fail, the block is cancelled before then, and raises
         ``LeaseLost``. Blocking code cannot be cancelled, and polls ``lease.is_held``. Writes
         through ``lease.cluster`` are refused once the lock is lost. See docs/locks.md.
         """
-        block = sdk.locks.held(self, name, sdk.locks.checked_ttl(self, name, ttl), timeout)
+        seconds = sdk.locks.checked_ttl(self, name, ttl, limit)
+        block = sdk.locks.held(self, name, seconds, timeout, limit=limit)
         return Startable("Lease", block, self._backend.loop, if_closed=sdk.Lease._lost_error)
 
     @checks_keywords
@@ -680,22 +696,24 @@ class Cluster(ApiObject, Closeable, target="cluster"):
 
 
 def _start_node(
+    cls: type[Cluster], settings: sdk.Settings, prepare: sdk.Prepare, wait: sdk.Wait
+) -> Startable[Cluster]:
+    """Return a block that runs a node."""
+    block = sdk.running(settings, prepare, wait)
+    return Startable("Cluster", _as_cluster(cls, block), own_thread=settings.own_thread)
+
+
+def _share_node(
     cls: type[Cluster],
     settings: sdk.Settings,
-    prepare: sdk.Prepare,
-    wait: sdk.Wait,
-    shared: bool = False,
+    first: tuple[sdk.Prepare, sdk.Wait],
+    takeover: tuple[sdk.Prepare, sdk.Wait],
     timeout: float | None = None,
 ) -> Startable[Cluster]:
-    """Return a block that runs a node. If it is ``shared``, another process may run it instead, for
-    which this one waits ``timeout`` seconds."""
-    block: AbstractAsyncContextManager[Backend]
-    if shared:
-        from pyswarm.daemon.shared import SharedNode
+    """Return a block that uses a node which this or another process runs; see ``SharedNode``."""
+    from pyswarm.daemon.shared import SharedNode
 
-        block = SharedNode(settings, prepare, wait, cls).connected(timeout)
-    else:
-        block = sdk.running(settings, prepare, wait)
+    block = SharedNode(settings, first, takeover, cls).connected(timeout)
     return Startable("Cluster", _as_cluster(cls, block), own_thread=settings.own_thread)
 
 

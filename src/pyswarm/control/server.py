@@ -73,13 +73,16 @@ class ControlServer:
         self._host = host
         self._host_methods = host_methods
         self._make_cluster = make_cluster
+        self.accepts_new_clients: bool = True
+        """While this is false, only clients that had a connection before are served."""
 
     async def serve(self, stream: SocketStream) -> None:
         """Serve one connection to its end."""
         callers.client.set(stream.caller("control-socket"))
         frames = Frames(stream, bytes_max=QUESTION_BYTES_MAX)
         try:
-            await _Client(self._host, self._make_cluster, self._host_methods, frames).run()
+            client = _Client(self._host, self._make_cluster, self._host_methods, frames)
+            await client.run(only_if_known=not self.accepts_new_clients)
         except* (BadFrame, *GONE) as problems:
             reasons = [str(problem) or type(problem).__name__ for problem in leaves(problems)]
             log_event("daemon", "control.ended", "debug", {"reason": "; ".join(reasons)})
@@ -111,10 +114,10 @@ class _Client:
         self._streams: dict[int, sdk.Stream[Any]] = {}
         self._last_about: Any = None
 
-    async def run(self) -> None:
+    async def run(self, *, only_if_known: bool) -> None:
         with trio.fail_after(HANDSHAKE_S):
             handshake = await self._frames.read()
-        if handshake is None:
+        if handshake is None or (only_if_known and len(handshake) <= 4):
             return
         self._wire.peer_format = peer_format(handshake[2:])
         self._client_id = str(handshake[3]) if len(handshake) > 3 else ""

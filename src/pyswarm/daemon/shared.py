@@ -4,6 +4,9 @@ The process that holds the lock file in the state directory runs the node and se
 socket beside it. Every process, that one included, is a client of the socket, so all of them behave
 alike and a ``Cluster`` does not change when its process takes over. A client that loses its
 connection tries to get the lock, connects again, and repeats the calls that had no answer.
+
+Those clients are served as soon as the node runs, so that they can read its state without a quorum.
+A new client has to wait until the node is ready, as its block would for a node of its own.
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import AsyncIterator, Iterator
-from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
@@ -19,12 +22,14 @@ import attrs
 import trio
 
 from pyswarm import sdk
+from pyswarm.backoff import backoffs
 from pyswarm.control.client import Connection
 from pyswarm.control.server import ControlServer, MakeCluster
 from pyswarm.errors import AlreadyExists, InvalidArgument, Unavailable
 from pyswarm.ioutil import fork
-from pyswarm.ioutil.errorgroups import beside
+from pyswarm.ioutil.errorgroups import beside, plain_errors
 from pyswarm.ioutil.listener import Address, accept_all, listening
+from pyswarm.ioutil.loops import is_unattended
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.private_paths import private
 from pyswarm.runtime.bootstrap import Prepared
@@ -38,10 +43,17 @@ LOCK = "shared.lock"
 RETRY_S = 0.05
 PROCESSES_MAX = 1024  # connections that are served at once; a server runs a few workers per core
 TAKEOVER_S = 60.0
-"""How long calls wait for another process to start the node, which includes an election."""
+"""How long calls wait for another process to start the node."""
+
+RESTART_FIRST_S, RESTART_MAX_S = 0.5, 10.0  # the pauses after takeovers that have failed
 
 RELEASE_S = 2.0  # a dying process does not release its locks and ports all at once
 SOCKET_PATH_BYTES_MAX = 103  # of macOS; Linux allows 107
+
+
+class _Connection(Connection):
+    def _repeated_writes(self) -> list[object]:
+        return super()._repeated_writes() if self.established.is_set() else []
 
 
 @attrs.frozen
@@ -49,8 +61,10 @@ class SharedNode:
     """The steps to start the node, in whichever process holds the lock."""
 
     settings: sdk.Settings
-    prepare: sdk.Prepare
-    wait: sdk.Wait
+    first: tuple[sdk.Prepare, sdk.Wait]
+    """The steps of a process whose block has not begun yet."""
+    takeover: tuple[sdk.Prepare, sdk.Wait]
+    """The steps of a process that is in service. They must not time out."""
     make_cluster: MakeCluster
     directory: Path = attrs.field(init=False)
 
@@ -71,7 +85,7 @@ class SharedNode:
         """
         with disk_errors(f"the state directory {self.directory}"):
             SystemFiles().make_directory(self.directory)
-        connection = Connection(repeats_calls=True)
+        connection = _Connection(repeats_calls=True)
         with _socket_path(self.directory) as path:
             async with beside(partial(self._keep_connected, connection, path, timeout)):
                 await connection.established.wait()
@@ -81,20 +95,35 @@ class SharedNode:
         self, connection: Connection, path: str, timeout: float | None
     ) -> None:
         deadline = math.inf if timeout is None else trio.current_time() + timeout
-        is_owner = False
-        with ExitStack() as stack:
-            stack.callback(connection.close)
+        owning = trio.Semaphore(1)  # taken while this process runs the node
+        pauses = backoffs(RESTART_FIRST_S, RESTART_MAX_S)
+
+        async def own(lock: ExitStack, is_takeover: bool) -> None:
+            try:
+                with lock, plain_errors():
+                    await self._serve(path, is_takeover)
+            except Exception as error:
+                # Giving up would leave a process in service with a cluster that never works again.
+                if not is_takeover or not (is_unattended.get() or isinstance(error, Unavailable)):
+                    raise
+                fields = {"error": str(error), "retry_s": (pause := next(pauses)), "exc": error}
+                log_event(self._name, "shared.takeover-failed", "error", fields)
+                await trio.sleep(pause)  # another process may succeed meanwhile
+            owning.release()
+
+        with closing(connection):
             async with trio.open_nursery() as nursery:
                 while True:
-                    if not is_owner and (is_owner := self._try_lock(stack)):
-                        nursery.start_soon(self._serve, path, connection.established.is_set())
+                    if owning.value and (lock := self._try_lock()) is not None:
+                        owning.acquire_nowait()
+                        nursery.start_soon(own, lock, connection.established.is_set())
                     with suppress(Unavailable):
                         await connection.run_at(path)
                         deadline = trio.current_time() + TAKEOVER_S
                     if trio.current_time() >= deadline:
                         if connection.established.is_set():
                             connection.fail_calls()
-                        elif not is_owner:
+                        elif owning.value:
                             raise Unavailable(
                                 f"the process that runs the node of {self.directory} has not "
                                 f"started it within {timeout:g} s",
@@ -102,33 +131,47 @@ class SharedNode:
                             )
                     await trio.sleep(RETRY_S)
 
-    def _try_lock(self, stack: ExitStack) -> bool:
-        try:
-            with disk_errors(f"the state directory {self.directory}"):
-                stack.callback(release, hold(self.directory / LOCK))
-        except DirectoryInUse:
-            return False
-        stack.enter_context(private(self.directory / LOCK))
-        return True
+    @property
+    def _name(self) -> str:
+        return self.settings.name or "shared"
+
+    def _try_lock(self) -> ExitStack | None:
+        """Take the lock file and return what releases it, or None if another process has it."""
+        with ExitStack() as stack:
+            try:
+                with disk_errors(f"the state directory {self.directory}"):
+                    stack.callback(release, hold(self.directory / LOCK))
+            except DirectoryInUse:
+                return None
+            stack.enter_context(private(self.directory / LOCK))
+            return stack.pop_all()
 
     async def _serve(self, path: str, is_takeover: bool) -> None:
         """Run the node. The socket comes first, since only what exists can be hidden from tasks."""
-        name = self.settings.name or "shared"
-        log_event(name, "shared.serving", "info", {"pid": os.getpid(), "takeover": is_takeover})
+        fields = {"pid": os.getpid(), "takeover": is_takeover}
+        log_event(self._name, "shared.serving", "info", fields)
+        prepare, wait = self.takeover if is_takeover else self.first
         async with (
             listening([Address(path=path)]) as (sock,),
-            sdk.running(self.settings, self._prepare, self.wait) as member,
+            sdk.running(self.settings, partial(_prepare, prepare), sdk.at_once) as member,
         ):
             control = ControlServer(_Running(member), self.make_cluster)
-            await accept_all(sock, control.serve, trio.CapacityLimiter(PROCESSES_MAX))
+            control.accepts_new_clients = False
+            limiter = trio.CapacityLimiter(PROCESSES_MAX)
+            async with beside(partial(accept_all, sock, control.serve, limiter)):
+                await wait(member)
+                control.accepts_new_clients = True
+                await trio.sleep_forever()
 
-    async def _prepare(self) -> Prepared:
-        deadline = trio.current_time() + RELEASE_S
-        while trio.current_time() < deadline:
-            with suppress(DirectoryInUse, AlreadyExists):
-                return await self.prepare()
-            await trio.sleep(RETRY_S)
-        return await self.prepare()
+
+async def _prepare(prepare: sdk.Prepare) -> Prepared:
+    """Call ``prepare``, repeatedly while the previous process may still hold its resources."""
+    deadline = trio.current_time() + RELEASE_S
+    while trio.current_time() < deadline:
+        with suppress(DirectoryInUse, AlreadyExists):
+            return await prepare()
+        await trio.sleep(RETRY_S)
+    return await prepare()
 
 
 @attrs.frozen

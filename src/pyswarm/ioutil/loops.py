@@ -260,6 +260,9 @@ class TrioLoop(Loop):
             raise RuntimeError("the loop was not started")
         self._token.run_sync_soon(function)
 
+    def _is_own_thread(self) -> bool:
+        return super()._is_own_thread() and trio.lowlevel.in_trio_run()
+
     def _start(self, call: Call) -> None:
         self._workers.start(call)
 

@@ -13,13 +13,13 @@ import atexit
 import contextvars
 import os
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 
 import trio
 
-from pyswarm.errors import Cancelled, FailedPrecondition, NotStarted, SwarmError
+from pyswarm.errors import Cancelled, FailedPrecondition, LeaseLost, NotStarted, SwarmError
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.errorgroups import is_cancellation, leaves, prevailing
 from pyswarm.ioutil.loops import (
@@ -134,7 +134,8 @@ class HostedBlock(Generic[T_co]):
         atexit.register(self._exit_with_interpreter)
 
     def _exit_with_interpreter(self) -> None:
-        self.exit()
+        with suppress(LeaseLost):  # of a lock whose cluster was closed; nobody can react any more
+            self.exit()
 
     def _begin_exit(self) -> bool:
         """Return whether the caller can wait for the end of the block."""

@@ -39,7 +39,7 @@ RENEWED = "lock-renewed"
 """The reason of a change that only renews a lease. Such changes are not reported as events."""
 
 
-def check_lock(name: object, ttl: float, limit: int = 1) -> None:
+def check_lock(name: object, ttl: float = TTL_MIN_S, limit: int = 1) -> None:
     """Raise ``InvalidArgument`` for an invalid name, time to live or number of holders."""
     if not isinstance(name, str) or not name or not name.isprintable() or name != name.strip():
         raise InvalidArgument(
@@ -90,13 +90,13 @@ def renew_lock(tx: Transaction, request: RenewLock, context: Context) -> Lock:
 
 
 def release_lock(tx: Transaction, request: ReleaseLock, context: Context) -> None:
-    """Remove a holder or waiter, unless it has expired already."""
+    """Remove a holder or waiter. Raises ``LeaseLost`` if it is gone already."""
     if request.name:
         _revoke(tx, request.name)
         return
     lock: Lock | None = tx.get("lock", request.id)
     if lock is None:
-        return
+        raise LeaseLost("the lease has expired, or was released by an operator")
     if request.error:
         reason = because("singleton-failed", truncated(request.error, ERROR_CHARACTERS_MAX))
     else:

@@ -41,11 +41,6 @@ RETRY_S = 0.1
 RELEASE_TIMEOUT_S = 5.0
 """How long the end of a block waits for a leader. After that, the lease is left to expire."""
 
-RENEWAL_HINT = (
-    "this process was paused or could not reach a majority of the managers; "
-    "acquire the lock again, or use a longer ttl"
-)
-
 
 @exported_by("pyswarm")
 class Locks(ApiObject, target="locks"):
@@ -58,7 +53,7 @@ class Locks(ApiObject, target="locks"):
     async def list(self, name: str | None = None, *, stale: bool = False) -> builtins.list[Lock]:
         """Return the holders and waiters of all locks, or of the lock ``name``.
 
-        The result is sorted by name. A lock's holder comes first, followed by its waiters in order
+        The result is sorted by name. A lock's holders come first, followed by its waiters in order
         of arrival. A lock that nobody holds is not listed.
         """
         require(self._backend, "locks")
@@ -71,9 +66,24 @@ class Locks(ApiObject, target="locks"):
         return await self._member.read(look, stale=stale)
 
     @writes
-    async def _acquire(self, id: str, name: str, ttl: float, pid: int, wait: bool) -> Lock | None:
+    async def release(self, name: str) -> None:
+        """Take a lock from all its holders, and grant it to the next in its queue.
+
+        This is for operators. The swarm refuses the former holders' fenced writes at once. Their
+        blocks are cancelled with ``LeaseLost`` at their next renewal, within a quarter of their
+        ``ttl``, and keep running until then. Raises ``NotFound`` if nobody holds the lock.
+        """
+        require(self._backend, "locks")
         check_not_worker(self._member, "locks")
-        body = AcquireLock(id, name, ttl, self._member.node_id, pid, wait)
+        core.check_lock(name)
+        await self._member.request(ReleaseLock(name=name))
+
+    @writes
+    async def _acquire(
+        self, id: str, name: str, ttl: float, pid: int, wait: bool, limit: int = 1
+    ) -> Lock | None:
+        check_not_worker(self._member, "locks")
+        body = AcquireLock(id, name, ttl, self._member.node_id, pid, wait, limit)
         lock: Lock | None = await self._member.request(body)
         return lock
 
@@ -106,17 +116,17 @@ class Locks(ApiObject, target="locks"):
 class Lease(ApiObject):
     """A lock that this process holds. It is renewed in the background until its block ends."""
 
-    def __init__(self, cluster: Cluster, name: str, ttl: float) -> None:
+    def __init__(self, cluster: Cluster, name: str, ttl: float, limit: int = 1) -> None:
         self._backend = cluster._backend
         self._cluster = cluster
         self._name = name
         self._ttl = ttl
+        self._limit = limit
         self._id = self._backend.entropy(12).hex()
         self._token = 0
         self._clock = trio.lowlevel.current_clock()
         self._renewed_at = self._clock.current_time()
-        self._is_lost = False
-        self._loss = f"its lease of {ttl:g} s could not be renewed in time", RENEWAL_HINT
+        self._is_lost = self._is_revoked = False
         self._ended = trio.Event()  # set when the holder has to stop, for whatever reason
 
     @property
@@ -190,10 +200,22 @@ class Lease(ApiObject):
             self._is_lost = True
         return self._is_lost
 
+    def _note_gone(self) -> None:
+        """Note that the swarm no longer has this lease. It cannot have expired there first."""
+        self._is_revoked = not self._has_expired()
+        self._is_lost = True
+
     def _lost_error(self) -> LeaseLost:
-        reason, hint = self._loss
-        if self._cluster._closed.is_set() or self._backend.has_stopped:
+        if self._is_revoked:
+            reason, hint = "an operator has released it", "acquire the lock again"
+        elif self._cluster._closed.is_set() or self._backend.has_stopped:
             reason, hint = "its cluster has stopped", "leave the lock before the cluster is closed"
+        else:
+            reason = f"its lease of {self._ttl:g} s could not be renewed in time"
+            hint = (
+                "this process was paused or could not reach a majority of the managers; "
+                "acquire the lock again, or use a longer ttl"
+            )
         return LeaseLost(
             f"lock {self._name} was lost: {reason}",
             hint=hint,
@@ -204,24 +226,30 @@ class Lease(ApiObject):
         return f"<Lease {self._name} token={self._token} {'held' if self.is_held else 'ended'}>"
 
 
-def checked_ttl(cluster: Cluster, name: str, ttl: float | str) -> float:
+def checked_ttl(cluster: Cluster, name: str, ttl: float | str, limit: int = 1) -> float:
     """Check the arguments of a lock or singleton, and return ``ttl`` in seconds."""
     require(cluster._backend, "locks")
     seconds = parse_duration(ttl)
-    core.check_lock(name, seconds)
+    core.check_lock(name, seconds, limit)
     return seconds
 
 
 @asynccontextmanager
 async def held(
-    cluster: Cluster, name: str, ttl: float, timeout: float | None, *, reports_errors: bool = False
+    cluster: Cluster,
+    name: str,
+    ttl: float,
+    timeout: float | None,
+    *,
+    limit: int = 1,
+    reports_errors: bool = False,
 ) -> AsyncIterator[Lease]:
     """Hold a lock during this block; see :meth:`Cluster.lock`. With ``reports_errors``, the event
     of the release names the exception that ended the block."""
     # Renewals and the release must also work after an enclosing lease has been lost.
     backend = cluster._backend
     locks = Locks(backend if backend.scope is None else backend.scoped(None))
-    lease = await _acquire(cluster, locks, name, ttl, timeout)
+    lease = await _acquire(cluster, locks, name, ttl, limit, timeout)
     block, error = trio.CancelScope(), ""
     async with _renewing(locks, lease, block) as renewing:
         try:
@@ -243,12 +271,12 @@ async def held(
                 log_event(backend.node_id, "lock.lost", "warning", fields)
             else:
                 await _release(locks, lease, error)
-    if is_lost:
+    if is_lost or lease._is_revoked:
         raise lease._lost_error()
 
 
 async def _acquire(
-    cluster: Cluster, locks: Locks, name: str, ttl: float, timeout: float | None
+    cluster: Cluster, locks: Locks, name: str, ttl: float, limit: int, timeout: float | None
 ) -> Lease:
     """Wait for a lock. A waiter that loses its place, as in a partition, joins the queue again."""
     wait = timeout is None or checked_timeout(timeout) > 0
@@ -257,7 +285,7 @@ async def _acquire(
         while True:
             if cluster._closed.is_set():
                 raise Unavailable(f"lock {name} was not acquired, because its cluster was closed")
-            lease = Lease(cluster, name, ttl)
+            lease = Lease(cluster, name, ttl, limit)
             try:
                 if await _queue(locks, lease, wait=wait):
                     return lease
@@ -281,7 +309,8 @@ async def _acquire(
 
 async def _queue(locks: Locks, lease: Lease, *, wait: bool) -> bool:
     """Join a lock's queue; return whether the lock was granted before the lease expired."""
-    lock = await locks._acquire(lease._id, lease.name, lease.ttl, os.getpid(), wait)
+    limit = {"limit": lease._limit} if lease._limit > 1 else {}  # older daemons do not know it
+    lock = await locks._acquire(lease._id, lease.name, lease.ttl, os.getpid(), wait, **limit)
     if lock is None:
         return False
     lease._token = lock.token
@@ -295,7 +324,10 @@ async def _queue(locks: Locks, lease: Lease, *, wait: bool) -> bool:
 
 async def _release(locks: Locks, lease: Lease, error: str = "") -> None:
     with trio.move_on_after(min(lease.ttl, RELEASE_TIMEOUT_S), shield=True), suppress(SwarmError):
-        await locks._release(lease._id, error)
+        try:
+            await locks._release(lease._id, error)
+        except LeaseLost:
+            lease._note_gone()
 
 
 @asynccontextmanager
@@ -339,6 +371,7 @@ async def _renew_until_lost(locks: Locks, lease: Lease, block: trio.CancelScope)
                     lease._renewed_at = sent_at
                     block.deadline = lease._deadline
         except LeaseLost:
+            lease._note_gone()
             return
         except SwarmError:
             if locks._backend.has_stopped:

@@ -7,6 +7,7 @@ import re
 import shlex
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
@@ -19,6 +20,7 @@ import pyswarm
 from documented import BLOCK, ROOT
 from pyswarm import Cluster, blocking
 from pyswarm.control.frames import Frames, Op
+from pyswarm.runtime import bootstrap
 from pyswarm.storage import DirectoryInUse, MemoryDirectory
 from swarms import WAIT_S, executor, free_ports, until
 
@@ -137,3 +139,59 @@ async def test_the_directory_of_a_node_that_is_not_shared(tmp_path: Path) -> Non
 def test_sharing_needs_a_disk() -> None:
     with pytest.raises(pyswarm.InvalidArgument, match="state directory on disk"):
         Cluster.open_or_init(MemoryDirectory(), shared=True)
+
+
+async def test_a_takeover_without_a_quorum_serves_stale_reads_and_outlasts_the_timeout(
+    tmp_path: Path,
+) -> None:
+    peers, secret = [f"127.0.0.1:{port}" for port in free_ports(2)], pyswarm.new_secret()
+
+    async def process(number: int, *, task_status: Any, **options: Any) -> None:
+        options |= {"listen_addr": peers[number], "peers": peers, "secret": secret}
+        async with Cluster.form(tmp_path / str(number), **options) as cluster:
+            stop, stopped = trio.Event(), trio.Event()
+            task_status.started((cluster, stop, stopped))
+            await stop.wait()
+        stopped.set()
+
+    async def start(name: str, number: int, **options: Any) -> None:
+        running[name] = await nursery.start(partial(process, number, **options))
+
+    async def stop(name: str) -> None:
+        running[name][1].set()
+        await running[name][2].wait()
+
+    running: dict[str, Any] = {}
+    with trio.fail_after(WAIT_S):
+        async with trio.open_nursery() as nursery:
+            async with trio.open_nursery() as starting:
+                starting.start_soon(partial(start, "owner", 0, shared=True))
+                starting.start_soon(start, "peer", 1)
+            await start("survivor", 0, shared=True, timeout=0.2)
+            survivor = running["survivor"][0]
+            await survivor.configs.create("colour", b"blue")
+            await running["peer"][0].crash()
+            await stop("peer")
+            await stop("owner")
+
+            assert not (await survivor.status()).leader_id
+            with pytest.raises(pyswarm.Unavailable, match="has not started it within"):
+                await start("newcomer", 0, shared=True, timeout=0.3)
+
+            await start("peer", 1)
+            await survivor.configs.create("size", b"large")
+            nursery.cancel_scope.cancel()
+
+
+def test_a_started_cluster_keeps_trying_to_take_over(tmp_path: Path, monkeypatch, caplog) -> None:
+    async def fail_once(*_: Any) -> None:
+        monkeypatch.undo()
+        raise pyswarm.ResourceExhausted("too many open files")
+
+    first, second = (blocking.Cluster.open_or_init(tmp_path, shared=True) for _ in range(2))
+    with first, second:
+        first.configs.create("before", b"1")
+        monkeypatch.setattr(bootstrap, "reopen_disk", fail_once)
+        first.close()
+        assert [one.name for one in second.configs.list()] == ["before"]
+    assert "shared.takeover-failed" in caplog.text

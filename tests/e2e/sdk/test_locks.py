@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from pyswarm import Cluster, DeadlineExceeded, InvalidArgument, LeaseLost, Unavailable, blocking
-from pyswarm.errors import FailedPrecondition
+from pyswarm.errors import FailedPrecondition, NotFound
 from pyswarm.sdk.backends.local.backup import restore
 from pyswarm.testing import LocalSwarm
 from swarms import WAIT_S, one_node, until
@@ -223,3 +223,57 @@ def test_a_blocking_singleton_keeps_its_lock_until_its_thread_has_stopped() -> N
             time.sleep(0.1)
         assert [one.name for one in cluster.configs.list()] == ["last-words"]
         assert cluster.locks.list() == []
+
+
+async def holders(cluster: Cluster) -> list[bool]:
+    return [one.is_held for one in await cluster.locks.list()]
+
+
+async def test_a_lock_with_a_limit_has_that_many_holders_with_their_own_fences() -> None:
+    async with one_node() as cluster, trio.open_nursery() as nursery:
+        blocks = [cluster.lock("crawler", limit=2) for _ in range(3)]
+        first, second = await blocks[0].start(), await blocks[1].start()
+        with pytest.raises(DeadlineExceeded):
+            await cluster.lock("crawler", limit=2, timeout=0).start()
+        nursery.start_soon(blocks[2].start)
+        await queued(cluster, 3)
+        assert await holders(cluster) == [True, True, False] and first.token < second.token
+        await blocks[0].aclose()
+        assert await holders(cluster) == [True, True]
+        await second.cluster.configs.create("page", b"1")
+        with pytest.raises(LeaseLost):
+            await first.cluster.configs.create("late", b"1")
+
+
+async def test_callers_with_different_limits_never_exceed_anyones() -> None:
+    async def hold(limit: int) -> None:
+        async with cluster.lock("data", limit=limit):
+            await trio.sleep_forever()
+
+    async with one_node() as cluster, trio.open_nursery() as nursery:
+        async with cluster.lock("data"):
+            for count, limit in enumerate((3, 3, 2, 9), 2):
+                nursery.start_soon(hold, limit)
+                await queued(cluster, count)
+            assert await holders(cluster) == [True, False, False, False, False]
+        assert await holders(cluster) == [True, True, False, False]
+        first, second, *_ = await cluster.locks.list()
+        assert first.token < second.token
+        for limit in 0, 1.5, True, 10**6:
+            with pytest.raises(InvalidArgument):
+                cluster.lock("data", limit=limit)
+        nursery.cancel_scope.cancel()
+
+
+async def test_an_operator_takes_a_lock_away() -> None:
+    async with one_node() as cluster, cluster.events(kinds=["lock"]) as events:
+        with pytest.raises(NotFound, match="nobody holds"):
+            await cluster.locks.release("migrate")
+        with pytest.raises(LeaseLost, match="an operator has released it"):
+            async with cluster.lock("migrate", ttl="1h") as lease:
+                await cluster.locks.release("migrate")
+                async with cluster.lock("migrate", timeout=0):
+                    with pytest.raises(LeaseLost):
+                        await lease.cluster.configs.create("late", b"1")
+        await anext(events)
+        assert (await anext(events)).reason == "an operator released the lock"

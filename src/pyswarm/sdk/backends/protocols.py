@@ -15,6 +15,7 @@ from __future__ import annotations
 import builtins
 import copy
 import os
+import time
 from collections.abc import Awaitable, Callable
 from typing import (
     TYPE_CHECKING,
@@ -108,6 +109,10 @@ class Backend(Protocol):
     @property
     def has_stopped(self) -> bool:
         """Whether the backend has ended, so that no further call can succeed."""
+
+    def cluster_time(self) -> float:
+        """Return the best estimate of the leader's clock, which stamps the objects."""
+        return time.time()
 
     def entropy(self, size: int) -> bytes:
         """Return random bytes for an id. In virtual time they derive from the seed."""

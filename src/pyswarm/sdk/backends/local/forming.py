@@ -7,6 +7,7 @@ runs, the node's own endpoint answers them.
 
 from __future__ import annotations
 
+import copy
 import math
 import os
 import secrets
@@ -93,6 +94,12 @@ class Replica:
         self._is_new = False
         self._member: Member | None = None
         self._admitting = trio.Lock()
+
+    def without_timeout(self) -> Replica:
+        """Return a copy that waits for its peers for as long as it takes."""
+        patient = copy.copy(self)
+        patient._timeout = math.inf
+        return patient
 
     async def prepare(self) -> Prepared:
         """Return the node, once it is known which swarm it belongs to."""

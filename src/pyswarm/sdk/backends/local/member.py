@@ -117,6 +117,14 @@ class Member(NodeBackend):
     def now(self) -> float:
         return self.node.clock.realtime()
 
+    def cluster_time(self) -> float:
+        manager = self.node.machine.manager
+        if manager is None:
+            return self.now()
+        if (leadership := manager.leadership) is not None:
+            return leadership.clock.at(self.node.clock.monotonic())
+        return max(self.now(), self.store.stamp)
+
     def entropy(self, size: int) -> bytes:
         return self.node.entropy(size)
 

@@ -1,0 +1,58 @@
+"""``pyswarm lock``: shows an operator who holds each lock, and takes one away."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from pyswarm.cli.address import CONTROL, ON, connected
+from pyswarm.cli.completion import names_of
+from pyswarm.cli.output import JSON, print_result, print_rows
+from pyswarm.cli.payloads import created
+
+
+@click.group()
+@ON
+def lock() -> None:
+    """List and release the locks of applications."""
+
+
+@lock.command()
+@click.argument("name", required=False, shell_complete=names_of("locks"))
+@CONTROL
+@JSON
+def ls(name: str | None, control: str, as_json: bool) -> None:
+    """List the holders and waiters of all locks, or of the lock NAME."""
+    with connected(control) as cluster:
+        found = cluster.locks.list(name)
+        hostnames = {one.id: one.hostname for one in cluster.nodes.list()}
+    rows = [
+        {
+            **one.to_dict(),
+            "state": "held" if one.is_held else "waiting",
+            "node": hostnames.get(one.node_id, one.node_id),
+        }
+        for one in found
+    ]
+    print_rows(rows, "name", "state", "node", "pid", "limit", ttl, created)
+
+
+def ttl(row: dict[str, Any]) -> str:
+    """Return the cell of the column TTL."""
+    return f"{row['ttl']:g}s"
+
+
+@lock.command()
+@click.argument("name", shell_complete=names_of("locks"))
+@CONTROL
+@JSON
+def release(name: str, control: str, as_json: bool) -> None:
+    """Take the lock NAME from its holders, and grant it to the next in its queue.
+
+    The swarm refuses the former holders' fenced writes at once. They get LeaseLost when they next
+    renew their leases, within a quarter of the lock's TTL, and keep running until then.
+    """
+    with connected(control, write=True) as cluster:
+        cluster.locks.release(name)
+    print_result({"released": name}, f"{name}: released")
