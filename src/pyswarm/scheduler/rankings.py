@@ -22,6 +22,7 @@ POOL_ENTRIES_PER_NODE = 8
 SHAPES_MAX = 4096  # kilobytes of cached shapes; most take one, and all are cheap to recompute
 NODES_PER_CLASS_MIN = 4  # below this average, looking at classes first saves nothing
 CLASSES_SLACK = 1024  # verdicts on deleted classes that a shape may keep
+RANKINGS_PER_SKIP = 8  # one more check of the memory budget is skipped for this many rankings
 EXCLUSIONS_MAX = 64  # kinds of services whose custom filters' answers are kept
 FILTERED_SHAPES_MAX = 256  # for each of these kinds
 
@@ -50,6 +51,7 @@ class Rankings(ClusterState):
         self.twins: Twins = Twins()
         self._exclusions: dict[Hashable, Exclusions] = {}
         self._nodes_changed = ChangeLog()
+        self._evictions_skipped = 0
 
     def upsert_node(self, node: Node) -> None:
         super().upsert_node(node)
@@ -154,6 +156,12 @@ class Rankings(ClusterState):
 
     def _evict(self) -> None:
         """Drop the least recently used rankings if they take too much memory."""
+        if self._evictions_skipped > 0:
+            self._evictions_skipped -= 1
+            return
+        # Measuring takes time in proportion to the number of rankings, so many are measured rarely.
+        rankings = len(self.pools) + len(self.scored) + len(self.views)
+        self._evictions_skipped = rankings // RANKINGS_PER_SKIP
         budget = max(POOL_ENTRIES_MIN, POOL_ENTRIES_PER_NODE * len(self.by_id))
         pools = sum(pool.members + 1 for pool in self.pools.values())
         views = sum(view.members for view in self.views.values())

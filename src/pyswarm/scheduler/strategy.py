@@ -232,11 +232,13 @@ class ScoredPool:
             return
         changed: Iterable[int] | None = changes.since(self.position)
         self.position = changes.end
+        shape, needs = self.shape, self.shape.needs
+        candidates = None if self.twins is None else self.twins.candidates(needs)
         if changed is None:
             self.heap, self.scores = [], {}
-            changed = range(len(self.nodes)) if self.twins is None else self.twins.first
-        node_at = self.nodes.__getitem__ if self.twins is None else self.twins.first.get
-        shape, scores, heap, score_of = self.shape, self.scores, self.heap, self.strategy.score
+            changed = range(len(self.nodes)) if candidates is None else candidates
+        node_at = self.nodes.__getitem__ if candidates is None else candidates.get
+        scores, heap, score_of = self.scores, self.heap, self.strategy.score
         for index in changed:
             info = node_at(index)
             if info is not None and shape.fits(info) and shape.admits(info):

@@ -8,10 +8,11 @@ strategy that packs tasks leaves most nodes either empty or full, so this saves 
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 
 from pyswarm.scheduler.changelog import ChangeLog
 from pyswarm.scheduler.node import NodeInfo
+from pyswarm.scheduler.shape import Needs
 
 
 def _likeness(info: NodeInfo) -> Hashable:
@@ -26,14 +27,19 @@ def _likeness(info: NodeInfo) -> Hashable:
 class Twins:
     """The first node of each set of twins, and a log of the changes among these nodes."""
 
-    __slots__ = ("first", "changes", "_sets", "_likenesses", "_position")
+    __slots__ = ("first", "_with_free", "changes", "_sets", "_likenesses", "_position")
 
     def __init__(self) -> None:
         self.first: dict[int, NodeInfo] = {}
+        self._with_free: dict[str, dict[int, NodeInfo]] = {}  # by kind of generic resource
         self.changes: ChangeLog = ChangeLog()
         self._sets: dict[Hashable, list[int]] = {}  # the indexes of twins, in ascending order
         self._likenesses: dict[int, Hashable] = {}
         self._position = -1
+
+    def candidates(self, needs: Needs) -> Mapping[int, NodeInfo]:
+        """Return the first nodes by index, without those that have none left of a needed kind."""
+        return self._with_free.get(needs.generic[0].kind, {}) if needs.generic else self.first
 
     def catch_up(self, nodes: Sequence[NodeInfo | None], load_changed: ChangeLog) -> None:
         """Move the nodes that changed to their new twins."""
@@ -60,9 +66,14 @@ class Twins:
                 del self._sets[likeness]
             elif twins[0] not in self.first and (info := nodes[twins[0]]) is not None:
                 self.first[info.index] = info
+                for kind, units in info.units.items():
+                    if units.largest_share:
+                        self._with_free.setdefault(kind, {})[info.index] = info
                 self.changes.append(info.index)
         self.changes.trim(len(self._likenesses))
 
     def _demote(self, index: int) -> None:
         if self.first.pop(index, None) is not None:
+            for with_free in self._with_free.values():
+                with_free.pop(index, None)
             self.changes.append(index)

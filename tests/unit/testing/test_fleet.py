@@ -294,3 +294,21 @@ def test_one_more_step_does_not_look_at_every_node_again():
         assert len(fleet.plan.assignments) == 1 and not fleet.plan.pending
         fleet = fleet.settled()
     assert not asked
+
+
+@pytest.mark.parametrize("strategy", STRATEGIES)
+def test_services_given_at_once_are_placed_as_if_deployed_one_by_one(strategy):
+    rng = random.Random(1)
+    nodes = p.nodes(6, cpus=8, generic={"gpu": 2})
+    specs = [
+        p.service(
+            f"s{number}",
+            replicas=rng.randint(0, 3),
+            reserve_cpu=rng.randint(1, 4),
+            generic={"gpu": rng.choice([0.3, 0.5, 1])},
+        )
+        for number in rng.sample(range(30), 30)
+    ]
+    at_once = p.fleet(nodes, specs, strategy=strategy).plan
+    one_by_one = p.fleet(nodes, strategy=strategy).deploy(*specs).plan
+    assert at_once.pending and str(at_once) == str(one_by_one)

@@ -7,7 +7,7 @@ one more step, which meets the swarm at rest. The plan shows the steps since :me
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from functools import cached_property, partial
 from typing import TypedDict
@@ -30,7 +30,7 @@ from pyswarm.model import (
     Task,
     replace,
 )
-from pyswarm.model.policies import GANG
+from pyswarm.model.policies import GANG, NO_POLICY, policy_of
 from pyswarm.node.admission import Admission, AdmissionFunction, admission_functions
 from pyswarm.node.context import Context
 from pyswarm.node.preview import (
@@ -43,6 +43,7 @@ from pyswarm.node.preview import (
 )
 from pyswarm.scheduler import STRATEGIES, Filter, FilterFunction, Plan, Strategy
 from pyswarm.scheduler.lookup import not_found
+from pyswarm.scheduler.neighbours import on_neighbours
 from pyswarm.scheduler.node import is_invalid_node
 from pyswarm.scheduler.policy import MakeScheduler, scheduler_maker
 from pyswarm.scheduler.strategy import strategy_of
@@ -51,6 +52,8 @@ from pyswarm.testing.placement import requests
 from pyswarm.testing.placement.builders import LabelValues, select
 from pyswarm.testing.placement.history import PlanOfSteps, Step, Wanted
 from pyswarm.testing.placement.survival import Losses
+
+BATCH_TASKS_MAX = 500  # created in one turn, which also has room for placing them
 
 
 class FleetOptions(TypedDict, total=False):
@@ -111,9 +114,32 @@ class Fleet:
             for deploy in first:
                 deploy(tx, context)
 
-        actions = [begin, *(self._deployment(spec) for spec in specs if not _is_global(spec))]
+        actions = [begin, *self._creations([spec for spec in specs if not _is_global(spec)])]
         start = partial(_preview_of, scheduler_maker(self.strategy, self.filters), self.admission)
         return Step(requests.initial_store(nodes, self._given, self.networks), actions, start)
+
+    def _creations(self, specs: Sequence[ServiceSpec]) -> Iterator[Action]:
+        """Yield the requests that create these services in order. Services share a turn, which is
+        quicker, where nothing but their order decides the result."""
+        has_plugins = self.admission or self.filters or self.strategy not in STRATEGIES.values()
+        may_share = not has_plugins and not any(
+            on_neighbours(spec.task.placement.constraints) for spec in self.services
+        )
+        batch: list[ServiceSpec] = []
+        tasks = 0
+        for spec in specs:
+            is_ordinary = may_share and spec.name not in self._given_by_service
+            replicas = _replicas_if_ordinary(spec) if is_ordinary else 0
+            if batch and not 0 < replicas <= BATCH_TASKS_MAX - tasks:
+                yield partial(requests.create_in_order, batch)
+                batch, tasks = [], 0
+            if 0 < replicas <= BATCH_TASKS_MAX:
+                batch.append(spec)
+                tasks += replicas
+            else:
+                yield self._deployment(spec)
+        if batch:
+            yield partial(requests.create_in_order, batch)
 
     def _deployment(self, spec: ServiceSpec) -> Action:
         return partial(requests.deploy, spec, existing=self._given_by_service.get(spec.name, ()))
@@ -416,6 +442,14 @@ def _preview_of(
 ) -> Preview:
     now, rng = store.stamp + TURN_S, Rng(store.version)
     return Preview(store, now, rng, make_scheduler, Admission(tuple(admission)))
+
+
+def _replicas_if_ordinary(spec: ServiceSpec) -> int:
+    """Return the replicas of a service without policies, ports and networks; otherwise 0."""
+    has_addresses = spec.task.networks or (spec.endpoint and spec.endpoint.ports)
+    if has_addresses or policy_of(spec) != NO_POLICY or not isinstance(spec.mode, Replicated):
+        return 0
+    return spec.mode.replicas
 
 
 def _is_scaled(old: ServiceSpec, new: ServiceSpec) -> bool:

@@ -6,7 +6,7 @@ need not spell out is filled in: an image, and the networks, secrets and configs
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 import attrs
 
@@ -36,8 +36,10 @@ from pyswarm.model.requests import CreateNetwork, CreateService, RemoveService, 
 from pyswarm.node import control
 from pyswarm.node.context import Context
 from pyswarm.node.networks import INGRESS
+from pyswarm.node.preview import TURN_S
 from pyswarm.node.stacks import with_chosen_versions
 from pyswarm.orchestrator.ports import is_ingress
+from pyswarm.orchestrator.replicated import Replicated
 from pyswarm.orchestrator.task import is_pinned
 from pyswarm.scheduler.planfile import networks_of
 from pyswarm.store import Store, Transaction
@@ -107,6 +109,17 @@ def deploy(
         tx.create(_adopted(task, service), GIVEN)
 
 
+def create_in_order(specs: Sequence[ServiceSpec], tx: Transaction, context: Context) -> None:
+    """Create replicated services in one turn, with their tasks. Each service gets a time of its
+    own before the next turn, so the scheduler serves them in this order."""
+    replicated = Replicated()
+    for spec in specs:
+        mark = tx.mark()
+        deploy(spec, tx, context)
+        replicated.reconcile(tx, tx.changes_since(mark), tx.now, context.rng)
+        tx.now += TURN_S / (2 * len(specs))
+
+
 def remove(name: str, tx: Transaction, context: Context) -> None:
     """Remove a service."""
     control.run(tx, RemoveService(name), context)
@@ -158,6 +171,8 @@ def _completed(spec: ServiceSpec, tx: Transaction, context: Context) -> ServiceS
     if spec.endpoint and any(map(is_ingress, spec.endpoint.ports)):  # noqa: SIM102
         if not context.leases.ingress(tx):
             control.run(tx, CreateNetwork(NetworkSpec(INGRESS, ingress=True)), context)
+    if not spec.task.networks and not any(references(spec.task)):
+        return spec
     drivers = {network.id: network.spec.driver for network in networks_of([spec])}
     for name in (config.target for config in spec.task.networks):
         if tx.network(name) is None and tx.by_name("network", name) is None:
