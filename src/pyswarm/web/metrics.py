@@ -61,9 +61,9 @@ def collector(backend: Backend) -> StatusCollector:
     member = require_node(backend, "collector")
 
     def read() -> Contents | None:
-        if member.node.machine.manager is None:
+        if not member.is_manager:
             return None
-        store, now = member.node.store, member.node.clock.realtime()
+        store, now = member.store, member.now()
         return Contents(list(store.nodes()), list(store.services()), list(store.tasks()), now)
 
     return StatusCollector(

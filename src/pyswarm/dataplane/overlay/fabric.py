@@ -227,6 +227,8 @@ class Fabric:
         links = self.links if rule.is_encrypted else self._on_host
         mtu = min(self._host_mtu(links, rule.host) - VXLAN_BYTES[is_long], rule.mtu or MTU_MAX)
         bridge, tunnel = _bridge(rule), _tunnel(rule)
+        if index := self._indexes.pop(tunnel, 0):  # an earlier attempt has failed halfway
+            _ignoring(errno.ENODEV, self.links.link, "del", index=index)
         # The link is made from the host's namespace, which sends and receives its packets, but
         # directly in this namespace, so that it never appears on the host.
         links.link(

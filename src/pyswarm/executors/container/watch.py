@@ -154,9 +154,9 @@ class EngineWatch:
             self._notify_all()
 
     def _lost(self, error: SwarmError) -> None:
-        """Record and log the loss once, until the engine is back."""
-        if not self.outage:
-            self.outage = error.message
+        """Record the latest reason for the loss, and log the first."""
+        is_new, self.outage = not self.outage, error.message
+        if is_new:
             logger.warning("this node takes no tasks until its engine is back: %s", error)
             if self.stops_containers:
                 logger.warning(MORTAL)
