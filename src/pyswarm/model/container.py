@@ -6,7 +6,7 @@ import attrs
 
 from pyswarm.model.labels import Labels, no_labels
 from pyswarm.model.states import MountType
-from pyswarm.model.value import Spec
+from pyswarm.model.value import Spec, unordered
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
@@ -144,7 +144,7 @@ class DNSConfig(Spec):
     """The IP addresses of the name servers."""
     search: tuple[str, ...] = ()
     """The search domains."""
-    options: tuple[str, ...] = ()
+    options: tuple[str, ...] = unordered(lambda option: option.partition(":")[0])
     """Resolver options, such as ``"ndots:2"``."""
 
 
@@ -209,23 +209,23 @@ class ContainerSpec(Spec):
     """The program and its arguments, in place of the image's entrypoint."""
     args: tuple[str, ...] = ()
     """Further arguments, in place of the image's command."""
-    env: tuple[str, ...] = ()
+    env: tuple[str, ...] = unordered(lambda entry: entry.partition("=")[0])
     """Environment variables, as ``KEY=VALUE`` strings."""
     dir: str = ""
     """The working directory."""
     user: str = ""
     """The user that runs the program: ``NAME``, ``UID`` or ``UID:GID``."""
-    groups: tuple[str, ...] = ()
+    groups: tuple[str, ...] = unordered()
     """Supplementary groups of the user."""
     hostname: str = ""
     """The task's host name, which may be a template."""
     labels: Labels = no_labels
     """Labels of the container."""
-    mounts: tuple[Mount, ...] = ()
+    mounts: tuple[Mount, ...] = ()  # PYSWARM_MOUNT_<n> shows their order
     """Volumes and other mounts."""
-    secrets: tuple[SecretReference, ...] = ()
+    secrets: tuple[SecretReference, ...] = unordered()
     """The secrets that the task receives."""
-    configs: tuple[ConfigReference, ...] = ()
+    configs: tuple[ConfigReference, ...] = unordered()
     """The configs that the task receives."""
     stop_signal: str = ""
     """The signal that asks the task to stop. The default is SIGTERM."""
@@ -241,7 +241,7 @@ class ContainerSpec(Spec):
     """Whether the root file system is read-only."""
     init: bool | None = None
     """Whether an init process forwards signals and reaps child processes."""
-    hosts: tuple[str, ...] = ()
+    hosts: tuple[str, ...] = unordered(lambda line: tuple(line.split()[1:2]))
     """Additional lines of ``/etc/hosts``."""
     dns: DNSConfig | None = None
     """The settings of the DNS resolver."""
@@ -255,11 +255,11 @@ class ContainerSpec(Spec):
     """The largest number of processes. 0 means no limit."""
     sysctls: Labels = no_labels
     """Kernel parameters of the task's namespaces."""
-    capability_add: tuple[str, ...] = ()
+    capability_add: tuple[str, ...] = unordered()
     """Linux capabilities to add."""
-    capability_drop: tuple[str, ...] = ()
+    capability_drop: tuple[str, ...] = unordered()
     """Linux capabilities to drop."""
-    ulimits: tuple[Ulimit, ...] = ()
+    ulimits: tuple[Ulimit, ...] = unordered(lambda limit: limit.name)
     """Resource limits of the task's processes."""
     oom_score_adj: int = 0
     """From -1000 to 1000. When memory runs out, the kernel kills higher scores first."""

@@ -59,7 +59,8 @@ def differences(old: Any, new: Any, way: str = "") -> Iterator[Difference]:
         return
     for field in attrs.fields(type(new)):
         before, after = getattr(old, field.name), getattr(new, field.name)
-        if before == after or field.name == "given":
+        key = getattr(field, "eq_key", None) or (lambda content: content)
+        if key(before) == key(after) or field.name == "given":
             continue
         is_omitted = field.name in OMITTED and attrs.has(type(after))
         name = way if is_omitted else f"{way}.{field.name}".lstrip(".")

@@ -15,7 +15,7 @@ from typing import Any
 import attrs
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.objects import TaskStatus
+from pyswarm.model.objects import NodeDescription, TaskStatus
 from pyswarm.model.specs import (
     ContainerSpec,
     NetworkSpec,
@@ -187,11 +187,10 @@ def check_spec(spec: Any, stored: Any = None) -> None:
 
     ``stored`` is the spec that it replaces, if any.
     """
-    if isinstance(spec, (ServiceSpec, NetworkSpec, SwarmSpec)):  # others only have a size
-        _check_size(stored, _minimum_size(spec))  # refuses a huge spec without encoding it
-        for limit, amount in _amounts(spec):
-            if amount > limit.maximum:
-                limit.check(amount, dict(_amounts(stored)).get(limit, 0))
+    _check_size(stored, _minimum_size(spec))  # refuses a huge spec without encoding it
+    for limit, amount in _amounts(spec):
+        if amount > limit.maximum:
+            limit.check(amount, dict(_amounts(stored)).get(limit, 0))
     if (size := size_of(spec)) > SPEC_BYTES.maximum:
         _check_size(stored, size)
 
@@ -211,7 +210,7 @@ def _minimum_size(spec: Any) -> int:
 
 
 def _amounts(spec: Any) -> Iterator[tuple[Limit, float]]:
-    yield LABELS, max(len(getattr(spec, "labels", ())), _container_labels(spec))
+    yield LABELS, max(len(getattr(spec, "labels", ())), _inner_labels(spec))
     if isinstance(spec, ServiceSpec):
         yield from _service_amounts(spec)
     elif isinstance(spec, NetworkSpec):
@@ -222,7 +221,9 @@ def _amounts(spec: Any) -> Iterator[tuple[Limit, float]]:
             yield LOG_DRIVER_BYTES, size_of(spec.default_log_driver)
 
 
-def _container_labels(spec: Any) -> int:
+def _inner_labels(spec: Any) -> int:
+    if isinstance(spec, NodeDescription):
+        return len(spec.engine_labels)
     container = spec.task.container if isinstance(spec, ServiceSpec) else None
     return 0 if container is None else len(container.labels)
 

@@ -39,7 +39,7 @@ from pyswarm.model.states import (
     Role,
     UpdateOrder,
 )
-from pyswarm.model.value import Spec, at_least
+from pyswarm.model.value import Spec, at_least, unordered
 
 
 @attrs.frozen(weakref_slot=False, repr=False)
@@ -84,13 +84,13 @@ class Preference(Spec):
 class Placement(Spec):
     """Which nodes a service's tasks may run on, and how they are spread."""
 
-    constraints: tuple[str, ...] = ()
+    constraints: tuple[str, ...] = unordered()
     """Conditions that a node must meet, such as ``"node.labels.zone==east"``."""
     preferences: tuple[Preference, ...] = ()
     """The labels to spread over, in order of precedence."""
     max_replicas: int = attrs.field(default=0, metadata=at_least(0))
     """The largest number of tasks on one node. 0 means no limit."""
-    platforms: tuple[Platform, ...] = ()
+    platforms: tuple[Platform, ...] = unordered()
     """The platforms that tasks may run on. Empty means any."""
 
 
@@ -110,7 +110,7 @@ class NetworkAttachmentConfig(Spec):
 
     target: str
     """The network's id. A request may also give its name."""
-    aliases: tuple[str, ...] = ()
+    aliases: tuple[str, ...] = unordered()
     """Further DNS names of the service on this network."""
     addresses: tuple[str, ...] = ()
     """Fixed addresses that a standalone container asks for."""
@@ -145,13 +145,13 @@ class TaskSpec(Spec):
     """Where tasks may run."""
     log_driver: LogDriver | None = None
     """Where the output is stored. None means the swarm's default."""
-    networks: tuple[NetworkAttachmentConfig, ...] = ()
+    networks: tuple[NetworkAttachmentConfig, ...] = unordered()
     """The networks that each task is attached to."""
     force_update: int = 0
     """A counter. Changing it replaces every task."""
-    resource_references: tuple[ResourceReference, ...] = ()
+    resource_references: tuple[ResourceReference, ...] = unordered()
     """The custom objects that the task uses."""
-    given: tuple[str, ...] = ()
+    given: tuple[str, ...] = unordered()
     """The sections that a Docker client sent empty, such as ``Placement``. The Engine API returns
     them as empty instead of absent. They have no other effect."""
 
@@ -243,7 +243,7 @@ class EndpointSpec(Spec):
 
     mode: EndpointMode = EndpointMode.VIP
     """Whether the service's name resolves to a virtual IP or to its tasks."""
-    ports: tuple[PortConfig, ...] = ()
+    ports: tuple[PortConfig, ...] = unordered()
     """The published ports."""
 
 

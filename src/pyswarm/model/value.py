@@ -89,6 +89,38 @@ def at_least(limit: int, sentence: str = "") -> dict[str, Any]:
     return {"at_least": limit, "sentence": sentence}
 
 
+def unordered(key: Callable[[Any], object] = lambda item: item) -> Any:
+    """Return a tuple field whose order means nothing, and so is ignored in comparisons.
+
+    Items with the same ``key`` override each other, so their order among themselves still counts.
+    """
+    return attrs.field(default=(), eq=lambda items: _AsSet(items, key) if len(items) > 1 else items)
+
+
+class _AsSet:
+    """Compares tuples for :func:`unordered`. Most that are equal have the same order, which is
+    much quicker to see."""
+
+    __slots__ = ("_items", "_key")
+
+    def __init__(self, items: tuple[Any, ...], key: Callable[[Any], object]) -> None:
+        self._items, self._key = items, key
+
+    def _groups(self) -> dict[object, list[Any]]:
+        groups: dict[object, list[Any]] = {}
+        for item in self._items:
+            groups.setdefault(self._key(item), []).append(item)
+        return groups
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, _AsSet) or len(self._items) != len(other._items):
+            return False
+        return self._items == other._items or self._groups() == other._groups()
+
+    def __hash__(self) -> int:
+        return frozenset(self._items).__hash__()
+
+
 def numbered(number: int) -> dict[str, Any]:
     """Return metadata with the field's number in stored data, if fields before it were removed."""
     return {"number": number}

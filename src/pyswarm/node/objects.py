@@ -101,7 +101,9 @@ def update_object(tx: Transaction, request: UpdateObject, context: Context) -> R
             f"{current.spec.kind} {object_name(current)} is being removed",
             hint="wait for its finalizer, then create it again",
         )
-    spec = _checked(replace(current.spec, payload=request.payload, labels=request.labels))
+    spec = _checked(
+        replace(current.spec, payload=request.payload, labels=request.labels), current.spec
+    )
     if spec == current.spec:
         return current
     because = Reason("update-object", (spec.name,))
@@ -167,10 +169,10 @@ def _register(tx: Transaction, kind: str, context: Context) -> Extension:
     return extension
 
 
-def _checked(spec: ResourceSpec) -> ResourceSpec:
+def _checked(spec: ResourceSpec, stored: ResourceSpec | None = None) -> ResourceSpec:
     OBJECT_BYTES.check(len(spec.payload))
     if spec.labels:
-        check_spec(spec)
+        check_spec(spec, stored)
     return spec
 
 

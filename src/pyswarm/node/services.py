@@ -113,7 +113,12 @@ def _updated(
 ) -> Service:
     """Write a spec that was checked and admitted."""
     _check_same_mode(spec, service.spec)
-    if spec.endpoint != service.spec.endpoint:
+    # Equal parts may list their sets in another order, which the log would not record.
+    if spec.task == service.spec.task:
+        spec = replace(spec, task=service.spec.task)
+    if spec.endpoint == service.spec.endpoint:
+        spec = replace(spec, endpoint=service.spec.endpoint)
+    else:
         context.check_ports(tx, spec, service.id)
     if spec.name != service.spec.name:
         raise Unimplemented("renaming services is not supported")
