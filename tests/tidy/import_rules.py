@@ -76,7 +76,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "dataplane": IO | {"cryptography", "dnslib", "pyroute2"},
     "executors": IO | {"runner", "dataplane", "docker.client", "storage"},
     "runtime": IO | {"dataplane", "executors", "storage", "cryptography"},
-    "runner": IO | {"cattrs"},
+    "runner": IO,
     # The SDK knows the backends only by their protocols. Its table of names is the exception.
     "sdk": IO | {"runner", "runtime", "dataplane", "docker.registry"},
     "sdk.backends.local": FACADE | {"dataplane", "storage", "docker.registry", "opentelemetry"},

@@ -225,8 +225,8 @@ class SessionMissing(Effect):
         """What the operator should do next."""
         if self.untrusted:
             return (
-                "if this host's clock is right: the swarm does not know this node any more, "
-                "leave it and join again with a new token"
+                "check this host's clock; an expired certificate is renewed once the managers have "
+                "a leader; a worker that the swarm no longer trusts must leave and join again"
             )
         return "check that a manager runs at one of these addresses and can be reached from here"
 

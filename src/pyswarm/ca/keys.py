@@ -11,9 +11,9 @@ from contextlib import contextmanager
 from typing import Protocol
 
 from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 
 from pyswarm.env import Entropy, system_entropy
 from pyswarm.errors import SwarmError, Unauthenticated
@@ -121,6 +121,26 @@ def hash_for(key: PrivateKey) -> hashes.SHA256 | hashes.SHA384 | hashes.SHA512:
         if key.curve.key_size > 256:
             return hashes.SHA384()
     return hashes.SHA256()
+
+
+def sign_bytes(key_pem: bytes, data: bytes) -> bytes:
+    """Return a signature of ``data``, which :func:`is_signature_of` checks."""
+    key = load_key(key_pem)
+    if isinstance(key, rsa.RSAPrivateKey):
+        return key.sign(data, padding.PKCS1v15(), hashes.SHA256())
+    return key.sign(data, ec.ECDSA(hashes.SHA256()))
+
+
+def is_signature_of(key: PublicKey, signature: bytes, data: bytes) -> bool:
+    """Return whether the owner of ``key`` has signed ``data``."""
+    try:
+        if isinstance(key, rsa.RSAPublicKey):
+            key.verify(signature, data, padding.PKCS1v15(), hashes.SHA256())
+        else:
+            key.verify(signature, data, ec.ECDSA(hashes.SHA256()))
+    except InvalidSignature:
+        return False
+    return True
 
 
 def public_der(key: PublicKey) -> bytes:

@@ -293,8 +293,12 @@ class RootCA:
             ]
         )
 
-    def verify(self, chain_pem: bytes, now: float) -> NodeCertificate:
+    def verify(
+        self, chain_pem: bytes, now: float, *, allow_expired: bool = False
+    ) -> NodeCertificate:
         """Verify a node's certificate against this root and return its contents.
+
+        With ``allow_expired``, the dates of the node's own certificate are not checked.
 
         Raises:
             CertificateRejected: no chain leads to the trusted root, or it is not valid at ``now``.
@@ -306,7 +310,8 @@ class RootCA:
         trusted = load_bundle(self.cert_pem)
         current: x509.Certificate | None = leaf
         while current is not None:
-            _check_dates(current, now)
+            if current is not leaf or not allow_expired:
+                _check_dates(current, now)
             for root in trusted:
                 if signed_by(current, root):
                     _check_dates(root, now)

@@ -21,7 +21,6 @@ from __future__ import annotations
 import os
 import re
 import socket
-import tempfile
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import lru_cache, partial
@@ -39,7 +38,7 @@ from pyswarm.agent import TaskContext, TaskRejected, parse_environment
 from pyswarm.agent.context import own_addresses
 from pyswarm.dataplane.host_ports import ADDRESS, DNS, HAS_LOOPBACK_NETWORK
 from pyswarm.dataplane.port_discovery import PortWatcher
-from pyswarm.ioutil.temporary import PREFIX, TemporaryDirectory
+from pyswarm.ioutil.temporary import PREFIX, TemporaryDirectory, temporary_place
 from pyswarm.model import PortConfig, Task
 from pyswarm.network import Asker, Names, NetworksView
 from pyswarm.network.hosts import HostsTable
@@ -128,9 +127,9 @@ class _HostsFile:
 class HostsFiles:
     """The hosts files of one node's tasks. Tasks with equal contents share a file."""
 
-    def __init__(self, names: Names) -> None:
+    def __init__(self, names: Names, state_dir: Path | None = None) -> None:
         self._names = names
-        self._directory = TemporaryDirectory(Path(tempfile.gettempdir()).absolute(), is_shared=True)
+        self._directory = TemporaryDirectory(temporary_place(state_dir), is_shared=True)
         self._tables: dict[Asker, HostsTable] = {}
         self._askers: dict[str, set[Asker]] = {}  # by the id of each of their networks
         self._files: dict[Asker, dict[str, _HostsFile]] = {}  # the second key is the head
@@ -228,12 +227,12 @@ class TaskNames:
     """Serves names to this host's tasks, as the module's docstring says. ``view`` is the node's
     view of its tasks' networks."""
 
-    def __init__(self, view: NetworksView) -> None:
+    def __init__(self, view: NetworksView, state_dir: Path | None = None) -> None:
         self.names: Names = Names(view)
         self._server: NameServer | None = None
         self._given: dict[str, _Given] = {}
         self._former: dict[str, Mapping[str, str]] = {}  # the environments of adopted tasks
-        self._hosts = HostsFiles(self.names)
+        self._hosts = HostsFiles(self.names, state_dir)
         self._ports = PortWatcher()
         self._nursery: trio.Nursery | None = None
         self._changed = trio.Event()

@@ -17,7 +17,6 @@ import logging
 import os
 import re
 import stat
-import tempfile
 from collections.abc import Container, Iterable
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -27,12 +26,19 @@ from pyswarm.executors.credentials import User, find_gid, find_uid
 from pyswarm.executors.process.handover import SOCKET
 from pyswarm.executors.volumes import Volumes
 from pyswarm.ioutil.paths import make_directory
-from pyswarm.ioutil.temporary import PREFIX, Lock, TemporaryDirectory, remove_tree, sweep
+from pyswarm.ioutil.temporary import (
+    MEMORY_PLACE as MEMORY_PLACE,
+    PREFIX,
+    Lock,
+    TemporaryDirectory,
+    remove_tree,
+    sweep,
+    temporary_place,
+)
 from pyswarm.model.references import SECRETS_ROOT
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
-MEMORY_PLACE = Path("/dev/shm")
 LIVE = "tasks.live"
 _ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
 
@@ -48,8 +54,7 @@ class Directories:
         self.state_dir = state_dir
         self._live_restore = live_restore
         self._is_open = self._is_locked = False
-        temporary = Path(tempfile.gettempdir()).absolute()
-        self._temporary = TemporaryDirectory(temporary)
+        self._temporary = TemporaryDirectory(temporary_place())
         self._memory: TemporaryDirectory | None = None
         self._locks = ExitStack()
         self._places = [MEMORY_PLACE]
@@ -259,7 +264,7 @@ class Directories:
 
 def sweep_host() -> None:
     """Remove the temporary directories that no node and no surviving task needs."""
-    for place in (MEMORY_PLACE, Path(tempfile.gettempdir()).absolute(), *_private_places()):
+    for place in (MEMORY_PLACE, temporary_place(), *_private_places()):
         sweep(place)
 
 

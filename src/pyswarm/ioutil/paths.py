@@ -8,7 +8,9 @@ the result is kept. Directories get the mode that is asked for, whatever the uma
 from __future__ import annotations
 
 import os
-from contextlib import suppress
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from pyswarm.errors import InvalidArgument
@@ -92,3 +94,22 @@ def make_directory(path: Path, mode: int = 0o700) -> None:
     else:
         with suppress(OSError):  # some file systems have no modes
             path.chmod(mode)
+
+
+@contextmanager
+def as_private_file(content: bytes) -> Iterator[str]:
+    """Return a path for ``content``, since ``ssl`` reads keys from files only. The file is in
+    memory if possible, else in a private folder."""
+    if hasattr(os, "memfd_create"):
+        descriptor = os.memfd_create("pyswarm", os.MFD_CLOEXEC)
+        try:
+            os.write(descriptor, content)
+            yield f"/proc/self/fd/{descriptor}"
+        finally:
+            os.close(descriptor)
+        return
+    with tempfile.TemporaryDirectory() as directory:  # 0700
+        path = os.path.join(directory, "node.pem")
+        with open(path, "wb") as file:
+            file.write(content)
+        yield path

@@ -25,6 +25,7 @@ from pyswarm.ioutil import fork
 from pyswarm.ioutil.paths import make_directory
 
 PREFIX = "pyswarm-tasks-"
+MEMORY_PLACE = Path("/dev/shm")
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 
 
@@ -118,6 +119,20 @@ class TemporaryDirectory:
     def _release(self) -> None:
         self._held.close()
         self._lock = None
+
+
+def temporary_place(state_dir: Path | None = None) -> Path:
+    """Return the directory in which to create temporary directories.
+
+    With a read-only root file system, that is in the node's state directory, or else in memory.
+    """
+    try:
+        return Path(tempfile.gettempdir()).absolute()
+    except FileNotFoundError:  # none of its candidates is writable
+        if state_dir is None:
+            return MEMORY_PLACE
+        sweep(state_dir / "tmp")
+        return state_dir / "tmp"
 
 
 def is_temporary(path: Path, place: Path) -> bool:

@@ -195,8 +195,8 @@ def damaged(name: str, offset: int, what: str) -> DamagedRecords:
     """Return the error for damage in the file called ``name``."""
     return DamagedRecords(
         f"{name} is damaged at byte {offset}: {what}",
-        hint="nothing was changed; restore the directory from a backup, or remove this manager "
-        "from the swarm and join it again",
+        hint="nothing was changed; restore the directory from a backup, or, if the other managers "
+        "have a quorum, remove this one from the swarm and join it again",
         details={"file": name, "offset": offset},
     )
 

@@ -482,7 +482,7 @@ def reopen(settings: Settings, how: Resuming) -> Prepare:
                 raise NoNodeHere(NEVER_FOUNDED, hint="create the swarm again with Cluster.init")
             restored = _with_former_addresses(settings, disk, remembered.record)
             place = closing.place = _place(restored, _preferred(restored, remembered.record))
-            place.prove_again(disk, remembered.record.identity)
+            await place.prove_again(disk, remembered.record, remembered.log)
             if how.force_new_cluster:
                 remembered = await make_new_cluster(disk, remembered, place.addr)
             return await _reopened(restored, disk, remembered, place)
@@ -530,7 +530,7 @@ async def resume(settings: Settings, disk: Disk, remembered: RecoveredState) -> 
     async with _closing(disk) as closing:
         restored = _with_former_addresses(settings, disk, remembered.record)
         place = closing.place = _place(restored, _preferred(restored, remembered.record))
-        place.prove_again(disk, remembered.record.identity)
+        await place.prove_again(disk, remembered.record, remembered.log)
         return await _reopened(restored, disk, remembered, place)
 
 

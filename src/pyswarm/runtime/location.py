@@ -15,18 +15,19 @@ import trio
 
 from pyswarm.agent import LogLine
 from pyswarm.ca import JoinToken
-from pyswarm.errors import FailedPrecondition, InvalidArgument
+from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError
 from pyswarm.ioutil import addresses
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.observe import log_event
 from pyswarm.model import Identity, NodeDescription, Swarm
+from pyswarm.node import RecoveredLog
 from pyswarm.node.messages import JoinReply, JoinRequest
 from pyswarm.node.record import NodeRecord
 from pyswarm.runtime.log_broker import LogQuery, LogsCancel, LogsRequest, LogsResponse
 from pyswarm.runtime.network import Network
 from pyswarm.runtime.node import RunningNode
 from pyswarm.runtime.node_disk import Disk
-from pyswarm.runtime.tls import Credentials, NodeNetwork, TlsNetwork, joining, wire
+from pyswarm.runtime.tls import Credentials, NodeNetwork, TlsNetwork, expiry, joining, wire
 from pyswarm.runtime.tls.external import issue
 from pyswarm.runtime.usage import UsageRequest, UsageResponse
 
@@ -48,17 +49,34 @@ class Location:
             self.network.credentials = credentials
             disk.certificates.put(credentials)
 
-    def prove_again(self, disk: Disk, identity: Identity) -> None:
-        """Load the credentials from the node's disk. Raises ``CertificateExpired``,
-        ``ForeignCertificate``, and ``FailedPrecondition`` if there are none.
+    async def prove_again(self, disk: Disk, record: NodeRecord, log: RecoveredLog | None) -> None:
+        """Load the credentials from the node's disk. A manager replaces expired ones at once; other
+        nodes do so when they reach a manager.
+
+        Raises ``CertificateExpired``, ``ForeignCertificate``, and ``FailedPrecondition`` if there
+        are no credentials.
         """
-        if isinstance(self.network, NodeNetwork):
-            credentials = disk.certificates.load()
-            if credentials is None:
-                raise FailedPrecondition(NO_CERTIFICATE, hint="join the swarm with a token")
-            check_not_expired(credentials)
-            credentials.check_own(identity, SystemClock().realtime())
-            self.network.credentials = credentials
+        if not isinstance(self.network, NodeNetwork):
+            return
+        credentials, now = disk.certificates.load(), SystemClock().realtime()
+        if credentials is None:
+            raise FailedPrecondition(NO_CERTIFICATE, hint="join the swarm with a token")
+        credentials.check_own(record.identity, now)
+        self.network.credentials = credentials
+        if now <= credentials.certificate.not_after or log is None or not record.member_id:
+            return
+        store = await trio.to_thread.run_sync(expiry.replayed, log)
+        try:
+            self.prove(
+                disk, await expiry.self_signed(credentials, store, now, self.network.external_ca)
+            )
+        except SwarmError as problem:
+            if all(one.node_id == record.identity.node_id for one in record.managers):
+                raise CertificateExpired(
+                    f"the certificate has expired and cannot be renewed: {problem.message}",
+                    hint="nothing was changed; check this host's clock, and that the swarm's "
+                    "external CA works and is passed as TlsNetwork(external_ca=…)",
+                ) from None
 
     def save_addresses(self, disk: Disk, data_path: str) -> None:
         """Store the node's addresses for :func:`former_addresses`."""
@@ -113,16 +131,7 @@ def former_addresses(disk: Disk, record: NodeRecord) -> FormerAddresses:
 
 
 class CertificateExpired(FailedPrecondition):
-    """The node's certificate expired while it was stopped, so every peer would refuse it."""
-
-
-def check_not_expired(credentials: Credentials) -> None:
-    """Raise ``CertificateExpired``, with Docker's message."""
-    if SystemClock().realtime() > credentials.certificate.not_after:
-        raise CertificateExpired(
-            "Swarm certificates have expired. To replace them, leave the swarm and join again.",
-            hint="remove the state directory, and join with a token",
-        )
+    """The certificate of a swarm's only manager has expired, and nobody can sign a new one."""
 
 
 def check_addresses(network: Network, listen: str | None, advertise: str | None) -> None:

@@ -181,7 +181,7 @@ class RunningNode:
 
     def _create_data_plane(self, network: Network) -> None:
         self.networks: NetworksView = NetworksView()  # this node's view of its tasks' networks
-        self.names: TaskNames = TaskNames(self.networks)
+        self.names: TaskNames = TaskNames(self.networks, self._disk.path)
         self.overlay: NodeNetworks = NodeNetworks(self.machine.agent, self.networks, self._observe)
         self.attachments: NetworkAttachments = NetworkAttachments(self.overlay, self.names)
         # Real sockets cannot be served while a test's clock jumps.

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 
 import attrs
 import msgpack
@@ -69,6 +70,7 @@ class Disk:
 
     def __init__(self, directory: StateDirectory) -> None:
         self.directory = directory
+        self.path: Path | None = directory.path if isinstance(directory, FileDirectory) else None
         self.certificates: CertificateStore = certificate_store(directory)
         self.notes: tuple[str, ...] = directory.notes
         """What was cut off or removed at opening, if the last run ended in the middle of a

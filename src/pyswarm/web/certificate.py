@@ -5,14 +5,13 @@ from __future__ import annotations
 import ssl
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
-from pathlib import Path
-from tempfile import TemporaryDirectory
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
+from pyswarm.ioutil.paths import as_private_file
 from pyswarm.ioutil.tls_server import certificate_context
 
 LIFETIME = timedelta(days=90)
@@ -28,10 +27,7 @@ def server_context(files: tuple[str, str] | None, host: str) -> ssl.SSLContext:
     """
     if files is not None:
         return certificate_context(*files)
-    with TemporaryDirectory(prefix="pyswarm-") as folder:  # `ssl` reads keys from files only
-        path = Path(folder) / "page.pem"
-        path.touch(mode=0o600)
-        path.write_bytes(self_signed(host, datetime.now(UTC)))
+    with as_private_file(self_signed(host, datetime.now(UTC))) as path:
         return certificate_context(path, path)
 
 

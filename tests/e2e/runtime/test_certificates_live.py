@@ -20,7 +20,6 @@ from pyswarm.model import NodeDescription
 from pyswarm.node.messages import JoinRequest
 from pyswarm.runtime import MemoryNetwork, TlsNetwork
 from pyswarm.runtime.fips import FipsRequired
-from pyswarm.runtime.location import CertificateExpired
 from pyswarm.runtime.node_disk import open_disk
 from pyswarm.runtime.tls import Credentials, SigningRequest, joining
 from pyswarm.runtime.tls.credentials import ForeignCertificate
@@ -229,7 +228,6 @@ async def test_a_certificate_that_does_not_prove_the_node_is_refused_at_the_star
         assert contents(path) == before
 
     expired = Credentials.signed_by(root, own.identity, now - 100 * 86_400.0, 90 * 86_400.0)
-    await refused(expired, CertificateExpired, "Swarm certificates have expired")
     key_of_another = attrs.evolve(own, key_pem=expired.key_pem)
     await refused(key_of_another, ForeignCertificate, "is not the key of")
     stranger = attrs.evolve(own.identity, node_id="stranger")

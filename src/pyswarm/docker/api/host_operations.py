@@ -39,7 +39,7 @@ LOCKED = (
     "Swarm is encrypted and needs to be unlocked before it can be used. "
     'Please use "docker swarm unlock" to unlock it.'
 )
-EXPIRED = "Swarm certificates have expired. To replace them, leave the swarm and join again."
+EXPIRED = "Swarm certificates have expired. This node is waiting to renew them."
 ALREADY_IN_SWARM = (
     'This node is already part of a swarm. Use "docker swarm leave" to leave this swarm and join '
     "another one."
@@ -112,7 +112,11 @@ class CertificatesExpired(HostRefusal, FailedPrecondition):
     """This node's certificate expired while it was away, so no other node accepts it."""
 
     def __init__(self) -> None:
-        super().__init__(EXPIRED)
+        hint = (
+            "keep the state directory, check this host's clock, and start the managers or the "
+            "swarm's external CA"
+        )
+        super().__init__(EXPIRED, hint=hint)
 
 
 class AlreadyInSwarm(HostRefusal, FailedPrecondition):

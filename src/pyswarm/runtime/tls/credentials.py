@@ -8,11 +8,7 @@ swarm is locked.
 
 from __future__ import annotations
 
-import os
 import ssl
-import tempfile
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 import attrs
 import msgpack
@@ -25,6 +21,7 @@ from pyswarm.ca.errors import CertificateRejected
 from pyswarm.ca.keys import load_key, public_der, public_key_of
 from pyswarm.env import Entropy, system_entropy
 from pyswarm.errors import FailedPrecondition, InvalidArgument
+from pyswarm.ioutil.paths import as_private_file
 from pyswarm.model import Identity, TLSInfo
 from pyswarm.model.session import Trust
 
@@ -41,8 +38,9 @@ class ForeignCertificate(FailedPrecondition):
     def __init__(self, message: str) -> None:
         super().__init__(
             message,
-            hint="nothing was changed; put the files of certificates/ back that belong to this "
-            "directory, or remove the whole of it and join with a token, or restore a backup",
+            hint="nothing was changed; put back the files of certificates/ that belong to this "
+            "directory, or restore a backup; if other managers run, you can instead join with a "
+            "token and a new state directory",
         )
 
 
@@ -117,9 +115,8 @@ class Credentials:
         """Raise ``ForeignCertificate`` unless the certificate identifies ``identity`` to peers with
         these roots.
 
-        The certificate must not have expired. Any role is accepted: a node may stop between a
-        change of its role and its next certificate. A period of validity that begins later is
-        accepted too: the clock may be slow until it is corrected.
+        Any role is accepted: a node may stop between a change of its role and its next certificate.
+        So are any dates: an expired certificate is replaced, and the clock may be wrong.
         """
         certificate = self.certificate
         found = certificate.identity
@@ -134,7 +131,8 @@ class Credentials:
                 f"the certificate is that of node {found.node_id}, this is {identity.node_id}"
             )
         try:
-            self.check(max(now, certificate.not_before))
+            roots = RootCA.load(self.root_pem + self.coming_pem)
+            roots.verify(self.chain_pem, max(now, certificate.not_before), allow_expired=True)
         except CertificateRejected as problem:
             raise ForeignCertificate(
                 f"the roots that the node trusts do not vouch for its own certificate: {problem}"
@@ -182,7 +180,7 @@ class Credentials:
 
     def _with_own(self, context: ssl.SSLContext) -> ssl.SSLContext:
         context.load_verify_locations(cadata=(self.root_pem + self.coming_pem).decode())
-        with _as_file(self.chain_pem + self.key_pem) as path:
+        with as_private_file(self.chain_pem + self.key_pem) as path:
             context.load_cert_chain(path)
         return context
 
@@ -221,22 +219,3 @@ def peer_of(der: bytes) -> tuple[Identity, float]:
     certificate = x509.load_der_x509_certificate(der)
     parsed = NodeCertificate.parse(certificate.public_bytes(Encoding.PEM))
     return identity_of(certificate), parsed.not_after
-
-
-@contextmanager
-def _as_file(content: bytes) -> Iterator[str]:
-    """Return a path for ``content``, since ``ssl`` reads keys from files only. The file is in
-    memory if possible, else in a private folder."""
-    if hasattr(os, "memfd_create"):
-        descriptor = os.memfd_create("pyswarm", os.MFD_CLOEXEC)
-        try:
-            os.write(descriptor, content)
-            yield f"/proc/self/fd/{descriptor}"
-        finally:
-            os.close(descriptor)
-        return
-    with tempfile.TemporaryDirectory() as directory:  # 0700
-        path = os.path.join(directory, "node.pem")
-        with open(path, "wb") as file:
-            file.write(content)
-        yield path

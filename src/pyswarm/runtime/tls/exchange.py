@@ -70,6 +70,16 @@ class CertificateRequest:
 
 @value
 @attrs.frozen(weakref_slot=False)
+class ExpiredCertificateRequest:
+    """A request for a new certificate, signed (``proof``) with the key of the expired ``chain``."""
+
+    chain: bytes
+    csr: bytes
+    proof: bytes
+
+
+@value
+@attrs.frozen(weakref_slot=False)
 class CertificateResponse:
     """The next certificate, for the node's current role, or an error, with the swarm's roots."""
 
@@ -138,6 +148,7 @@ register(5, JoinRequest, Sender.ANYONE)
 register(6, JoinReply, Sender.MANAGER, encode=_encode_reply, decode=_decode_reply)
 register(7, CertificateRequest, Sender.MEMBER)
 register(8, CertificateResponse, Sender.MANAGER)
+register(9, ExpiredCertificateRequest, Sender.ANYONE)
 register(50, FormOpen, Sender.ANYONE)
 register(51, FormChallenge, Sender.ANYONE)
 register(52, FormQuestion, Sender.ANYONE)

@@ -10,12 +10,14 @@ A :class:`Renewer` renews the node's own certificate: at a random point of its v
 the node's role changes, and when the leader asks for it because the root is being replaced. It also
 follows the leader's list of trusted roots. That list comes with the session and not from a
 manager's own store, which may be far behind after a start; a node that trusted only an old root
-could never connect to catch up.
+could never connect to catch up. If the certificate has expired, see :mod:`.expiry`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import attrs
@@ -35,15 +37,21 @@ from pyswarm.errors import (
     Unavailable,
 )
 from pyswarm.model import Identity, Swarm, TLSInfo
+from pyswarm.model.session import SessionRefused
 from pyswarm.node import FromExecutor, FromPeer
 from pyswarm.node.certificate_policy import needs_another, objection, own_node, role_for
 from pyswarm.node.join import JOINED_AND_REMOVED
 from pyswarm.node.machine import NOT_A_MANAGER
 from pyswarm.node.messages import JoinReply, JoinRequest
 from pyswarm.runtime.node import RunningNode
+from pyswarm.runtime.tls import expiry
 from pyswarm.runtime.tls.credentials import Credentials
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
-from pyswarm.runtime.tls.exchange import CertificateRequest, CertificateResponse
+from pyswarm.runtime.tls.exchange import (
+    CertificateRequest,
+    CertificateResponse,
+    ExpiredCertificateRequest,
+)
 from pyswarm.runtime.tls.external import issue
 from pyswarm.runtime.tls.joining import check_given, new_request
 from pyswarm.runtime.tls.keyfiles import CertificateStore
@@ -74,6 +82,7 @@ class Registrar:
         node.taps[JoinRequest] = self._ask_machine
         node.completing[JoinReply] = self._complete
         node.taps[CertificateRequest] = self._hear
+        node.taps[ExpiredCertificateRequest] = self._hear_expired
         endpoint.is_revoked = self.is_revoked
         endpoint.present_root = self.present_root
 
@@ -140,21 +149,49 @@ class Registrar:
 
     def _hear(self, identity: Identity | None, addr: str, wanted: CertificateRequest) -> None:
         assert identity is not None, "the endpoint accepts this request only from members"
+        self._answer(addr, identity.node_id, wanted.number, partial(self._renew, identity, wanted))
+
+    def _hear_expired(
+        self, identity: Identity | None, addr: str, wanted: ExpiredCertificateRequest
+    ) -> None:
+        node_id = "" if identity is None else identity.node_id
+        self._answer(addr, node_id, 0, partial(self._replace_expired, wanted))
+
+    def _answer(
+        self,
+        addr: str,
+        node_id: str,
+        number: int,
+        work: Callable[[], Awaitable[CertificateResponse]],
+    ) -> None:
+        """Send the result of ``work``, or its error."""
+
+        def refuse(error: SwarmError) -> None:
+            self._endpoint.send(addr, CertificateResponse(number, error=pack_error(error)), node_id)
+
+        async def run() -> None:
+            try:
+                self._endpoint.send(addr, await work(), node_id)
+            except SwarmError as error:
+                refuse(error)
+            finally:
+                self._answering -= 1
+
         if self._is_full:
-            refusal = CertificateResponse(wanted.number, error=pack_error(Unavailable(TOO_MANY)))
-            self._endpoint.send(addr, refusal, identity.node_id)
+            refuse(Unavailable(TOO_MANY))
         else:
             self._answering += 1
-            self._nursery.start_soon(self._renew, identity, addr, wanted)
+            self._nursery.start_soon(run)
 
-    async def _renew(self, identity: Identity, addr: str, wanted: CertificateRequest) -> None:
-        try:
-            answer = await self.give(await self._settled(), identity.node_id, wanted)
-        except SwarmError as error:
-            answer = CertificateResponse(wanted.number, error=pack_error(error))
-        finally:
-            self._answering -= 1
-        self._endpoint.send(addr, answer, identity.node_id)
+    async def _renew(self, identity: Identity, wanted: CertificateRequest) -> CertificateResponse:
+        return await self.give(await self._settled(), identity.node_id, wanted)
+
+    async def _replace_expired(self, wanted: ExpiredCertificateRequest) -> CertificateResponse:
+        own, now = self._endpoint.credentials, self._node.clock.realtime()
+        node_id = expiry.authenticate(wanted, own, now).node_id
+        store = await self._settled()
+        expiry.check_absent(store, node_id)
+        return await self.give(store, node_id, CertificateRequest(0, wanted.csr))
 
     async def _settled(self) -> Any:
         if self._node.machine.manager is None:
@@ -239,7 +276,7 @@ class Renewer:
 
     def _read(self, credentials: Credentials) -> None:
         """Parse the certificate once, for the frequent checks."""
-        self._tls = credentials.tls
+        self._tls, self._certificate = credentials.tls, credentials.certificate
         wanted = Issuer.of(load_bundle(credentials.coming_pem or credentials.root_pem)[0])
         self._is_outdated = credentials.issuer != wanted
 
@@ -265,8 +302,12 @@ class Renewer:
             forced = False
             try:
                 await self.follow()
-                forced = self._is_forced()
+                is_unusable = self._is_unusable(clock.realtime())
+                forced = is_unusable or self._is_forced()
                 if not renewal.is_due(clock.realtime(), forced=forced):
+                    continue
+                if is_unusable:
+                    await self._replace_unusable()
                     continue
                 if forced:
                     await trio.sleep(FORCED_RENEWAL_DELAY_S)
@@ -275,6 +316,32 @@ class Renewer:
             except (SwarmError, OSError) as problem:  # such as no free file descriptor
                 renewal.failed(clock.realtime(), forced=forced)
                 self._report({"error": str(problem), "failures": renewal.failures})
+
+    def _is_unusable(self, now: float) -> bool:
+        """Return whether peers refuse the certificate for its dates. One from the future was issued
+        while a clock was wrong, unless a worker's session shows that its own clock is slow."""
+        machine = self._node.machine
+        if now < self._certificate.not_before:
+            return machine.manager is not None or not machine.agent.session_id
+        return now > self._certificate.not_after
+
+    async def _replace_unusable(self) -> None:
+        """Get a certificate without presenting the current one. Raises a ``SwarmError``."""
+        machine, current = self._node.machine, self._endpoint.credentials
+        renewed = None
+        if machine.manager is not None:
+            now, external = self._node.clock.realtime(), self._endpoint.external_ca
+            with suppress(SwarmError):  # another manager may be able to sign
+                renewed = await expiry.self_signed(current, machine.manager.store, now, external)
+        others = [one.addr for one in machine.managers if one.node_id != machine.node_id]
+        try:
+            await self._adopt(renewed or await expiry.from_managers(current, others))
+        except expiry.NotAMember as answer:
+            # The machine decides whether that means removal, as for any refused session.
+            refused = SessionRefused("", answer.refusal.code, answer.refusal.message)
+            self._node.driver.post(FromPeer(answer.peer, answer.addr, refused))
+            raise answer.refusal from None
+        self._plan()
 
     def _is_forced(self) -> bool:
         """Return whether the certificate must be renewed early."""

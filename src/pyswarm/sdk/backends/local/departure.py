@@ -39,7 +39,8 @@ class ManagerLeaves(FailedPrecondition):
     """A manager was asked to leave without ``force``. The message says what would be lost."""
 
     def __init__(self, message: str) -> None:
-        super().__init__(message, hint="demote the node first, or force it to leave")
+        hint = "demote the node first; forcing it to leave erases its copy of the swarm's state"
+        super().__init__(message, hint=hint)
 
 
 async def leave(node: RunningNode, *, force: bool) -> None:

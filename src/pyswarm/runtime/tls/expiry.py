@@ -1,0 +1,136 @@
+"""Replaces a certificate that has expired, so that no peer accepts it in a TLS handshake.
+
+A manager has the swarm's authority in its store, so it signs its own certificate and needs no
+quorum. Any other node connects to a manager without a certificate, as a joining node does. It sends
+the expired certificate and a request for a new one, which it signs with the old key. The manager
+answers only if the node is still in the swarm and has no session. A replayed request gains nothing,
+because the certificate is for a key that only the node has.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import attrs
+
+from pyswarm.ca import RootCA
+from pyswarm.ca.certificate import load_bundle
+from pyswarm.ca.keys import is_signature_of, public_key_of, sign_bytes
+from pyswarm.errors import NotFound, PermissionDenied, SwarmError, Unauthenticated, Unavailable
+from pyswarm.model import Identity, NodeState, Role
+from pyswarm.node import RecoveredLog
+from pyswarm.node.certificate_policy import role_for
+from pyswarm.node.snapshots import restore
+from pyswarm.raft import EntryKind
+from pyswarm.runtime.tls.credentials import Credentials, trusting_context
+from pyswarm.runtime.tls.endpoint import REMOVED
+from pyswarm.runtime.tls.exchange import CertificateResponse, ExpiredCertificateRequest
+from pyswarm.runtime.tls.external import SigningFunction, issue
+from pyswarm.runtime.tls.joining import check_given, contact, new_request
+from pyswarm.runtime.tls.wire import unpack_error
+from pyswarm.store import Store
+
+_PURPOSE = b"pyswarm: replace an expired certificate\0"  # no other use of the key signs this
+
+
+class NotAMember(Exception):
+    """The manager ``peer`` at ``addr`` says that this node is not in its swarm."""
+
+    def __init__(self, peer: Identity, addr: str, refusal: SwarmError) -> None:
+        super().__init__(refusal.message)
+        self.peer = peer
+        self.addr = addr
+        self.refusal = refusal
+
+
+# -- a manager's own certificate
+
+
+def replayed(log: RecoveredLog) -> Store:
+    """Return the store that a manager's disk describes.
+
+    The last entries may not be committed. That does no harm here, because even a root that never
+    takes effect is cross-signed by the one that peers trust.
+    """
+    store = restore(log.snapshot.chunks) if log.snapshot else Store()
+    first = log.snapshot.index if log.snapshot else 0
+    for entry in log.entries:
+        if entry.kind is EntryKind.NORMAL and entry.index > first:
+            store.apply(entry.index, entry.data)
+    return store
+
+
+async def self_signed(
+    current: Credentials, store: Store, now: float, external: SigningFunction | None
+) -> Credentials:
+    """Return new credentials from a manager's own store. Raises a ``SwarmError``."""
+    node_id = current.identity.node_id
+    node = store.node(node_id) if store.has_swarm else None
+    if node is None or role_for(node) is not Role.MANAGER:
+        raise Unavailable("this node's log does not list it as a manager")
+    swarm, (key, csr) = store.swarm, new_request()
+    identity, expiry_s = Identity(node_id, Role.MANAGER, swarm.id), swarm.spec.ca.node_cert_expiry
+    chain = await issue(swarm.root_ca, csr, identity, now=now, expiry_s=expiry_s, external=external)
+    renewed = attrs.evolve(current, key_pem=key, chain_pem=chain)
+    renewed.check(now)
+    return renewed
+
+
+# -- asking a manager
+
+
+async def from_managers(current: Credentials, addrs: Iterable[str]) -> Credentials:
+    """Return new credentials from the first manager that grants them.
+
+    Raises ``NotAMember``, or the last manager's ``SwarmError``.
+    """
+    last: SwarmError = Unavailable("no manager is known")
+    for addr in addrs:
+        try:
+            return await _from_manager(current, addr)
+        except SwarmError as problem:
+            last = problem
+    raise last
+
+
+async def _from_manager(current: Credentials, addr: str) -> Credentials:
+    own, (key, csr) = current.identity, new_request()
+    proof = sign_bytes(current.key_pem, _PURPOSE + csr)
+    async with contact(addr, trusting_context(current.root_pem + current.coming_pem)) as manager:
+        peer = manager.connection.identity
+        if peer is None or not peer.is_manager or peer.swarm_id != own.swarm_id:
+            raise Unavailable(f"the node at {addr} is not a manager of this swarm")
+        request = ExpiredCertificateRequest(current.chain_pem, csr, proof)
+        given = await manager.ask(request, CertificateResponse)
+    if (refusal := unpack_error(given.error)) is not None:
+        is_final = isinstance(refusal, NotFound | PermissionDenied)
+        raise NotAMember(peer, addr, refusal) if is_final else refusal
+    renewed = Credentials(key, given.chain, given.root, given.coming, given.as_of)
+    check_given(renewed, own.node_id, own.swarm_id)
+    return renewed
+
+
+# -- the manager's side
+
+
+def authenticate(request: ExpiredCertificateRequest, own: Credentials, now: float) -> Identity:
+    """Return the sender's identity. Raises a ``SwarmError`` unless a trusted root has issued its
+    certificate and the sender has that certificate's key."""
+    roots = RootCA.load(own.root_pem + own.coming_pem)
+    identity = roots.verify(request.chain, now, allow_expired=True).identity
+    key = public_key_of(load_bundle(request.chain)[0])
+    if not is_signature_of(key, request.proof, _PURPOSE + request.csr):
+        raise Unauthenticated("the request is not signed with the key of the expired certificate")
+    if identity.swarm_id != own.identity.swarm_id:
+        raise Unauthenticated("the expired certificate belongs to another swarm")
+    return identity
+
+
+def check_absent(store: Store, node_id: str) -> None:
+    """Raise unless a node may use an expired certificate. One that has a session has a valid
+    certificate, so somebody else is presenting its old key."""
+    if any(one.node_id == node_id for one in store.swarm.revoked):
+        raise PermissionDenied(REMOVED.format(node_id))
+    node = store.node(node_id)
+    if node is not None and node.state is NodeState.READY:
+        raise Unavailable(f"node {node_id} still has a session")
