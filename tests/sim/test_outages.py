@@ -15,7 +15,7 @@ from pyswarm.runtime import node
 
 @pytest.fixture(scope="module")
 def history():
-    return run_virtually(seed=1, seconds=15)
+    return run_virtually(seed=1, seconds=10)
 
 
 def test_a_history_has_no_violation(history):

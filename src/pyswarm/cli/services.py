@@ -294,6 +294,9 @@ def run(
     else:
         print_output(done.stdout)
         print_output(done.stderr, err=True)
+        for name, is_cut in (("stdout", done.stdout_truncated), ("stderr", done.stderr_truncated)):
+            if is_cut:
+                print_line(f"Warning: the beginning of {name} may be missing.", err=True)
         if done.exit_code and not done.stderr:
             print_line(f"On {done.node}, {describe_error(done.error)}.", err=True)
             if done.exit_code == EXIT_NOT_FOUND and "image" not in options:

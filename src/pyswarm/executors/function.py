@@ -28,7 +28,7 @@ import traceback
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import islice
+from itertools import takewhile
 
 import attrs
 import trio
@@ -63,6 +63,7 @@ from pyswarm.ioutil.loops import (
     user_loop,
 )
 from pyswarm.model.engine import Image
+from pyswarm.model.limits import kept_output_bytes
 from pyswarm.model.objects import NodeDescription, Plugin
 from pyswarm.model.resources import NANO, GenericResource, Platform, Resources
 from pyswarm.version import version
@@ -82,12 +83,19 @@ CANCELLED = Exited(143, "")
 
 
 class TaskLog:
-    """The log lines of one task, written by one thread and read by another."""
+    """The log lines of one task, written by one thread and read by another.
 
-    def __init__(self) -> None:
-        self._lines: deque[LogLine] = deque()
-        self._bytes = 0
-        self._dropped = 0
+    With ``stream_bytes``, it keeps more than that many bytes of the end of each stream.
+    """
+
+    def __init__(self, stream_bytes: int = 0) -> None:
+        self._stream_bytes = stream_bytes
+        self._lines: dict[Stream, deque[tuple[int, LogLine]]] = {
+            "stdout": deque(),
+            "stderr": deque(),
+        }
+        self._bytes: dict[Stream, int] = {"stdout": 0, "stderr": 0}
+        self._written = 0  # the number of lines so far, which is the position of the next
         self._clock = SystemClock()
         self._lock = threading.Lock()
         self.on_append: Callable[[], None] | None = None
@@ -100,20 +108,36 @@ class TaskLog:
             # Only a newline ends a line, as in the output of a process.
             for line in text.removesuffix("\n").split("\n"):
                 for data in split_line(line.encode("utf-8", "replace")):
-                    self._lines.append(LogLine(stream, now, data))
-                    self._bytes += len(data)
-            while len(self._lines) > LOG_LINES_MAX or self._bytes > LOG_BYTES_MAX:
-                self._bytes -= len(self._lines.popleft().data)
-                self._dropped += 1
+                    self._lines[stream].append((self._written, LogLine(stream, now, data)))
+                    self._bytes[stream] += len(data)
+                    self._written += 1
+            while (full := self._stream_to_trim(stream)) is not None:
+                self._bytes[full] -= len(self._lines[full].popleft()[1].data)
         if self.followers and self.on_append is not None:
             self.on_append()
+
+    def _stream_to_trim(self, written: Stream) -> Stream | None:
+        """Return the stream whose first line must go, if there is one."""
+        lines = self._lines
+        if self._stream_bytes:
+            _, first = lines[written][0]
+            newlines = len(lines[written]) - 1
+            is_full = self._bytes[written] - len(first.data) + newlines > self._stream_bytes
+            return written if is_full else None
+        count = len(lines["stdout"]) + len(lines["stderr"])
+        if count <= LOG_LINES_MAX and sum(self._bytes.values()) <= LOG_BYTES_MAX:
+            return None
+        return min(one[0] for one in lines.values() if one)[1].stream
 
     def read(self, position: int) -> tuple[list[LogLine], int]:
         """Return the lines from the absolute ``position`` on, and the next position."""
         with self._lock:
-            end = self._dropped + len(self._lines)
-            skip = max(0, position - self._dropped)
-            return list(islice(self._lines, skip, None)), end
+            unread = [
+                one
+                for lines in self._lines.values()
+                for one in takewhile(lambda one: one[0] >= position, reversed(lines))
+            ]
+            return [line for _, line in sorted(unread)], self._written
 
 
 @attrs.define(eq=False)
@@ -202,7 +226,7 @@ class CallableExecutor:
             function = find_image(self._images, task.container.image)
             refuse(task.container, FUNCTIONS)
             self._check(task)
-            log, stopping = TaskLog(), threading.Event()
+            log, stopping = TaskLog(kept_output_bytes(task.task.service_labels)), threading.Event()
             wait_stop = stopping.wait if simulated_clock() is None else _refuse_to_block
             context = attrs.evolve(on_host(task), log=log.write, wait_stop=wait_stop)
             self._runs[task.id] = _Run(context, function, log, trio.Event(), trio.Event(), stopping)

@@ -40,6 +40,17 @@ def plain_errors() -> Iterator[None]:
             leaf.__context__ = context
 
 
+@contextmanager
+def first_error() -> Iterator[None]:
+    """Raise only the first error of a nursery whose tasks are all parts of one call."""
+    try:
+        with plain_errors():
+            yield
+    except ExceptionGroup as group:
+        first = next(leaves(group))
+        raise first from first.__cause__
+
+
 @asynccontextmanager
 async def beside(work: Callable[[], Awaitable[object]]) -> AsyncIterator[None]:
     """Run ``work`` during this block. An error in either cancels the other.

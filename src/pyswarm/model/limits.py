@@ -102,6 +102,11 @@ PLATFORMS = Limit("platforms", 1024)
 
 # Every task stores its own copy of these.
 ALIAS_CHARACTERS = Limit("characters in network aliases", 64 * KIB)
+OUTPUT_BYTES_MAX = 16 * MIB
+"""The result of a ``run`` or ``call`` has this much of the end of each stream."""
+
+KEEP_OUTPUT = "pyswarm.keep-output"  # the label that marks the service of such a job
+
 LOG_DRIVER_BYTES = Limit("bytes in log driver options", 64 * KIB)
 
 LOCKS = Limit("holders and waiters of locks", 100_000, "use fewer locks at the same time")
@@ -263,3 +268,9 @@ def _container_amounts(container: ContainerSpec) -> Iterator[tuple[Limit, float]
     templates = [text for text in fields if "{{" in text]
     yield TEMPLATE_ACTIONS, sum(text.count("{{") for text in templates)
     yield TEMPLATES, len(dict.fromkeys(templates))
+
+
+def kept_output_bytes(labels: Mapping[str, str]) -> int:
+    """Return how much of each stream a node keeps for the tasks of a service with these labels, or
+    0 if both streams share the usual log."""
+    return OUTPUT_BYTES_MAX if KEEP_OUTPUT in labels else 0

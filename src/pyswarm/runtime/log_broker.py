@@ -20,6 +20,7 @@ import trio
 from pyswarm.agent import LogLine, TaskGone
 from pyswarm.env import system_entropy
 from pyswarm.errors import SwarmError, Unavailable, from_wire
+from pyswarm.ioutil.errorgroups import beside
 from pyswarm.runtime.node import RunningNode
 
 BATCH_LINES_MAX = 256  # lines of one message: about ten kilobytes, so that a reader can stop soon
@@ -190,10 +191,8 @@ class LogBroker(Broker):
                 except SwarmError as problem:
                     batches.error = problem
 
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(pump)
+        async with beside(pump):
             yield batches
-            nursery.cancel_scope.cancel()
 
     # -- fetching
 

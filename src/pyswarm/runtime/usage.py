@@ -15,6 +15,7 @@ import trio
 
 from pyswarm.errors import SwarmError
 from pyswarm.exports import exported_by
+from pyswarm.ioutil.errorgroups import first_error
 from pyswarm.model import NodeState, Task
 from pyswarm.model.formats import format_of
 from pyswarm.model.serializable import Serializable
@@ -87,9 +88,10 @@ class UsageBroker(Broker):
         async def ask(node_id: str, ids: tuple[str, ...]) -> None:
             found.extend(await self._ask(node_id, ids))
 
-        async with trio.open_nursery() as nursery:
-            for node_id, ids in by_node.items():
-                nursery.start_soon(ask, node_id, tuple(ids))
+        with first_error():
+            async with trio.open_nursery() as nursery:
+                for node_id, ids in by_node.items():
+                    nursery.start_soon(ask, node_id, tuple(ids))
         return sorted(found, key=lambda one: one.task_id)
 
     async def _ask(self, node_id: str, ids: tuple[str, ...]) -> tuple[TaskUsage, ...]:

@@ -22,7 +22,7 @@ from pyswarm.docker.registry.dockerconfig import docker_credentials
 from pyswarm.docker.registry.resolver import keep_pinned
 from pyswarm.document.reader import SIZE_MAX
 from pyswarm.errors import InvalidArgument, NotFound
-from pyswarm.ioutil.errorgroups import plain_errors
+from pyswarm.ioutil.errorgroups import first_error
 from pyswarm.model import ServiceSpec
 from pyswarm.model.differences import Difference
 from pyswarm.model.images import ImageReference
@@ -202,7 +202,7 @@ async def draft_deployment(
             )
             warnings.extend(description)
 
-    with plain_errors():
+    with first_error():
         async with trio.open_nursery() as nursery:
             for spec, current in found:
                 nursery.start_soon(prepare, spec, current)

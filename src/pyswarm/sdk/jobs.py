@@ -9,8 +9,8 @@ from __future__ import annotations
 import inspect
 import os
 import sys
-from collections import deque
 from collections.abc import Callable, Coroutine, Mapping, Sequence
+from math import inf
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
 
@@ -20,18 +20,21 @@ from pyswarm.errors import (
     DeadlineExceeded,
     FailedPrecondition,
     InvalidArgument,
+    LeaseLost,
     RemoteError,
     TaskLost,
     Unavailable,
     shown,
 )
 from pyswarm.exports import exported_by
+from pyswarm.ioutil.outcomes import with_unknown_outcome
 from pyswarm.keywords import checks_keywords
 from pyswarm.model import Task, TaskState
 from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.build import ServiceOptions
 from pyswarm.model.functions import ARGUMENT_TYPES_FILE, ARGUMENTS_FILE, CALL, RUNNER, function_name
-from pyswarm.model.limits import KIB, MIB, Limit
+from pyswarm.model.limits import KEEP_OUTPUT, KIB, OUTPUT_BYTES_MAX, Limit
+from pyswarm.model.parse import parse_bytes
 from pyswarm.model.serializable import Serializable
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import StoreBackend, require, with_timeout
@@ -54,8 +57,8 @@ ARGUMENT_BYTES = Limit(
 )
 """Arguments pass through the Raft log, as a secret."""
 
-OUTPUT_BYTES_MAX = 16 * MIB
-"""The caller keeps this much of the end of each stream."""
+RECORD_BYTES_MAX, ESCAPE_BYTES_MAX = 100, 6
+"""The most bytes that a log file needs for a line itself, and for one byte of output, as JSON."""
 
 ERROR_CHARACTERS = 2000  # of the end of stderr, in the error for a process that sent no reply
 
@@ -83,6 +86,12 @@ class CompletedRun(Serializable):
     node_id: str
     error: str = ""
     """The swarm's description of a failure, such as why the program could not start."""
+    stdout_truncated: bool = False
+    """Whether the beginning of ``stdout`` is missing, because it was longer than 16 MiB. With your
+    own ``max-size`` or ``max-file`` in ``log_options``, it is true if the log may have reached
+    those limits."""
+    stderr_truncated: bool = False
+    """The same for ``stderr``."""
 
 
 @attrs.frozen
@@ -145,19 +154,30 @@ class _Attempt:
         name = f"run-{backend.entropy(8).hex()}"
         options = {**job.options, "command": job.command, "log_driver": "json-file"}
         options |= {"mode": "replicated-job", "restart_condition": "none"}
-        async with held(self.cluster, name, LEASE_S, None) as lease:
-            owned = lease._cluster_for(lease._id)
-            for number, (target, data) in enumerate(job.files.items(), 1):
-                secret = await owned.secrets.create(f"{name}-{number}", data)
-                file = {"id": secret.id, "source": secret.name, "target": target}
-                options["secrets"] = [*options.get("secrets", ()), file]
-            service = await owned.services.create(name, **options)
-            while True:
-                task, node = await owned._wait_for_job(service.id, service.version, self.obstacle)
-                if _is_over(task):
-                    self.obstacle = ""
-                    return await _result(TaskHandle(backend, task), node)
-                self.obstacle = task.err
+        if isinstance(labels := options.get("labels", {}), Mapping):  # others are refused below
+            options["labels"] = {**labels, KEEP_OUTPUT: ""}
+        service = None
+        try:
+            async with held(self.cluster, name, LEASE_S, None) as lease:
+                owned = lease._cluster_for(lease._id)
+                for number, (target, data) in enumerate(job.files.items(), 1):
+                    secret = await owned.secrets.create(f"{name}-{number}", data)
+                    file = {"id": secret.id, "source": secret.name, "target": target}
+                    options["secrets"] = [*options.get("secrets", ()), file]
+                service = await owned.services.create(name, **options)
+                return await self._wait(owned, service.id, service.version)
+        except (Unavailable, LeaseLost) as error:
+            if service is not None:
+                with_unknown_outcome(error)  # the job may have run
+            raise
+
+    async def _wait(self, owned: Cluster, service_id: str, version: int) -> CompletedRun:
+        while True:
+            task, node = await owned._wait_for_job(service_id, version, self.obstacle)
+            if _is_over(task):
+                self.obstacle = ""
+                return await _result(TaskHandle(self.cluster._backend, task), node)
+            self.obstacle = task.err
 
 
 async def wait_for_task(
@@ -206,25 +226,50 @@ async def _result(task: TaskHandle, node: str) -> CompletedRun:
                 streams[line.stream].add(line.data)
     except Unavailable as error:
         raise _lost(node, "its output could not be read") from error
-    stdout, stderr = (one.text() for one in streams.values())
-    return CompletedRun(task.exit_code, stdout, stderr, node, task.node_id, task.err)
+    stdout, stderr = streams.values()
+    may_be_rotated = stdout.logged_bytes + stderr.logged_bytes >= _bytes_before_loss(task.value)
+    return CompletedRun(
+        task.exit_code,
+        stdout.text(),
+        stderr.text(),
+        node,
+        task.node_id,
+        task.err,
+        stdout.is_truncated or may_be_rotated,
+        stderr.is_truncated or may_be_rotated,
+    )
+
+
+def _bytes_before_loss(task: Task) -> float:
+    """Return the least that the task's log holds once it has dropped lines because of the caller's
+    own ``log_options``. Those limit both streams together."""
+    options = task.spec.log_driver.options if task.spec.log_driver is not None else {}
+    if "max-size" not in options and "max-file" not in options:
+        return inf
+    try:
+        return (int(options.get("max-file", 1)) - 1) * parse_bytes(options.get("max-size", "10m"))
+    except (InvalidArgument, ValueError):
+        return 0
 
 
 class _Tail:
     """The last lines of a stream."""
 
     def __init__(self) -> None:
-        self._lines: deque[bytes] = deque()
-        self._size = 0
+        self._data = bytearray()
+        self.is_truncated = False
+        self.logged_bytes = 0
+        """The most that all lines of the stream can have taken in a log file."""
 
     def add(self, line: bytes) -> None:
-        self._lines.append(line + b"\n")
-        self._size += len(line) + 1
-        while self._size > OUTPUT_BYTES_MAX:
-            self._size -= len(self._lines.popleft())
+        self._data += line + b"\n"
+        self.logged_bytes += RECORD_BYTES_MAX + ESCAPE_BYTES_MAX * len(line)
+        if (excess := len(self._data) - OUTPUT_BYTES_MAX) > 0:
+            del self._data[: self._data.index(b"\n", excess - 1) + 1]
+            self.is_truncated = True
 
     def text(self) -> str:
-        return b"".join(self._lines).decode(errors="replace")
+        return self._data.decode(errors="replace")
 
 
 @exported_by("pyswarm")

@@ -8,18 +8,23 @@ from __future__ import annotations
 
 import builtins
 import os
+import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from functools import cached_property
+from functools import cached_property, partial
 from math import inf
 from typing import TYPE_CHECKING
+from weakref import WeakSet
 
 import attrs
 import trio
 
+from pyswarm.backoff import backoffs
 from pyswarm.errors import Cancelled, DeadlineExceeded, LeaseLost, SwarmError, Unavailable
 from pyswarm.exports import exported_by
-from pyswarm.ioutil.errorgroups import plain_errors, prevailing
+from pyswarm.ioutil.calls import nothing
+from pyswarm.ioutil.clock import lease_clock, simulated_clock
+from pyswarm.ioutil.errorgroups import beside, plain_errors, prevailing
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Lock
@@ -38,8 +43,13 @@ if TYPE_CHECKING:
 RETRY_S = 0.1
 """The pause before a request is repeated while the swarm has no leader."""
 
+RETRY_MAX_S = 1.0  # the longest pause between two attempts to release a lock
+
 RELEASE_TIMEOUT_S = 5.0
-"""How long the end of a block waits for a leader. After that, the lease is left to expire."""
+"""How long the end of a block waits for its release, which then continues in the background."""
+
+SUSPEND_CHECK_S = 0.25
+"""How often a lease is compared with its clock, because timers stand still during a suspend."""
 
 
 @exported_by("pyswarm")
@@ -124,9 +134,10 @@ class Lease(ApiObject):
         self._limit = limit
         self._id = self._backend.entropy(12).hex()
         self._token = 0
-        self._clock = trio.lowlevel.current_clock()
-        self._renewed_at = self._clock.current_time()
-        self._is_lost = self._is_revoked = False
+        self._now = lease_clock()
+        self._renewed_at = self._now()
+        self._fenced_backends: WeakSet[Backend] = WeakSet()
+        self._is_lost = self._is_revoked = self._refuses_writes = False
         self._ended = trio.Event()  # set when the holder has to stop, for whatever reason
 
     @property
@@ -150,7 +161,8 @@ class Lease(ApiObject):
     @property
     def is_held(self) -> bool:
         """Whether the lock is still held. Once false, it stays false. This compares the clock with
-        the last renewal, so it is also right immediately after a pause of the process."""
+        the last renewal, so it is also right immediately after a pause of the process or a suspend
+        of the system."""
         return not self._ended.is_set() and not self._has_expired()
 
     async def wait_lost(self, timeout: float | None = None) -> bool:
@@ -183,20 +195,50 @@ class Lease(ApiObject):
     def _outer_scope(self) -> RequestScope:
         return self._backend.scope or RequestScope()
 
+    @property
+    def _fence(self) -> Fence:
+        return Fence(self._name, 0 if self._refuses_writes else self._token)  # no holder has 0
+
     def _cluster_for(self, owner: str) -> Cluster:
         """Return the fenced cluster, whose new objects belong to ``owner``."""
-        fences = (*self._outer_scope.fences, Fence(self._name, self._token))
+        fences = (*self._outer_scope.fences, self._fence)
         scope = attrs.evolve(self._outer_scope, fences=fences, owner=owner)
         cluster = type(self._cluster)(self._backend.scoped(scope))
         cluster._closed = self._cluster._closed
+        self._fenced_backends.add(cluster._backend)
         return cluster
+
+    def _refuse_writes(self) -> None:
+        """Have the leader refuse writes through this lease, although it may not know yet that the
+        lease has ended."""
+        self._refuses_writes = True
+        for backend in self._fenced_backends:
+            assert backend.scope is not None
+            *outer, _ = backend.scope.fences
+            fences = (*outer, self._fence)
+            backend.scope = attrs.evolve(backend.scope, fences=fences)
+
+    @property
+    def _expires_at(self) -> float:
+        """The time of the lease's clock at which the holder gives up."""
+        return self._renewed_at + self._ttl * core.HELD_SHARE
 
     @property
     def _deadline(self) -> float:
-        return self._renewed_at + self._ttl * core.HELD_SHARE
+        """The same moment by trio's clock, unless the system is suspended before it."""
+        now = self._now()
+        return self._expires_at + (trio.current_time() - now)
+
+    async def _sleep_until(self, at: float) -> None:
+        """Wait until this time of the lease's clock, or until the cluster is closed."""
+        longest = SUSPEND_CHECK_S if simulated_clock() is None else inf
+        while (now := self._now()) < at and not self._cluster._closed.is_set():
+            wake_at = min(at, now + longest) + (trio.current_time() - now)
+            with trio.move_on_at(wake_at):
+                await self._cluster._closed.wait()
 
     def _has_expired(self) -> bool:
-        if self._clock.current_time() >= self._deadline or self._cluster._closed.is_set():
+        if self._now() >= self._expires_at or self._cluster._closed.is_set():
             self._is_lost = True
         return self._is_lost
 
@@ -270,7 +312,8 @@ async def held(
                 fields = {"lock": name, "token": lease.token}
                 log_event(backend.node_id, "lock.lost", "warning", fields)
             else:
-                await _release(locks, lease, error)
+                is_interrupted = not isinstance(sys.exception(), Exception | None)
+                await _release(locks, lease, error, is_patient=not is_interrupted)
     if is_lost or lease._is_revoked:
         raise lease._lost_error()
 
@@ -290,7 +333,7 @@ async def _acquire(
                 if await _queue(locks, lease, wait=wait):
                     return lease
             except (Unavailable, DeadlineExceeded) as error:
-                if isinstance(error, Unavailable) or "outcome" in error.details:
+                if error.details.get("outcome") == "unknown":
                     await _release(locks, lease)
                 if not wait or locks._backend.has_stopped:
                     raise
@@ -322,12 +365,43 @@ async def _queue(locks: Locks, lease: Lease, *, wait: bool) -> bool:
     return bool(lease.token) and lease.is_held
 
 
-async def _release(locks: Locks, lease: Lease, error: str = "") -> None:
-    with trio.move_on_after(min(lease.ttl, RELEASE_TIMEOUT_S), shield=True), suppress(SwarmError):
+async def _release(
+    locks: Locks, lease: Lease, error: str = "", *, is_patient: bool = False
+) -> None:
+    """Release a lock or leave its queue, and continue in the background if that does not succeed
+    soon. Only if it ``is_patient`` does the caller wait for more than one attempt."""
+    with trio.move_on_after(min(lease.ttl, RELEASE_TIMEOUT_S), shield=True):
         try:
             await locks._release(lease._id, error)
+            return
         except LeaseLost:
             lease._note_gone()
+            return
+        except SwarmError as problem:
+            if not lease.token and not isinstance(problem, Unavailable | DeadlineExceeded):
+                return  # the request to join the queue was refused for the same reason
+        if is_patient:
+            lease._refuse_writes()
+            await _retry_release(locks, lease, error)
+            return
+    lease._refuse_writes()
+    locks._backend.loop.spawn(_retry_release, locks, lease, error, on_done=nothing)
+
+
+async def _retry_release(locks: Locks, lease: Lease, error: str) -> None:
+    """Repeat a release until it is applied, the lease has expired, or the cluster has stopped."""
+    pauses, expires_at = backoffs(RETRY_S, RETRY_MAX_S), lease._now() + lease.ttl
+    while lease._now() < expires_at:
+        await lease._sleep_until(lease._now() + next(pauses))
+        if locks._backend.has_stopped or lease._cluster._closed.is_set():
+            return
+        try:
+            with suppress(LeaseLost):  # it has expired, or an earlier attempt was applied
+                await locks._release(lease._id, error)
+            return
+        except SwarmError as problem:
+            if lease.token and isinstance(problem, Unavailable | DeadlineExceeded):
+                expires_at = lease._now() + lease.ttl  # a restarted manager grants another ttl
 
 
 @asynccontextmanager
@@ -358,18 +432,24 @@ async def _renewing(
 
 
 async def _renew_until_lost(locks: Locks, lease: Lease, block: trio.CancelScope) -> None:
+    async def give_up(attempt: trio.CancelScope, at: float) -> None:
+        await lease._sleep_until(at)
+        attempt.cancel()
+
     while True:
-        with trio.move_on_at(lease._renewed_at + lease.ttl * core.RENEW_SHARE):
-            await lease._cluster._closed.wait()
+        await lease._sleep_until(lease._renewed_at + lease.ttl * core.RENEW_SHARE)
+        if lease._has_expired():
             return
-        sent_at = trio.current_time()
+        sent_at = lease._now()
+        # A request can be lost without notice, so one attempt must not use up the lease.
+        until = min(lease._expires_at, sent_at + lease.ttl * core.RENEW_SHARE * 2)
         try:
-            # A request can be lost without notice, so one attempt must not use up the lease.
-            with trio.move_on_at(min(lease._deadline, sent_at + lease.ttl * core.RENEW_SHARE * 2)):
-                await locks._renew(lease._id)
-                if not lease._has_expired():
-                    lease._renewed_at = sent_at
-                    block.deadline = lease._deadline
+            with trio.CancelScope() as attempt:
+                async with beside(partial(give_up, attempt, until)):
+                    await locks._renew(lease._id)
+                    if not lease._has_expired():
+                        lease._renewed_at = sent_at
+                        block.deadline = lease._deadline
         except LeaseLost:
             lease._note_gone()
             return
@@ -377,5 +457,3 @@ async def _renew_until_lost(locks: Locks, lease: Lease, block: trio.CancelScope)
             if locks._backend.has_stopped:
                 return
             await trio.sleep(RETRY_S)
-        if lease._has_expired():
-            return

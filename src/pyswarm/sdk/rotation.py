@@ -5,8 +5,9 @@ new object with its own name: ``key``, then ``key_v2``, ``key_v3`` … Each serv
 version gets the new one under the *same target* in one rolling update; until its task is replaced,
 it keeps the old file. The old version is removed once no service uses it.
 
-A rotation that fails leaves its version behind, perhaps with services that were paused on the way
-to it. The next rotation moves services from the old version and from all later ones.
+A rotation that fails after it has updated a service leaves its version behind, perhaps with
+services that were paused on the way to it. The next rotation moves services from the old
+version and from all later ones.
 """
 
 from __future__ import annotations
@@ -19,7 +20,14 @@ from typing import TYPE_CHECKING, Any
 import attrs
 import trio
 
-from pyswarm.errors import DeadlineExceeded, FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.errors import (
+    DeadlineExceeded,
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    SwarmError,
+)
+from pyswarm.ioutil.errorgroups import first_error
 from pyswarm.model import FailureAction, Sealed, Secret, Service, ServiceSpec, Task, TaskSpec
 from pyswarm.model.references import Reference, named, names_in, renamed, with_references
 from pyswarm.model.requests import (
@@ -103,10 +111,20 @@ async def _rotated(
     left = [
         one for one in versions if one is old or any(_refers(user.spec.task, one) for user in users)
     ]
-    async with trio.open_nursery() as nursery:
-        results: dict[str, str] = {}
-        for service in users:
-            nursery.start_soon(_move, member, service.id, ids, new, results)
+    results: dict[str, str] = {}
+    refusals: dict[str, SwarmError] = {}
+    with first_error():
+        async with trio.open_nursery() as nursery:
+            for service in users:
+                nursery.start_soon(_move, member, service.id, ids, new, results, refusals)
+    if users and len(refusals) == len(users):
+        with suppress(SwarmError):  # no service uses it, so the rotation leaves nothing behind
+            await member.request((RemoveSecret if kind == "secret" else RemoveConfig)(new.id))
+        raise refusals[users[0].id]
+    for refusal in refusals.values():
+        if not isinstance(refusal, FailedPrecondition | InvalidArgument):
+            refusal.add_note(f"other services were moved to {kind} {next_name}")
+            raise refusal
     failed = [results[service.id] for service in users if results.get(service.id)]
     if failed:
         raise FailedPrecondition(
@@ -132,12 +150,16 @@ async def _move(
     old: Collection[str],
     new: core.Payload,
     results: dict[str, str],
+    refusals: dict[str, SwarmError],
 ) -> None:
-    """Update one service and wait for the outcome; a failure is added to ``results``."""
+    """Update one service and wait for the outcome. A failure is added to ``results``, and to
+    ``refusals`` too if the update was refused."""
     try:
         service = await _update(member, service_id, old, new)
-    except (FailedPrecondition, InvalidArgument) as error:
-        results[service_id] = str(error)
+    except SwarmError as error:
+        if error.details.get("outcome") == "unknown":
+            raise
+        results[service_id], refusals[service_id] = str(error), error
         return
     if service is None:
         return

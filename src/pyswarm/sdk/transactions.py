@@ -10,6 +10,8 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Any, Generic, Unpack
 
+import attrs
+
 from pyswarm.errors import FailedPrecondition, InvalidArgument, OutOfSequence, Unavailable
 from pyswarm.exports import exported_by
 from pyswarm.model import ConfigSpec, NetworkSpec, SecretSpec, Service, ServiceSpec, requests
@@ -52,6 +54,7 @@ class ClusterTransaction(ApiObject):
     def __init__(self, member: Backend) -> None:
         self._backend = member
         self._writes: list[Write] = []
+        self._handle_backends: dict[Backend, None] = {}  # their fences apply to the commit
         self._is_open = True
         self._is_sent = False
         self.services: ServiceWrites = ServiceWrites(self)
@@ -80,6 +83,16 @@ class ClusterTransaction(ApiObject):
         if not isinstance(handle, Handle) or handle.kind != kind:
             raise _not_a_handle(kind, handle)
         self._add(action, kind, handle.value, *arguments)
+        self._handle_backends[handle._backend] = None
+
+    def _fenced_backend(self) -> Backend:
+        """Return the backend for the commit, with the fences of every handle that it changes."""
+        own = self._backend.scope or requests.RequestScope()
+        scopes = [one.scope for one in self._handle_backends if one.scope is not None]
+        fences = tuple(dict.fromkeys(one for scope in (own, *scopes) for one in scope.fences))
+        if fences == own.fences:
+            return self._backend
+        return self._backend.scoped(attrs.evolve(own, fences=fences))
 
 
 def _not_a_handle(kind: str, given: object) -> InvalidArgument:
@@ -195,10 +208,12 @@ class ObjectWrites(ApiObject, Generic[S]):
         """Replace the spec or labels of an object. With neither, only check that the object has not
         changed since the handle read it."""
         self._tx._add("update", "object", *self._checked(handle)._change(spec, labels))
+        self._tx._handle_backends[handle._backend] = None
 
     def remove(self, handle: ObjectHandle[S]) -> None:
         """Remove an object."""
         self._tx._add("remove", "object", self._checked(handle).id, handle.generation)
+        self._tx._handle_backends[handle._backend] = None
 
     def _checked(self, handle: ObjectHandle[S]) -> ObjectHandle[S]:
         if not isinstance(handle, ObjectHandle) or handle.kind != self._objects.kind:
@@ -290,7 +305,7 @@ async def transaction(member: Backend) -> AsyncIterator[ClusterTransaction]:
     changes = [await _with_payload(write) for write in tx._writes]
     if changes:
         tx._is_sent = True
-        await TransactionRequests(member)._commit(changes)
+        await TransactionRequests(tx._fenced_backend())._commit(changes)
 
 
 async def _with_payload(write: Write) -> Write:

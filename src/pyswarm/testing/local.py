@@ -33,7 +33,7 @@ from pyswarm.errors import (
 from pyswarm.executors import CallableExecutor
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.clock import simulated_clock
-from pyswarm.ioutil.errorgroups import plain_errors
+from pyswarm.ioutil.errorgroups import first_error, plain_errors
 from pyswarm.ioutil.loops import LoopThread, TrioLoop, call_user, trio_loop
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.ioutil.startable import Closeable, Startable
@@ -395,9 +395,10 @@ class LocalSwarm(ApiObject, Closeable):
         for name in managers:
             await self._join(name, "manager")
         assert self._nursery is not None
-        async with trio.open_nursery() as nursery:
-            for name in others[len(managers) :]:
-                nursery.start_soon(self._join, name, "worker")
+        with first_error():
+            async with trio.open_nursery() as nursery:
+                for name in others[len(managers) :]:
+                    nursery.start_soon(self._join, name, "worker")
 
     async def _join(self, name: str, role: str) -> Cluster:
         managers = [node for node in self.managers if node.is_manager]

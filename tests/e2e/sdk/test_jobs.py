@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import sys
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import partial
@@ -196,3 +197,36 @@ def test_a_timeout_says_what_the_job_waited_for() -> None:
         assert await swarm["node-1"].services.list() == []
 
     in_virtual_swarm(scenario)
+
+
+FLOOD = """
+import sys
+print("the answer", flush=True)
+for number in range(int(sys.argv[1])):
+    print(f"{number:099999}", file=sys.stderr)
+"""
+
+
+def test_a_short_stream_arrives_whole_beside_one_that_is_truncated(cluster) -> None:
+    done = cluster.run([sys.executable, "-c", FLOOD, "450"])
+    assert (done.stdout, done.stdout_truncated) == ("the answer\n", False)
+    assert [int(line[-3:]) for line in done.stderr.splitlines()] == list(range(450 - 167, 450))
+    assert done.stderr_truncated
+
+
+@pytest.mark.parametrize(("lines", "is_cut"), [(0, False), (50, True)])
+def test_a_result_says_whether_its_own_log_limit_was_reached(cluster, lines, is_cut) -> None:
+    limits = {"max-size": "1m", "max-file": "2"}
+    done = cluster.run([sys.executable, "-c", FLOOD, str(lines)], log_options=limits)
+    assert (done.stdout, done.stdout_truncated) == ("" if is_cut else "the answer\n", is_cut)
+
+
+async def test_a_function_task_keeps_more_output_for_run_than_for_logs() -> None:
+    async def talk(task) -> None:
+        task.log("the answer")
+        task.log("noise\n" * 12_000, "stderr")
+
+    async with Cluster.init(executor=CallableExecutor({"talk": talk})) as cluster:
+        done = await cluster.run(["talk"], image="talk")
+    assert (done.stdout, done.stderr) == ("the answer\n", "noise\n" * 12_000)
+    assert not done.stdout_truncated and not done.stderr_truncated

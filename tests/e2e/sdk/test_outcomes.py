@@ -2,13 +2,24 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import dataclass
 
 import pytest
 import trio
 
+from pyswarm import CallableExecutor, Cluster
 from pyswarm.docker.api.errors import status_and_text
-from pyswarm.errors import FailedPrecondition, OutOfSequence, SwarmError, Unavailable
+from pyswarm.errors import (
+    FailedPrecondition,
+    LeaseLost,
+    OutOfSequence,
+    ResourceExhausted,
+    SwarmError,
+    Unavailable,
+)
+from pyswarm.ioutil import clock
+from pyswarm.model.requests import ReleaseLock
 from pyswarm.node.messages import ForwardReply, ForwardRequest
 from pyswarm.store import records
 from pyswarm.testing import LocalSwarm
@@ -198,3 +209,82 @@ async def test_a_watch_reports_an_update_of_an_object_whose_owner_is_removed_at_
             child = await children.get("child")
             await in_one_turn(leader, lambda: child.update(Text("b")), parent.remove)
             assert await changes_until_removal(changes) == [("update", "b"), ("remove", "b")]
+
+
+@pytest.mark.parametrize("kind", ["object", "config", "service"])
+async def test_a_fenced_handle_stays_fenced_in_any_transaction(kind):
+    async with managers(1) as swarm:
+        cluster = await swarm.leader()
+        async with cluster.lock("deploy") as lease:
+            text = await lease.cluster.objects(Text).create("text", Text("a"))
+            config = await lease.cluster.configs.create("notes", b"1")
+            service = await lease.cluster.services.create("web", image="idle", replicas=0)
+            async with cluster.transaction() as tx:
+                tx.objects(Text).update(text)
+        changes = {
+            "object": lambda tx: tx.objects(Text).update(text, Text("b")),
+            "config": lambda tx: tx.configs.remove(config),
+            "service": lambda tx: tx.services.update(service, labels={"a": "b"}),
+        }
+        async with cluster.lock("other") as other:
+            for through in (cluster, other.cluster):
+                with pytest.raises(LeaseLost, match="deploy"):
+                    async with through.transaction() as tx:
+                        changes[kind](tx)
+
+
+@pytest.mark.parametrize("frozen", [["a", "b"], ["b"]])
+async def test_a_rotation_raises_the_refusal_of_an_admission_function(frozen):
+    refused = []
+
+    def admit(spec, request):
+        if spec.name in refused:
+            raise ResourceExhausted("no changes today")
+        return spec
+
+    async with LocalSwarm(1, 0, virtual_time=True, admission=[admit]) as swarm:
+        cluster = await swarm.leader()
+        await cluster.secrets.create("key", b"1")
+        for name in "ab":
+            await cluster.services.create(name, image="idle", replicas=0, secrets=["key"])
+        refused += frozen
+        with pytest.raises(ResourceExhausted):
+            await cluster.secrets.rotate("key", b"2")
+        names = [one.name for one in await cluster.secrets.list()]
+        assert names == (["key"] if len(frozen) == 2 else ["key", "key_v2"])
+
+
+async def test_a_release_is_retried_after_an_outage_and_its_lease_stays_ended():
+    async with managers() as swarm:
+        leader, follower = await roles(swarm)
+        async with follower.lock("deploy", ttl=600) as lease:
+            swarm.network.isolate(follower.addr)
+        await swarm.advance(30)
+        swarm.network.heal()
+        async with leader.lock("deploy", timeout=20):
+            pass
+
+        async with follower.lock("deploy", ttl=600) as lease:
+            deliver = swarm.network.deliver
+            swarm.network.deliver = lambda sender, addr, message: (
+                (
+                    isinstance(message, ForwardRequest)
+                    and isinstance(message.request.body, ReleaseLock)
+                )
+                or deliver(sender, addr, message)
+            )
+        assert len(await leader.locks.list()) == 1
+        with pytest.raises(LeaseLost):
+            await lease.cluster.configs.create("late", b"1")
+
+
+async def test_a_lease_ends_when_the_system_resumes_after_its_ttl(monkeypatch):
+    suspended_s = 0
+    monkeypatch.setattr(clock, "boot_time", lambda: time.monotonic() + suspended_s)
+    async with Cluster.init(executor=CallableExecutor()) as cluster:
+        with trio.fail_after(30), pytest.raises(LeaseLost):
+            async with cluster.lock("deploy", ttl=600) as lease:
+                await trio.sleep(0.01)
+                suspended_s = 600
+                await trio.sleep_forever()
+        assert not lease.is_held

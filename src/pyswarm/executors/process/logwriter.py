@@ -34,15 +34,26 @@ def split_line(line: bytes) -> "list[bytes]":
 
 
 class Log:
-    """The files that hold a task's output. With ``files_max`` 0 the output is discarded."""
+    """The files that hold a task's output. With ``files_max`` 0 the output is discarded.
+
+    With ``stream_bytes``, files are not deleted by their number. The log then keeps more than that
+    many bytes of the end of each stream, however much is written to the other.
+    """
 
     def __init__(
-        self, directory: str, size_max: int, files_max: int, is_terminal: bool = False
+        self,
+        directory: str,
+        size_max: int,
+        files_max: int,
+        is_terminal: bool = False,
+        stream_bytes: int = 0,
     ) -> None:
         self.directory: str = directory
         self.size_max: int = size_max
         self.files_max: int = files_max
         self.is_terminal = is_terminal
+        self.stream_bytes = stream_bytes
+        self._output: dict[int, dict[int, int]] = {}  # generation → stream → bytes, with newlines
         self.generation: int = 0
         self.size: int = 0
         self._fd = -1
@@ -62,11 +73,42 @@ class Log:
         self._fd = os.open(self.path(self.generation + 1), flags, 0o600)
         self.generation += 1
         self._indexed = 0
-        old = self.path(self.generation - self.files_max)
-        for path in (old, old + ".index"):
-            if os.path.exists(path):
-                os.unlink(path)
+        if self.stream_bytes:
+            self.trim_streams()
+        else:
+            self.delete(self.generation - self.files_max)
         self.size = os.write(self._fd, MAGIC)
+
+    def delete(self, generation: int) -> None:
+        remove_file(self.path(generation))
+        remove_file(self.path(generation) + ".index")
+
+    def trim_streams(self) -> None:
+        """Remove a stream from each file that is followed by enough of that stream."""
+        later = {1: 0, 2: 0}
+        for generation, output in reversed(list(self._output.items())):
+            needed = {one: size for one, size in output.items() if later[one] <= self.stream_bytes}
+            for stream, size in output.items():
+                later[stream] += size
+            if not needed:
+                self.delete(generation)
+                del self._output[generation]
+            elif needed != output:
+                self._output[generation] = needed
+                self.keep_only(generation, *needed)
+
+    def keep_only(self, generation: int, stream: int) -> None:
+        """Replace a complete file by one that has only the records of ``stream``."""
+        path = self.path(generation)
+        with open(path, "rb") as old, open(path + ".new", "wb", opener=open_private) as new:
+            new.write(old.read(len(MAGIC)))
+            while len(header := old.read(RECORD.size)) == RECORD.size:
+                _, its_stream, size = RECORD.unpack(header)
+                line = old.read(size)
+                if its_stream == stream:
+                    new.write(header + line)
+        remove_file(path + ".index")
+        os.rename(path + ".new", path)
 
     def write(self, stream: int, data: bytes) -> bool:
         """Store output. Return whether it completed a line."""
@@ -92,16 +134,22 @@ class Log:
                 records += [RECORD.pack(now, stream, len(part)), part]
                 size += RECORD.size + len(part)
                 if size >= INDEX_STEP_BYTES or self.size + size >= self.size_max:
-                    self.flush(b"".join(records))
+                    self.flush(stream, records)
                     records, size = [], 0
         if records:
-            self.flush(b"".join(records))
+            self.flush(stream, records)
 
-    def flush(self, data: bytes) -> None:
+    def flush(self, stream: int, records: "list[bytes]") -> None:
+        """Write the headers and lines in ``records``, which alternate."""
+        data = b"".join(records)
         try:
             # A file without links was deleted by a cleaner of temporary files.
             if self._fd < 0 or self.size >= self.size_max or not os.fstat(self._fd).st_nlink:
                 self.rotate()
+            if self.stream_bytes:
+                output = self._output.setdefault(self.generation, {})
+                size = len(data) - len(records) // 2 * (RECORD.size - 1)
+                output[stream] = output.get(stream, 0) + size
             while data:
                 written = os.write(self._fd, data)
                 self.size += written
@@ -123,6 +171,15 @@ class Log:
             if rest and self.files_max:
                 self.append(stream, [bytes(rest)])
             rest.clear()
+
+
+def remove_file(path: str) -> None:
+    if os.path.exists(path):
+        os.unlink(path)
+
+
+def open_private(path: str, flags: int) -> int:
+    return os.open(path, flags, 0o600)
 
 
 def restore_directory(path: str) -> None:

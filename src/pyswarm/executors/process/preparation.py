@@ -33,6 +33,7 @@ from pyswarm.ioutil.capabilities import numbers
 from pyswarm.ioutil.signals import stop_signal
 from pyswarm.ioutil.temporary import PREFIX
 from pyswarm.model.engine import Command, Image
+from pyswarm.model.limits import kept_output_bytes
 
 INHERITED = ("PATH", "LANG", "LC_ALL", "LC_CTYPE", "TZ")
 """The variables that a task inherits from the host's environment. Others may hold secrets."""
@@ -56,7 +57,9 @@ class Preparer:
         user = find_user(container.user or image.user, container.groups)
         limits = rlimits(container.ulimits)
         number = stop_signal(container.stop_signal or image.stop_signal)
-        size_max, files_max = log_limits(task.task.log_driver or task.task.spec.log_driver)
+        driver = task.task.log_driver or task.task.spec.log_driver
+        size_max, files_max = log_limits(driver)
+        has_own_limits = driver is not None and {"max-size", "max-file"} & driver.options.keys()
         uses_landlock = False
         with suppress(OSError, TaskFailed):  # a broken interpreter is reported at the start
             uses_landlock = self._method() is Method.LANDLOCK
@@ -91,6 +94,7 @@ class Preparer:
             log_dir=str(self._directories.logs(task.id)),
             log_size_max=size_max,
             log_files_max=files_max,
+            log_stream_bytes=0 if has_own_limits else kept_output_bytes(task.task.service_labels),
             secrets_dir=secrets_dir,
             uid=user.uid,
             gid=user.gid,

@@ -94,6 +94,8 @@ class Launch:
     stop_signal: int = 0
     grace_s: float = 0.0
     """How the supervisor stops a task that no later node can find."""
+    log_stream_bytes: int = 0
+    """If set, the log keeps this much of each stream, in as many files as that takes."""
 
     def frame(self) -> bytes:
         """Encode the values for the supervisor."""
@@ -110,6 +112,7 @@ class Launch:
             "1" if self.no_new_privileges else "0",
             str(self.oom_score),
             "1" if self.tty else "0",
+            str(self.log_stream_bytes),
             self.plan,
             "\n".join(self.cgroups),
             self.live_dir,

@@ -89,7 +89,7 @@ class Supervisor:
         self.no_new_privileges: bool = next(take) == "1"
         self.oom_score: str = next(take)
         self.tty: bool = next(take) == "1"
-        self.log: Log = Log(*log, self.tty)
+        self.log: Log = Log(*log, self.tty, int(next(take)))
         self.plan: str = next(take)
         self.cgroups: list[str] = [path for path in next(take).split("\n") if path]
         live = next(take), [path for path in next(take).split("\n") if path], next(take)
