@@ -270,7 +270,8 @@ class Lease(SyncProxy):
     @property
     def is_held(self) -> bool:
         """Whether the lock is still held. Once false, it stays false. This compares the clock with
-        the last renewal, so it is also right immediately after a pause of the process.
+        the last renewal, so it is also right immediately after a pause of the process or a suspend
+        of the system.
         """
     def wait_lost(self, timeout: float | None = None) -> bool:
         """Wait until :attr:`is_held` becomes false, for at most ``timeout`` seconds, and return
