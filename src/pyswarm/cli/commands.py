@@ -20,6 +20,7 @@ import click
 from pyswarm.cli.address import ON, TYPED_ADDRESS, default_state_dir
 from pyswarm.cli.completion import completion
 from pyswarm.cli.events import events, objects
+from pyswarm.cli.locks import lock
 from pyswarm.cli.nodes import node
 from pyswarm.cli.output import AS_JSON, JSON, print_failure, print_json, print_line, print_report
 from pyswarm.cli.payloads import config, secret
@@ -76,7 +77,7 @@ def _reporting_errors(ctx: click.Context) -> Iterator[None]:
     cls=SwarmGroup,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     commands=[
-        *(swarm, node, service, secret, config, stack, run, events, objects),
+        *(swarm, node, service, secret, config, stack, run, events, objects, lock),
         *(status, ls, ps, logs, *QUERIES, simulate, completion),
     ],
     epilog="Every command has --help. For shell completion of commands and names, see "

@@ -224,8 +224,9 @@ class Connection:
             question.answered.set()
 
     def _repeated_writes(self) -> list[Any]:
-        """Return the end of the greeting: the number and age of each write that is sent again."""
-        if not self._repeats_calls:
+        """Return the end of the greeting: the number and age of each write that is sent again.
+        By this list, even an empty one, the server also recognizes a client that reconnects."""
+        if not self._repeats_calls or not self.established.is_set():
             return []
         now = boot_time()
         sent = [(number, one.sent_at) for number, one in self._questions.items() if one.is_write]

@@ -33,6 +33,7 @@ from pyswarm.ioutil.loops import is_unattended
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.private_paths import private
 from pyswarm.runtime.bootstrap import Prepared
+from pyswarm.runtime.commit_hint import wait_replayed
 from pyswarm.sdk.backends.remote import RemoteBackend
 from pyswarm.storage.directory import hold, release
 from pyswarm.storage.errors import DirectoryInUse, disk_errors
@@ -49,11 +50,6 @@ RESTART_FIRST_S, RESTART_MAX_S = 0.5, 10.0  # the pauses after takeovers that ha
 
 RELEASE_S = 2.0  # a dying process does not release its locks and ports all at once
 SOCKET_PATH_BYTES_MAX = 103  # of macOS; Linux allows 107
-
-
-class _Connection(Connection):
-    def _repeated_writes(self) -> list[object]:
-        return super()._repeated_writes() if self.established.is_set() else []
 
 
 @attrs.frozen
@@ -85,7 +81,7 @@ class SharedNode:
         """
         with disk_errors(f"the state directory {self.directory}"):
             SystemFiles().make_directory(self.directory)
-        connection = _Connection(repeats_calls=True)
+        connection = Connection(repeats_calls=True)
         with _socket_path(self.directory) as path:
             async with beside(partial(self._keep_connected, connection, path, timeout)):
                 await connection.established.wait()
@@ -155,6 +151,7 @@ class SharedNode:
             listening([Address(path=path)]) as (sock,),
             sdk.running(self.settings, partial(_prepare, prepare), sdk.at_once) as member,
         ):
+            await wait_replayed(member.node)
             control = ControlServer(_Running(member), self.make_cluster)
             control.accepts_new_clients = False
             limiter = trio.CapacityLimiter(PROCESSES_MAX)

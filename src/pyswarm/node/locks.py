@@ -13,14 +13,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from math import inf
+from typing import TYPE_CHECKING
 
 from pyswarm.errors import DeadlineExceeded, InvalidArgument, LeaseLost, NotFound, shown
 from pyswarm.model import Lock, replace
 from pyswarm.model.limits import LOCK_NAME_CHARACTERS, LOCK_QUEUE, LOCK_SECONDS, LOCKS, truncated
 from pyswarm.model.requests import AcquireLock, ReleaseLock, RenewLock, RequestScope
-from pyswarm.node.context import Context
 from pyswarm.orchestrator.reasons import because
 from pyswarm.store import Change, Reader, Transaction
+
+if TYPE_CHECKING:
+    from pyswarm.node.context import Context
 
 HELD_SHARE = 0.9
 """The holder gives up this share of the ``ttl`` after it sent its last successful renewal. The rest

@@ -26,6 +26,7 @@ from pyswarm.raft import dispatch, election, leadership, membership, reads, repl
 from pyswarm.raft.config import ENTRY_BYTES_MAX, RaftConfig, no_command
 from pyswarm.raft.configuration import Configuration, MembershipChange, encode_configuration
 from pyswarm.raft.entry import Entry, EntryKind, HardState, MemberID
+from pyswarm.raft.follower import follow_commit
 from pyswarm.raft.log import Write
 from pyswarm.raft.message import Message
 from pyswarm.raft.ready import Ready
@@ -333,6 +334,22 @@ class Replica:
         """
         self.is_idle = False
         reads.read_index(self._s, ctx)
+
+    @property
+    def committed_position(self) -> tuple[int, int, int]:
+        """The epoch, index and term of the last committed entry that is on this member's disk."""
+        log = self._s.log
+        index = min(log.commit_index, log.stable_index)
+        return self._s.epoch, index, log.term_at(index) or 0
+
+    def restore_committed(self, epoch: int, index: int, term: int) -> None:
+        """Apply the log up to a :attr:`committed_position` of an earlier run, without waiting for a
+        leader. A position that is not in the log is ignored."""
+        s = self._s
+        # Logs that share an entry share all before it, so those are the committed ones.
+        if epoch == s.epoch and s.role is not LEADER and s.log.term_at(index) == term:
+            self.is_idle = False
+            follow_commit(s, index)
 
     def campaign(self) -> None:
         """Start an election now. This has no effect on a leader, on a member without a vote, and

@@ -172,6 +172,12 @@ def local_stream(function: F, /) -> F:
     return _declared(function, Operation(function, "local"))
 
 
+def in_caller(function: A, /) -> A:
+    """Declare an async method that stays in the caller's loop, and so works after the cluster was
+    closed. Blocking code calls the method ``_blocking_NAME`` in its place."""
+    return _declared(function, Operation(function, "local"))
+
+
 def _dispatching(operation: Operation) -> Callable[..., Any]:
     function, is_local = operation.function, operation.kind == "local"
     is_write = operation.kind == "writes"

@@ -175,6 +175,7 @@ async def test_a_takeover_without_a_quorum_serves_stale_reads_and_outlasts_the_t
             await stop("owner")
 
             assert not (await survivor.status()).leader_id
+            assert [one.name for one in await survivor.configs.list(stale=True)] == ["colour"]
             with pytest.raises(pyswarm.Unavailable, match="has not started it within"):
                 await start("newcomer", 0, shared=True, timeout=0.3)
 

@@ -20,8 +20,9 @@ from pyswarm.daemon.host import HostConfig, open_host
 from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, Unavailable
 from pyswarm.executors import ProcessExecutor
 from pyswarm.model import TaskState
-from pyswarm.runtime import MemoryNetwork
+from pyswarm.runtime import MemoryNetwork, commit_hint
 from pyswarm.runtime.backup import DamagedBackup, NotABackup, verify
+from pyswarm.runtime.node_disk import open_disk
 from pyswarm.sdk.backends.local.backup import restore
 from pyswarm.sdk.sources import read_payload
 from pyswarm.secretstore import UnlockKey
@@ -143,6 +144,9 @@ async def test_without_a_quorum_the_key_is_the_disk_s(tmp_path: Path, snapshot: 
         async with Cluster.join(cluster.addr, token, **options("b")):
             await cluster.services.create("web", image="sleeper", replicas=0)
             key = await cluster.rotate_unlock_key()
+    disk, _ = open_disk(tmp_path / "a", unlock_key=UnlockKey.parse(key))
+    disk.save(commit_hint.RECORD, None)  # as if the manager had been killed before it saved one
+    await disk.aclose()
     async with Cluster.open(**options("a"), unlock_key=key) as cluster:
         assert cluster._member.node.store.has_swarm is snapshot
         made = await cluster.backup(tmp_path / "backup", stale=True)

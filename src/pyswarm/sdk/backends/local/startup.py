@@ -25,6 +25,7 @@ from pyswarm.model import NodeDescription
 from pyswarm.node import FromExecutor
 from pyswarm.runtime import callers
 from pyswarm.runtime.bootstrap import JOIN_TIMEOUT_S, Prepare, Prepared, Settings, described
+from pyswarm.runtime.commit_hint import keep_commit_hint, restore_commit_hint
 from pyswarm.runtime.ipam_drivers import IpamDrivers
 from pyswarm.runtime.location import start_certificates
 from pyswarm.runtime.node import RunningNode, run_node
@@ -77,6 +78,7 @@ async def _member(settings: Settings, prepare: Prepare) -> AsyncIterator[Member]
     _check_clock(settings)
     prepared: Prepared = await prepare()
     try:
+        restore_commit_hint(prepared.machine, prepared.disk)
         async with (
             run_node(
                 prepared.machine,
@@ -91,6 +93,8 @@ async def _member(settings: Settings, prepare: Prepare) -> AsyncIterator[Member]
             start_certificates(prepared.network, node, prepared.disk, nursery)
             describe = partial(described, settings, prepared.executor)
             nursery.start_soon(keep_described, node, describe, SelfCheck(node, prepared.executor))
+            if prepared.disk.is_lasting:
+                nursery.start_soon(keep_commit_hint, node, prepared.disk)
             if settings.ipam:
                 nursery.start_soon(IpamDrivers(node, settings.ipam).run)
             if settings.tune_gc:

@@ -1,0 +1,65 @@
+"""Remembers how much of a manager's log is committed, for a restart without a quorum.
+
+Raft does not store its commit index, because the next leader reports it. Until there is one, a
+restarted manager would know only its last snapshot, and stale reads would go back to that. The hint
+may be out of date or missing: it only decides how much is applied before a leader is known.
+"""
+
+from __future__ import annotations
+
+import msgpack
+import trio
+
+from pyswarm.node import NodeMachine
+from pyswarm.runtime.node import RunningNode
+from pyswarm.runtime.node_disk import Disk
+
+RECORD = "committed"
+
+SAVE_EVERY_S = 1.0
+"""Each save is a sync of its own. A manager that is killed forgets at most this much."""
+
+REPLAY_POLL_S = 0.01
+
+
+def restore_commit_hint(machine: NodeMachine, disk: Disk) -> None:
+    """Tell a node that has not started yet what its last run knew to be committed."""
+    if machine.manager is not None and (data := disk.directory.state.load(RECORD)) is not None:
+        machine.manager.replica.restore_committed(*msgpack.unpackb(data)[:3])
+
+
+async def keep_commit_hint(node: RunningNode, disk: Disk) -> None:
+    """Save the hint after commits, and a last time when cancelled."""
+    saved: tuple[int, int, int] | None = None
+
+    def save() -> bool:
+        nonlocal saved
+        manager = node.machine.manager
+        if manager is None or node.halted is not None:
+            return False
+        replica = manager.replica
+        # The only voter elects itself as soon as it starts.
+        if replica.configuration.voters == (replica.id,) or replica.committed_position == saved:
+            return False
+        saved = replica.committed_position
+        disk.directory.state.save(RECORD, msgpack.packb(saved))  # a failure need not delay the log
+        return True
+
+    try:
+        while node.halted is None:
+            if not save():
+                await node.wait_changed()
+            await trio.sleep(SAVE_EVERY_S)
+    finally:
+        save()
+
+
+async def wait_replayed(node: RunningNode) -> None:
+    """Wait until the store has everything that this manager can know without the others."""
+    while (manager := node.machine.manager) is not None and node.halted is None:
+        replica = manager.replica
+        is_alone = replica.configuration.voters == (replica.id,) and not manager.disk_error
+        is_behind = manager.is_restoring or replica.applied_index < replica.commit_index
+        if not is_behind and (node.machine.is_leader or not is_alone):
+            return
+        await trio.sleep(REPLAY_POLL_S)
