@@ -39,6 +39,15 @@ def fail(key: str) -> None:
     raise KeyError(key)
 
 
+class Mute(Exception):
+    def __str__(self) -> str:
+        raise ValueError("no text")
+
+
+def fail_oddly() -> None:
+    raise Mute from OSError(os.fsdecode(b"caf\xe9"))
+
+
 def crash() -> None:
     os.write(2, b"last words\n")
     os._exit(7)

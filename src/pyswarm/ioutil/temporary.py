@@ -126,13 +126,21 @@ def temporary_place(state_dir: Path | None = None) -> Path:
 
     With a read-only root file system, that is in the node's state directory, or else in memory.
     """
-    try:
+    if has_temporary_directory():
         return Path(tempfile.gettempdir()).absolute()
-    except FileNotFoundError:  # none of its candidates is writable
-        if state_dir is None:
-            return MEMORY_PLACE
-        sweep(state_dir / "tmp")
-        return state_dir / "tmp"
+    if state_dir is None:
+        return MEMORY_PLACE
+    sweep(state_dir / "tmp")
+    return state_dir / "tmp"
+
+
+def has_temporary_directory() -> bool:
+    """Return whether any of the system's directories for temporary files is writable."""
+    try:
+        tempfile.gettempdir()
+    except FileNotFoundError:
+        return False
+    return True
 
 
 def is_temporary(path: Path, place: Path) -> bool:

@@ -92,7 +92,7 @@ def _new_converter(hint: Any, format: Format) -> _Converter:
     if issubclass(cls, Enum):
         return _Enum(cls, format)
     if is_model(cls):
-        return _Model(cls)
+        return _Model(cls, format)
     if is_record(cls):
         return _Record(hint, format)
     if issubclass(cls, dict) and hasattr(cls, "__required_keys__"):
@@ -479,8 +479,9 @@ class _Model:
     """A Pydantic model, which converts itself. Fields go by their names, not their aliases, where
     Pydantic can read them that way (from version 2.11)."""
 
-    def __init__(self, cls: Any) -> None:
+    def __init__(self, cls: Any, format: Format) -> None:
         self._cls = cls
+        self._format: Format = format
         by_name = "by_name" in inspect.signature(cls.model_validate_json).parameters
         self._options = {"by_name": True} if by_name else {}
 
@@ -500,9 +501,20 @@ class _Model:
         except ValueError as error:
             if not hasattr(error, "errors"):
                 raise
+            with suppress(ConversionError, ValueError):
+                return self._read_fields(untag(data)[1])
             first = error.errors()[0]  # the text of the whole error would show the input
             steps = [f"[{step}]" if type(step) is int else f".{step}" for step in first["loc"]]
             raise ConversionError(first["msg"], "".join(steps)) from None
+
+    def _read_fields(self, data: Any) -> Any:
+        """Read what Pydantic writes but cannot read, such as enum keys with numeric values."""
+        _expect(data, dict, self._cls.__name__)
+        fields = dict(data)
+        for name, field in self._cls.model_fields.items():
+            if name in data and get_args(field.annotation):
+                fields[name] = from_data(data[name], field.annotation, self._format)
+        return self._cls.model_validate(fields, **self._options)
 
 
 def _with_sorted_sets(value: Any, data: Any) -> Any:
@@ -606,7 +618,7 @@ class _Union:
         for cls, error in errors:
             if error.path or not error.reason.startswith("expected") or cls is type(value):
                 return error
-        names = " | ".join(_name_of(cls) for cls, _ in self._members)
+        names = " | ".join(_name_of(cls) for cls, _ in self._members).replace("NoneType", "None")
         return ConversionError(f"expected {names}, not {type(value).__name__}")
 
 

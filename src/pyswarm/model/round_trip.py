@@ -74,6 +74,10 @@ def check_same(value: Any, back: Any, exempt: Callable[[type], bool] | None = No
     if is_record(cls):
         fields, fields_back = _fields(value), _fields(back)
         for name in fields | fields_back:
+            # Pydantic does not validate defaults, so it reads that of ``ratio: float = 0`` as 0.0.
+            is_default = is_model(cls) and name not in value.model_fields_set
+            if is_default and fields.get(name) == fields_back.get(name):
+                continue
             at(f".{name}", check_same, fields.get(name), fields_back.get(name), exempt)
     elif isinstance(value, list | tuple | deque) and len(value) == len(back):
         for index, pair in enumerate(zip(value, back, strict=True)):

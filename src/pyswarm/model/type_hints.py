@@ -10,7 +10,7 @@ import inspect
 import sys
 import typing
 from collections.abc import Callable, Mapping
-from types import SimpleNamespace
+from types import SimpleNamespace, UnionType
 from typing import Any, TypeVar, get_args, get_origin
 
 if sys.version_info >= (3, 14):
@@ -41,12 +41,26 @@ def signature_of(function: Callable[..., Any]) -> inspect.Signature | None:
 
 def field_hints(hint: Any) -> dict[str, Any]:
     """Return the annotations of a class and its bases. For ``Box[int]``, ``T`` becomes ``int``."""
+    return {name: _with_self(one, hint) for name, one in _inherited_hints(hint).items()}
+
+
+def _with_self(hint: Any, cls: Any) -> Any:
+    if hint is typing.Self:
+        return cls
+    arguments = tuple(_with_self(one, cls) for one in get_args(hint))
+    if arguments == get_args(hint):
+        return hint
+    origin: Any = typing.Union if isinstance(hint, UnionType) else get_origin(hint)
+    return origin[arguments]
+
+
+def _inherited_hints(hint: Any) -> dict[str, Any]:
     cls = get_origin(hint) or hint
     bound = dict(zip(getattr(cls, "__parameters__", ()), get_args(hint), strict=False))
     bases = {get_origin(base): base for base in vars(cls).get("__orig_bases__", ())}
     hints: dict[str, Any] = {}
     for base in reversed(cls.__bases__):
-        hints |= field_hints(bases.get(base, base))
+        hints |= _inherited_hints(bases.get(base, base))
     names = getattr(sys.modules.get(cls.__module__), "__dict__", {})
     local = {name: one for name, one in vars(cls).items() if isinstance(one, type)}
     local |= {one.__name__: one for one in (cls, *getattr(cls, "__type_params__", ()))}

@@ -82,7 +82,7 @@ def test_call_converts_values_by_their_hints(cluster) -> None:
 
 
 def test_call_runs_async_functions_in_their_own_loop(cluster) -> None:
-    assert cluster.call(remote.with_asyncio, {1: b"a"}) == {1: b"a"}
+    assert cluster.call(remote.with_asyncio, {1: (b"a", {2})}) == {1: (b"a", {2})}
     assert cluster.call.options(reserve_cpu=0.1)("remote_functions:with_trio", value=[1]) == [1]
 
 
@@ -99,6 +99,9 @@ def test_call_reports_the_remote_exception(cluster) -> None:
 @pytest.mark.long
 def test_call_reports_what_cannot_be_returned(cluster) -> None:
     assert len(cluster.call(remote.zeros, 8_000_000)) == 8_000_000
+    with pytest.raises(RemoteError, match="Mute") as caught:
+        cluster.call(remote.fail_oddly)
+    assert r"caf\udce9" in caught.value.remote_traceback
     with pytest.raises(RemoteError, match="above the limit"):
         cluster.call(remote.zeros, 9_000_000)
     with pytest.raises(RemoteError, match="a module is not plain data"):

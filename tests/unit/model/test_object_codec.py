@@ -6,7 +6,7 @@ import dataclasses
 import enum
 import json
 from datetime import UTC, date, datetime
-from typing import Any
+from typing import Any, Self
 
 import attrs
 import pydantic
@@ -150,6 +150,26 @@ def test_a_value_that_would_change_is_refused_with_its_path(hint, value, path) -
         ObjectCodec(type(spec)).encode(spec)
     assert refused.value.details["field"] == path
     assert "hunter2" not in str(refused.value)
+
+
+class Rank(enum.Enum):
+    FIRST = 1
+
+
+class Ranking(pydantic.BaseModel):
+    scores: dict[Rank, int]
+    ratio: float = 0
+
+
+@dataclasses.dataclass
+class Chain:
+    next: Self | None = None
+
+
+@pytest.mark.parametrize("spec", [Ranking(scores={Rank.FIRST: 1}), Chain(Chain())])
+def test_numeric_enum_keys_unvalidated_defaults_and_self_are_supported(spec) -> None:
+    codec = ObjectCodec(type(spec))
+    assert codec.decode(codec.encode(spec), "one") == spec
 
 
 class Setting(pydantic.BaseModel):
