@@ -52,3 +52,13 @@ def test_what_is_exported_says_the_same(name: str) -> None:
         assert again.config_data[key] == stack.config_data[key]
     assert again.networks == stack.networks
     assert not [one for one in found.by_hand if "differs" in one or "changed" in one]
+
+
+def test_a_share_of_a_generic_resource_is_read_and_exported_as_a_label() -> None:
+    text = b"services: {web: {image: web, deploy: {labels: {pyswarm.scheduling.share.gpu: 0.25}}}}"
+    stack = load_stack("shop", ["/srv/stack.yml"], env={}, read=lambda path: text)
+    (share,) = stack.services["shop_web"].task.resources.reservations.generic
+    assert (share.kind, share.thousandths) == ("gpu", 250)
+    deploy = export_stack("shop", **deployed(stack)).data["services"]["web"]["deploy"]
+    assert deploy["labels"] == {"pyswarm.scheduling.share.gpu": "0.25"}
+    assert "resources" not in deploy

@@ -9,7 +9,7 @@ import attrs
 import pytest
 import trio
 
-from pyswarm import service_spec
+from pyswarm import AddService, service_spec
 from pyswarm.document import read_document
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.executors import CallableExecutor
@@ -195,3 +195,28 @@ async def test_a_task_learns_its_unit_and_share_from_its_environment():
         "whole": {"DOCKER_RESOURCE_GPU": "2"},
         "share": {"DOCKER_RESOURCE_GPU": "2", "PYSWARM_SHARE_GPU": "0.25"},
     }
+
+
+async def test_shares_keep_their_units_across_an_election_and_count_in_what_ifs():
+    async def app(context):
+        await trio.sleep_forever()
+
+    def executor(name):
+        return CallableExecutor({"app": app}, generic=[GenericResource("gpu", 2)])
+
+    options = {"executor": executor, "strategy": "least-fragmentation", "virtual_time": True}
+    async with LocalSwarm(managers=3, workers=0, **options) as swarm:
+        cluster = await swarm.leader()
+        await cluster.services.create("whole", image="app", replicas=3, generic={"gpu": 1})
+        await cluster.services.create("share", image="app", replicas=3, generic={"gpu": 0.6})
+        await swarm.restart(await swarm.crash(cluster))
+        await swarm.advance("30s")
+        cluster = await swarm.leader()
+        spec = service_spec("more", image="app", replicas=4, generic={"gpu": 0.4})
+        preview = await cluster.plan(AddService(spec))
+        assert preview.missing == {"more": 1}
+        more = await cluster.services.create(spec)
+        await swarm.advance("5s")
+        predicted = {(one.task.node_id, one.units["gpu"]) for one in preview.placement.assignments}
+        running = {(one.node_id, one.assigned_generic[0].names) for one in await more.running()}
+        assert predicted == running

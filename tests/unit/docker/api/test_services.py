@@ -8,9 +8,11 @@ from typing import Any
 import pytest
 
 from pyswarm.model import NodeState, TaskState, replace
+from pyswarm.model.formats import FORMAT
 from pyswarm.model.requests import CreateService, UpdateService
 from unit.docker.api.door import Door
 from unit.docker.api.test_tasks import task_of
+from unit.node.desk import Desk
 
 
 def body(name: str = "web", **fields: Any) -> dict[str, Any]:
@@ -311,3 +313,16 @@ def test_a_name_server_must_be_an_address(door: Door, monkeypatch: pytest.Monkey
     assert dns == {"Nameservers": ["fe80::1%eth0"]}
     request["Labels"] = {"still": "updatable"}
     door.post(f"/services/web/update?version={shown['Version']['Index']}", request)
+
+
+def test_a_share_of_a_generic_resource_is_a_label_that_survives_an_update() -> None:
+    door = Door(Desk(format=FORMAT))
+    labels = {"pyswarm.scheduling.share.gpu": "0.25"}
+    door.post("/services/create", body(Labels=labels))
+    shown = door.get("/services/web")
+    door.post(f"/services/web/update?version={shown['Version']['Index']}", shown["Spec"])
+    spec = door.get("/services/web")["Spec"]
+    assert spec["Labels"] == labels and "GenericResources" not in json.dumps(spec)
+    stored = door.desk.store.by_name("service", "web").spec
+    (share,) = stored.task.resources.reservations.generic
+    assert (share.kind, share.thousandths, stored.labels) == ("gpu", 250, {})
