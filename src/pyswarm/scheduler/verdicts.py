@@ -46,14 +46,21 @@ class Verdicts:
         self.newly_fits: bool = False  # whether a node has begun to pass; reset by the reader
 
     def catch_up(self, nodes: Sequence[NodeInfo | None], altered: ChangeLog) -> bool:
-        """Update the verdicts on nodes that changed; returns whether there were any."""
+        """Update the verdicts on nodes that changed; returns whether a reason may have changed.
+
+        It may if a verdict differs, or if a node that passes has changed, as custom filters then
+        decide about it.
+        """
         if self.position == altered.end:
             return False
         changed = altered.since(self.position)
         self.position = altered.end
+        matters = changed is None
         for index in range(len(nodes)) if changed is None else changed:
+            before = self.by_node.get(index)
             self._judge(index, nodes[index])
-        return True
+            matters = matters or before == PASSES or before != self.by_node.get(index)
+        return matters
 
     def can_take(self, index: int) -> bool:
         """Return whether a node passes all filters but the limit of replicas."""
