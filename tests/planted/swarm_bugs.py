@@ -274,13 +274,24 @@ def ignores_taints(patch: Patch) -> None:
 @planted("policies", seed=3, finds="gangs")
 def places_part_of_a_gang(patch: Patch) -> None:
     """The tasks of a gang are placed like any others."""
-    patch.setattr(Scheduler, "_place_by_policy", Scheduler._place)
+
+    def place_some(self: Scheduler, groups: Any, decisions: Any) -> bool:
+        for group in groups:
+            self.due[group.key] = group
+            self._place(group, list(group.tasks.values()), decisions)
+        return True
+
+    patch.setattr(Scheduler, "_try_gang", place_some)
 
 
 @planted("policies", seed=7, finds="priorities")
 def preempts_its_equals(patch: Patch) -> None:
     """Every running task counts as being of the lowest priority."""
-    patch.setattr(Preemption, "_priority", lambda self, task: -9)
+    patch.setattr(
+        Preemption,
+        "_may_preempt",
+        lambda self, task: self._state.can_evict(task) and task.state is TaskState.RUNNING,
+    )
 
 
 @planted("policies", seed=5, finds="sticky slots")

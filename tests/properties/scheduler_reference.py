@@ -7,10 +7,11 @@ list of all tasks whenever they are asked for. The real one must decide exactly 
 from __future__ import annotations
 
 import ipaddress
+from collections.abc import Callable
 
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.replace import replace
-from pyswarm.model.resources import GenericResource
+from pyswarm.model.resources import GenericResource, Resources
 from pyswarm.model.states import Availability, NodeState, PublishMode, TaskState
 
 ORDER = ("ready", "resources", "plugins", "constraints", "platform", "ports", "replicas")
@@ -31,16 +32,22 @@ class Reference:
     def __init__(self) -> None:
         self.nodes: dict[str, Node] = {}
         self.tasks: dict[str, Task] = {}
+        self.reserved: list[Task] = []  # a stand-in for each task that has reserved a node
+        self.lines: set[object] = set()
+        self.coming: list[str] = []  # the nodes that the service in turn has reserved so far
+        self.ended: Callable[[Task], bool] = lambda task: False  # for questions about the future
 
     def on(self, node: Node) -> list[Task]:
-        return [
+        placed = [
             task
             for task in self.tasks.values()
-            if task.node_id == node.id and TaskState.ASSIGNED <= task.state <= TaskState.RUNNING
+            if TaskState.ASSIGNED <= task.state <= TaskState.RUNNING and not self.ended(task)
         ]
+        return [task for task in (*placed, *self.reserved) if task.node_id == node.id]
 
     def active(self, node: Node, service: str | None = None) -> int:
-        return sum(
+        coming = self.coming.count(node.id) if service else 0
+        return coming + sum(
             task.desired_state <= TaskState.COMPLETE and service in (None, task.service_id)
             for task in self.on(node)
         )
@@ -64,7 +71,9 @@ class Reference:
         if offer.names:
             taken = [name for g in held for name in g.names]
             return [name for name in offer.names if name not in taken]
-        return offer.count - sum(g.count or len(g.names) for g in held)
+        numbered = {number for g in held for number in g.numbered}  # a reservation may overlap
+        unnumbered = sum(g.count or len(g.names) for g in held if not g.numbered)
+        return offer.count - len(numbered) - unnumbered
 
     def is_resources(self, node: Node, task: Task) -> bool:
         assert node.description is not None
@@ -182,7 +191,10 @@ class Reference:
         for need in task.spec.resources.reservations.generic:
             free = self.free_generic(node, need.kind)
             if isinstance(free, int):
-                claimed.append(GenericResource(need.kind, need.count))
+                held = [n for t in self.on(node) for g in t.assigned_generic for n in g.numbered]
+                numbers = [str(n) for n in range(need.count + len(held)) if str(n) not in held]
+                numbered = tuple(numbers[: need.count])
+                claimed.append(GenericResource(need.kind, need.count, numbered=numbered))
             else:
                 claimed.append(GenericResource(need.kind, names=tuple(free[: need.count])))
         return tuple(claimed)
@@ -195,33 +207,101 @@ class Reference:
         ]
 
     def schedule(self, now: float) -> None:
-        """Confirm, then place group by group (oldest first), then say why not."""
-        bound = [task for task in self.waiting() if task.node_id]
-        for task in sorted(bound, key=lambda t: (t.created_at, t.id)):
-            node = self.nodes.get(task.node_id)
-            if node is not None and self.rejected_by(node, task) is None:
+        """Serve the tasks in order, those that were created for a node first; then say why not."""
+        self.reserved, self.lines = [], set()
+        places = list(self.nodes)
+        bound = [task for task in self.waiting() if task.node_id in self.nodes]
+        bound.sort(key=lambda t: (t.created_at, places.index(t.node_id), t.id))
+        reasons = {}
+        for task in bound:
+            node = self.nodes[task.node_id]
+            if self.rejected_by(node, task) is None:
                 self.assign(task, node, now)
-        groups: dict[tuple[str, int], list[Task]] = {}
+            else:
+                reasons[task.id] = self.reason([node], task)
+                self.reserve([task], [node], now)
+        queue = [task for task in self.waiting() if not task.node_id]
+        queue.sort(key=lambda t: (t.created_at, t.service_id, t.slot, t.id))
+        while queue:
+            task = queue[0]
+            if fit := [n for n in self.nodes.values() if self.rejected_by(n, task) is None]:
+                self.assign(queue.pop(0), min(fit, key=lambda n: self.rank(n, task, now)), now)
+            else:
+                group = [one for one in queue if one.service_id == task.service_id]
+                self.reserve(group, list(self.nodes.values()), now)
+                queue = [one for one in queue if one not in group]
         for task in self.waiting():
             if not task.node_id:
-                groups.setdefault((task.service_id, task.spec_version), []).append(task)
-        self.place(groups, now)
-        for task in self.waiting():
-            node = self.nodes.get(task.node_id)
-            if task.node_id and node is None:
-                continue
-            text = self.reason([node] if node else list(self.nodes.values()), task)
-            if not task.node_id:
-                text = f"no suitable node ({text})" if text else "no suitable node"
-            if text != task.err:
-                self.tasks[task.id] = replace(task, err=text, status_at=now)
+                text = self.reason(list(self.nodes.values()), task)
+                reasons[task.id] = f"no suitable node ({text})" if text else "no suitable node"
+            elif task.id not in reasons:
+                self.tasks[task.id] = task = replace(task, reserved_on="")
+            if reasons.get(task.id, task.err) != task.err:
+                self.tasks[task.id] = replace(task, err=reasons[task.id], status_at=now)
 
-    def place(self, groups: dict[tuple[str, int], list[Task]], now: float) -> None:
-        for key in sorted(groups, key=lambda k: (min(t.created_at for t in groups[k]), k)):
-            for task in sorted(groups[key], key=lambda t: (t.slot, t.created_at, t.id)):
-                fit = [n for n in self.nodes.values() if self.rejected_by(n, task) is None]
-                if fit:
-                    self.assign(task, min(fit, key=lambda n: self.rank(n, task, now)), now)
+    def reserve(self, group: list[Task], nodes: list[Node], now: float) -> None:
+        """Reserve the room of stopping tasks; or, for the first task, the room of later work."""
+        first, found = group[0], {}
+
+        def take(task: Task, node: Node | None) -> bool:
+            if node is None or task.id in found or self.rejected_by(node, task) is not None:
+                return False
+            units, found[task.id] = self.claim(node, task), node.id
+            changes = {"desired_state": TaskState.SHUTDOWN, "assigned_generic": units}
+            self.reserved.append(replace(task, node_id=node.id, **changes))
+            self.coming.append(node.id)
+            return True
+
+        def is_stopping(task: Task) -> bool:
+            return task.desired_state > TaskState.COMPLETE
+
+        def is_later_work(task: Task) -> bool:
+            is_rival = task.slot and task.service_id != first.service_id
+            holds = task.spec.resources.reservations != Resources() or self.ports(task)
+            return is_stopping(task) or bool(
+                is_rival and holds and task.created_at > first.created_at
+            )
+
+        by_shortage = sorted(nodes, key=lambda node: self.shortage(node, first))
+        self.ended = is_stopping
+        for task in group:
+            take(task, self.nodes.get(task.reserved_on))
+        for task in group:
+            fit = [node for node in nodes if self.rejected_by(node, task) is None]
+            take(task, min(fit, key=lambda node: self.rank(node, task, now), default=None))
+        self.ended = is_later_work
+        is_unique = first.node_id or first.spec.placement.max_replicas
+        if not found and (is_unique or self.line(first) not in self.lines):
+            candidates = (self.nodes.get(first.reserved_on), *by_shortage)
+            if any(take(first, node) for node in candidates) and not is_unique:
+                self.lines.add(self.line(first))
+        self.ended, self.coming = lambda task: False, []
+        for task in group:
+            self.tasks[task.id] = replace(task, reserved_on=found.get(task.id, ""))
+
+    def line(self, task: Task) -> object:
+        """Of the tasks with equal needs, only the first one reserves the room of later work."""
+        spec, name = task.spec, task.service_id
+        texts = [text for t in self.tasks.values() for text in t.spec.placement.constraints]
+        own = any("services" in text for text in spec.placement.constraints)
+        is_party = own or any(text.endswith(f"={name}") for text in texts)
+        needs = (spec.resources, spec.placement.constraints, spec.placement.platforms)
+        return (*needs, spec.log_driver, tuple(self.ports(task)), is_party and name)
+
+    def shortage(self, node: Node, task: Task) -> float:
+        assert node.description is not None
+        want, have = task.spec.resources.reservations, node.description.resources
+        used = [t.spec.resources.reservations for t in self.on(node)]
+        lacking = 0.0
+        for kind in ("nano_cpus", "memory_bytes"):
+            if getattr(want, kind) and (total := getattr(have, kind)):
+                free = total - sum(getattr(one, kind) for one in used)
+                lacking += max(getattr(want, kind) - free, 0) / total
+        for need, offer in zip(want.generic, have.generic, strict=False):
+            units = self.free_generic(node, need.kind)
+            free = units if isinstance(units, int) else len(units)
+            lacking += max(need.count - free, 0) / (offer.count or len(offer.names))
+        return lacking
 
     def assign(self, task: Task, node: Node, now: float) -> None:
         confirmed = "scheduler confirmed task can run on preassigned node"
@@ -231,6 +311,7 @@ class Reference:
             state=TaskState.ASSIGNED,
             message=confirmed if task.node_id else "scheduler assigned task to node",
             err="",
+            reserved_on="",
             status_at=now,
             assigned_generic=self.claim(node, task),
         )

@@ -234,8 +234,8 @@ class World:
                 self.real.upsert_task(decision.new)  # the store tells it back
             if not decisions and not self.real.is_due:
                 break
-        number = -1
-        while number != (number := len(self.reference.waiting())):
+        waiting = None
+        while waiting != (waiting := self.reference.waiting()):
             self.reference.schedule(self.now)  # a task may fit as soon as its neighbour is there
         assert {t.id: shown(t) for t in before.values()} == {
             t.id: shown(t) for t in self.reference.tasks.values()
@@ -252,7 +252,14 @@ class World:
 
 
 def shown(task: Task) -> tuple[object, ...]:
-    return (task.node_id, task.state, task.err, task.message, task.assigned_generic)
+    return (
+        task.node_id,
+        task.state,
+        task.err,
+        task.message,
+        task.assigned_generic,
+        task.reserved_on,
+    )
 
 
 STEPS = (

@@ -225,7 +225,7 @@ def _parts(plan: core.Plan) -> tuple[Any, ...]:
     return (
         [info.node for info in scheduler.by_id.values()],
         scheduler.drivers,
-        list(scheduler.tasks.values()),
+        [*scheduler.tasks.values(), *scheduler.reservations.owners.values()],
         planned,
         plan.service_names,
     )
@@ -240,4 +240,5 @@ def _made_of(
         scheduler.upsert_node(node)
     for task in tasks:
         scheduler.upsert_task(task)
+    scheduler.reservations.update_nodes()
     return core.Plan(scheduler, planned, names)

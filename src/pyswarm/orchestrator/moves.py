@@ -200,6 +200,7 @@ def _replace_drained(tx: Transaction, service: Service, task: Task, now: float, 
         start_after=now + delay,
         failed_before=failed,
         takes_over=task.id,
+        succeeds=[task],
     )
     tx.create(successor, because("drained", task.node_id))
 
@@ -217,7 +218,9 @@ def is_updating(service: Service) -> bool:
 def _move(tx: Transaction, service: Service, task: Task, rng: Rng) -> None:
     """Give a marked task its successor."""
     service = for_successor(service, task, tx)
-    successor = new_task(tx, service, rng, slot=task.slot, node_id=task.move_to, takes_over=task.id)
+    successor = new_task(
+        tx, service, rng, slot=task.slot, node_id=task.move_to, takes_over=task.id, succeeds=[task]
+    )
     tx.create(successor, because("rebalanced", task.node_id))
 
 

@@ -85,7 +85,7 @@ class Placer:
             elif new.state is TaskState.ASSIGNED:
                 tx.update(new, CONFIRMED if decision.old.node_id else PLACED)
             else:
-                tx.update(new, UNPLACED if new.state is TaskState.PENDING else NEVER_PLACED)
+                tx.update(new, UNPLACED if new.state <= TaskState.PENDING else NEVER_PLACED)
         for service_id in sticky:
             _record_slot_nodes(tx, service_id)
 
@@ -119,7 +119,9 @@ class Placer:
 def _evict(tx: Transaction, task: Task, now: float, rng: Rng) -> None:
     """Stop a task gracefully, and queue its slot again. That uses up no restart attempt."""
     tx.update(task, because("evicted", task.err))
-    if (service := tx.service(task.service_id)) is not None:
+    service = tx.service(task.service_id)
+    siblings = tx.tasks_of_slot(task.service_id, task.slot) if task.job_iteration is None else ()
+    if service is not None and not any(map(is_wanted, siblings)):  # an update may have added one
         successor = new_task(
             tx,
             for_successor(service, task, tx),
@@ -129,6 +131,7 @@ def _evict(tx: Transaction, task: Task, now: float, rng: Rng) -> None:
             origin=TaskOrigin.RESTARTED,
             start_after=now,
             replaces=task.id,
+            succeeds=[task],
         )
         tx.create(successor, because("requeued"))
 

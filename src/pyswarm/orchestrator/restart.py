@@ -7,7 +7,8 @@ delay is over and the old task has stopped. It does not wait for a task on a dea
 task longer than a minute after the successor was created or taken over by an update.
 
 All state is in the tasks. ``origin`` marks a restart, ``start_after`` is the end of the delay, and
-``replaces`` is the task to wait for. A successor that ends while it waits gets its own successor
+``replaces`` is the task to wait for. The slot keeps its room meanwhile (``kept_room``).
+A successor that ends while it waits gets its own successor
 only when its delay is over, so a crash loop keeps to the delay. Attempts are counted from the tasks
 in the store that ended by themselves, so a drain or the loss of a node uses up none.
 
@@ -43,8 +44,10 @@ from pyswarm.orchestrator.task import (
     is_invalid_node,
     is_job,
     is_pinned,
+    is_unplaced,
     is_wanted,
     new_task,
+    room_to_keep,
     should_restart,
     tasks_of_slot,
     waits_for_successor,
@@ -155,12 +158,14 @@ class Restarts:
         if now < task.start_after:
             self._delays.set(task.id, task.start_after)
             return False
-        if not task.replaces or has_stopped(tx.task(task.replaces), tx):
+        old = tx.task(task.replaces) if task.replaces else None
+        if old is None or has_stopped(old, tx):
             return True
-        until = _waits_since(task) + OLD_TASK_TIMEOUT
-        if now >= until:
-            return True
-        self._delays.set(task.id, until)
+        if not is_wanted(old):  # the update of a gang stops it only when its successor has room
+            until = _waits_since(task) + OLD_TASK_TIMEOUT
+            if now >= until:
+                return True
+            self._delays.set(task.id, until)
         self._waiting.setdefault(task.replaces, {})[task.id] = None
         return False
 
@@ -176,7 +181,12 @@ class Restarts:
         siblings = tasks_of_slot(tx, service, task.slot, task.node_id)
         if task.job_iteration is not None:
             siblings = [one for one in siblings if one.job_iteration == task.job_iteration]
-        if not should_restart(ended, siblings) or _has_successor(tx, service, siblings):
+        kept_room = room_to_keep(tx, [task])
+        if (existing := _successor(tx, service, siblings)) is not None:
+            if kept_room is not None and is_unplaced(existing) and existing.kept_room is None:
+                tx.update(replace(existing, kept_room=kept_room), because(*code))
+            return
+        if not should_restart(ended, siblings):
             return
         drained = node is not None and node.spec.availability is Availability.DRAIN
         stopped = has_stopped(ended, tx)
@@ -197,6 +207,8 @@ class Restarts:
             if is_pinned(service)
             else failures_to_record(siblings, service.spec_version, now),
             failed_before=failed,
+            succeeds=[task],
+            kept_room=kept_room,
         )
         reason = ("retry", failed, round(delay)) if failed > 1 else ("restart", task.id)
         tx.create(successor, because(*reason))
@@ -233,14 +245,14 @@ def _is_policy_applicable(service: Service, task: Task, node: Node | None) -> bo
     return not (is_pinned(service) and is_invalid_node(node))
 
 
-def _has_successor(view: Reader, service: Service, siblings: Sequence[Task]) -> bool:
-    """Return whether the slot already has a live task of the current spec. A start-first update
+def _successor(view: Reader, service: Service, siblings: Sequence[Task]) -> Task | None:
+    """Return the slot's live task of the current spec, if it already has one. A start-first update
     creates it while the old task, which has now ended, still runs."""
     others = [one for one in siblings if is_wanted(one) and not has_ended(one)]
     if not others:
-        return False
+        return None
     outdated = Outdated(service)
-    return any(not outdated(one, view) for one in others)
+    return next((one for one in others if not outdated(one, view)), None)
 
 
 def _allows_successor(view: Reader, service: Service, node: Node | None) -> bool:

@@ -15,7 +15,7 @@ from pyswarm.env import Rng
 from pyswarm.ids import new_id
 from pyswarm.model.backoff import ended_by_itself
 from pyswarm.model.draining import MOVES_FORMAT, stays_for_successor
-from pyswarm.model.objects import Endpoint, Failure, Node, Service, Task
+from pyswarm.model.objects import Endpoint, Failure, KeptRoom, Node, Service, Task
 from pyswarm.model.references import named, names_in, references, with_names
 from pyswarm.model.replace import replace
 from pyswarm.model.specs import (
@@ -29,8 +29,10 @@ from pyswarm.model.specs import (
 )
 from pyswarm.model.states import NodeState, RestartCondition, TaskOrigin, TaskState, UpdateState
 from pyswarm.orchestrator.fit import meets
+from pyswarm.scheduler.group import queued_at
 from pyswarm.scheduler.neighbours import on_neighbours
 from pyswarm.scheduler.node import is_invalid_node as is_invalid_node
+from pyswarm.scheduler.reservations import room_of
 from pyswarm.store import Reader, Transaction
 
 DEFAULT_POLICY = RestartPolicy()
@@ -129,9 +131,11 @@ def new_task(
     failures: tuple[Failure, ...] = (),
     failed_before: int = 0,
     takes_over: str = "",
+    succeeds: Sequence[Task] = (),
+    kept_room: KeptRoom | None = None,
 ) -> Task:
     """Build a NEW task from the service's current spec; the caller writes it. The task starts later
-    if the service waits for others."""
+    if the service waits for others. It inherits the seniority of the tasks that it ``succeeds``."""
     if service.after:
         desired = TaskState.READY
     spec = service.spec.task
@@ -159,7 +163,20 @@ def new_task(
         failures=failures,
         failed_before=failed_before,
         takes_over=takes_over,
+        queued_at=min(map(queued_at, succeeds)) if succeeds else 0.0,
+        kept_room=kept_room,
     )
+
+
+def room_to_keep(view: Reader, tasks: Iterable[Task]) -> KeptRoom | None:
+    """Return the room that a slot keeps for the successor of ``tasks``, which are about to be shut
+    down. A node that is down or drained keeps none."""
+    for task in sorted(tasks, key=is_unplaced):
+        room = task.kept_room if is_unplaced(task) else room_of(task)
+        is_held = task.desired_state <= TaskState.COMPLETE
+        if room is not None and is_held and not is_invalid_node(view.node(room.node_id)):
+            return room
+    return None
 
 
 def _wanted_endpoint(service: Service) -> Endpoint:

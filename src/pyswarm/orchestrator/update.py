@@ -10,6 +10,9 @@ once, and the old ones are shut down when it runs. If it fails, they continue, u
 the new spec runs in the slot. A slot that already has a task of the new spec keeps it and loses the
 others.
 
+A gang must stay complete, so its old task is shut down only when the new one has a node or a
+reservation. If the new spec fits nowhere, all old tasks run on.
+
 A paused update stays paused until it is resumed or the service is updated again; slots already
 taken are finished. ``approval`` has the rules for updates that pause for approval. A new update of
 a service replaces the one in progress and begins with the slots that are then dirty.
@@ -28,6 +31,7 @@ from pyswarm.env import Rng
 from pyswarm.errors import SwarmError
 from pyswarm.model.limits import truncated
 from pyswarm.model.objects import Node, Service, Task, UpdateStatus
+from pyswarm.model.policies import policy_of
 from pyswarm.model.replace import replace
 from pyswarm.model.states import FailureAction, TaskOrigin, TaskState, UpdateOrder, UpdateState
 from pyswarm.orchestrator.deadlines import Deadlines
@@ -43,11 +47,13 @@ from pyswarm.orchestrator.task import (
     missing_file,
     new_task,
     predecessor,
+    room_to_keep,
     slot_key,
     with_desired,
 )
 from pyswarm.store import Change, Changes, Reader, Transaction
 
+RESERVATIONS_FORMAT = 4  # older formats do not store the reservations of tasks
 REFUSAL_CHARACTERS_MAX = 500  # of the reason for a refused rollback, in the update's status
 
 AdmitRollback = Callable[[Transaction, Service], Service]
@@ -130,7 +136,8 @@ class Updates:
             and (old is None or old.state is not TaskState.RUNNING)
             and new.origin is not TaskOrigin.CREATED
         )
-        if runs or task.service_id in self._rollouts:
+        may_have_room = task.desired_state is TaskState.READY and task.origin is TaskOrigin.UPDATED
+        if runs or may_have_room or task.service_id in self._rollouts:
             self._touch(task)
 
     def _on_deletion(self, tx: Transaction, gone: Task) -> None:
@@ -355,6 +362,7 @@ def _stop_outdated(tx: Transaction, service: Service, keys: dict[Key, None]) -> 
             and not outdated(task, tx)
         ]
         if not running:
+            _stop_predecessors(tx, service, tasks)
             _stop_superseded(tx, tasks, outdated)
             continue
         newest = max(running, key=lambda task: task.created_at)
@@ -397,6 +405,8 @@ def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: R
         return
     reason = because("update-slot", key[0] or key[1])
     start_first = rollout.settings.order is UpdateOrder.START_FIRST
+    # An old task without a place serves nobody, and would compete with the new one for room.
+    replaced = list(filter(is_unplaced, found)) if start_first else found
     new = new_task(
         tx,
         service,
@@ -407,22 +417,51 @@ def _update_slot(tx: Transaction, rollout: Rollout, key: Key, now: float, rng: R
         origin=TaskOrigin.UPDATED,
         start_after=now,
         replaces="" if start_first else predecessor(tasks, tx),
+        succeeds=list(filter(is_wanted, found)),
+        kept_room=room_to_keep(tx, replaced),
     )
     tx.create(new, reason)
-    # An old task without a place serves nobody, and would compete with the new one for room.
-    _stop(tx, list(filter(is_unplaced, found)) if start_first else found, new)
+    if _stops_only_with_room(tx, service):
+        replaced = [task for task in replaced if task.id != new.replaces]
+    _stop(tx, replaced, new)
+
+
+def _stops_only_with_room(view: Reader, service: Service) -> bool:
+    """Return whether an old task runs on until its successor is certain of its room."""
+    is_gang = policy_of(service.spec).is_gang
+    return is_gang and view.has_swarm and view.swarm.format >= RESERVATIONS_FORMAT
+
+
+def _stop_predecessors(tx: Transaction, service: Service, tasks: list[Task]) -> None:
+    """Stop the tasks of a gang whose successors, among the slot's live ``tasks``, have room."""
+    for task in tasks:
+        old = [other for other in tasks if other.id == task.replaces]
+        has_room = bool(task.reserved_on) or task.state > TaskState.PENDING
+        if old and not has_ended(task) and (has_room or not _stops_only_with_room(tx, service)):
+            _stop(tx, old, task)
+            if task.desired_state is TaskState.READY:  # the time limit for the stop begins now
+                tx.update(replace(task, start_after=tx.now), because("update-slot", task.slot))
 
 
 def _replace_unplaced(tx: Transaction, service: Service, key: Key, rng: Rng) -> None:
-    """Let a slot that waits for a place wait with the new spec, like a replica added just now."""
+    """Let a slot that waits for a place go on waiting with the new spec."""
     tasks = tx.tasks_of_slot(service.id, *key)
     stopping = predecessor(tasks, tx)
     desired = TaskState.READY if stopping else TaskState.RUNNING
+    old = list(filter(is_wanted, tasks))
     new = new_task(
-        tx, service, rng, slot=key[0], node_id=key[1], desired=desired, replaces=stopping
+        tx,
+        service,
+        rng,
+        slot=key[0],
+        node_id=key[1],
+        desired=desired,
+        replaces=stopping,
+        succeeds=old,
+        kept_room=room_to_keep(tx, old),
     )
     tx.create(new, because("update-slot", key[0] or key[1]))
-    _stop(tx, [task for task in tasks if is_wanted(task)], new)
+    _stop(tx, old, new)
 
 
 def _keep_task(

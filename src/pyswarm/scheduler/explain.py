@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_left
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property
 
 import attrs
@@ -20,11 +20,13 @@ from pyswarm.model.states import TaskState
 from pyswarm.model.strings import printable_lines
 from pyswarm.model.value import since
 from pyswarm.notebook import table
+from pyswarm.scheduler.backfill import Backfill
 from pyswarm.scheduler.filters import FILTERS, Filter
 from pyswarm.scheduler.group import GroupKey, TaskGroup
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.placement import affinity
 from pyswarm.scheduler.plugins import GuardedStrategy
+from pyswarm.scheduler.reservations import is_placeholder, is_reservation, without
 from pyswarm.scheduler.scheduler import Scheduler
 from pyswarm.scheduler.strategy import paths_of
 
@@ -95,6 +97,10 @@ class Explanation(Serializable):
     """The nodes that a custom strategy could not score, each with the exception."""
     last_lines: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
     """The last output of the task if it has failed, or of the failed task that it replaces."""
+    behind: tuple[str, ...] = attrs.field(default=(), metadata=since(4))
+    """The services for which the room is set aside that a waiting task could otherwise take."""
+    reservation: str = attrs.field(default="", metadata=since(4))
+    """Where room is set aside for a waiting task, and for which services' tasks it waits there."""
 
     def _repr_html_(self) -> str:
         rows: list[tuple[object, ...]] = [
@@ -107,7 +113,8 @@ class Explanation(Serializable):
 
     def __str__(self) -> str:
         lines = [self.reason or f"placed on {self.node}" if self.node or self.reason else "unknown"]
-        lines += [one for one in (self.note, self.lacks, *self.errors[:SHOWN_MAX]) if one]
+        notes = (show_behind(self.behind), self.reservation, self.note, self.lacks)
+        lines += [one for one in (*notes, *self.errors[:SHOWN_MAX]) if one]
         lines += [f"  | {line}" for line in self.last_lines]
         lines += [str(candidate) for candidate in self.ranking]
         return printable_lines([*lines, *show_rejections(self.rejections)])
@@ -120,6 +127,16 @@ class Explanations(tuple[Explanation, ...]):
 
     def __str__(self) -> str:
         return "\n".join(f"{one.task_id}: {one}" for one in self) or "no task is wanted"
+
+
+def show_behind(services: Sequence[str]) -> str:
+    """Return a line that names the services behind which a task waits; "" if there are none."""
+    return f"it waits behind {_listed(services)}" if services else ""
+
+
+def _listed(names: Sequence[str]) -> str:
+    more = f" and {len(names) - SHOWN_MAX} more" if len(names) > SHOWN_MAX else ""
+    return ", ".join(names[:SHOWN_MAX]) + more
 
 
 def show_rejections(rejections: Mapping[str, tuple[Rejected, ...]]) -> list[str]:
@@ -159,7 +176,51 @@ def rejection_of(
     if not failed:
         return None
     also = tuple(rejecter.name for rejecter in failed[1:])
-    return failed[0].name, Rejected(info.name, failed[0].missing(info, group), also)
+    placeholders = [task for task in info.tasks.values() if is_placeholder(task)]
+    if placeholders and failed[0].check(actual := without(info, is_placeholder), group):
+        missing = f"the room on {info.name} is reserved for {_listed(_services(placeholders))}"
+    else:
+        missing = failed[0].missing(actual if placeholders else info, group)
+    return failed[0].name, Rejected(info.name, missing, also)
+
+
+def waits_behind(scheduler: Scheduler, group: TaskGroup, node_id: str = "") -> tuple[str, ...]:
+    """Return the other services whose reserved or kept room a task of ``group`` could take, on
+    any node or on ``node_id``."""
+    ahead: list[Task] = []
+    if not scheduler.reservations.owners:
+        return ()
+    turn, owners = scheduler.turn_of(group.task), scheduler.reservations.owners
+    for info in scheduler.by_id.values():
+        others = [
+            task
+            for task in info.tasks.values()
+            if is_placeholder(task) and task.service_id != group.service_id
+            if not is_reservation(task) or scheduler.turn_of(owners[task.replaces]) < turn
+        ]
+        if others and node_id in ("", info.id) and scheduler.rejected_by(info, group):  # noqa: SIM102
+            if scheduler.rejected_by(without(info, is_placeholder), group) is None:
+                ahead += others
+    return _services(ahead)
+
+
+def describe_reservation(scheduler: Scheduler, task: Task) -> str:
+    """Return where room is set aside for a waiting task; "" if there is none."""
+    info = scheduler.node_set_aside_for(task)
+    if info is None:
+        return ""
+    if not task.reserved_on:
+        return f"its slot keeps its room on {info.name}"
+    priority = scheduler.policy(task.service_id).priority
+    backfill = Backfill(scheduler, priority, task.created_at, task.service_id)
+    stopping = list(filter(scheduler.reservations.is_leaving, info.tasks.values()))
+    awaited = _services(stopping or filter(backfill.is_expected_to_end, info.tasks.values()))
+    ending = f", where it waits for tasks of {_listed(awaited)} to end" if awaited else ""
+    return f"room is reserved for it on {info.name}{ending}"
+
+
+def _services(tasks: Iterable[Task]) -> tuple[str, ...]:
+    return tuple(sorted({task.service_name or task.service_id: None for task in tasks}))
 
 
 def rejections_of(scheduler: Scheduler, group: TaskGroup) -> dict[str, tuple[Rejected, ...]]:
@@ -185,6 +246,11 @@ class GroupView:
     def rejections(self) -> dict[str, tuple[Rejected, ...]]:
         """The nodes that cannot take a task of the group, by filter."""
         return rejections_of(self.scheduler, self.group)
+
+    @cached_property
+    def behind(self) -> tuple[str, ...]:
+        """The services behind which the group's tasks wait."""
+        return waits_behind(self.scheduler, self.group)
 
     @cached_property
     def fitting(self) -> list[NodeInfo]:
@@ -272,6 +338,7 @@ class Explainer:
     """Explains tasks, and caches what those of one service share."""
 
     def __init__(self, scheduler: Scheduler) -> None:
+        scheduler.reservations.update_nodes()
         self._scheduler = scheduler
         self._views: dict[GroupKey, GroupView] = {}
 
@@ -288,15 +355,22 @@ class Explainer:
         info = scheduler.by_id.get(task.node_id)
         name = info.name if info is not None else task.node_id
         if task.state is TaskState.PENDING:
+            found = Explanation(
+                task.id, "", task.err, {}, (), reservation=describe_reservation(scheduler, task)
+            )
             if not task.node_id:
-                ranking = view.ranking(None, False)
-                return Explanation(
-                    task.id, "", task.err, view.rejections, ranking, errors=view.errors
+                return attrs.evolve(
+                    found,
+                    rejections=view.rejections,
+                    ranking=view.ranking(None, False),
+                    errors=view.errors,
+                    behind=view.behind,
                 )
             # The task was created for this node, so other nodes do not matter.
             rejected = rejection_of(scheduler, group, info) if info is not None else None
             rejections = {rejected[0]: (rejected[1],)} if rejected is not None else {}
-            return Explanation(task.id, "", task.err, rejections, ())
+            behind = waits_behind(scheduler, group, task.node_id)
+            return attrs.evolve(found, rejections=rejections, behind=behind)
         own = info if task.id in scheduler.tasks else None
         counted = own is not None and task.desired_state <= TaskState.COMPLETE
         return Explanation(task.id, name, "", {}, view.ranking(own, counted), errors=view.errors)

@@ -2,6 +2,8 @@
 
 Filters and strategies get the group instead of a task, because its tasks usually do not differ for
 them. Where they do, as for sticky slots or a plug-in that reads the slot, each task is a group.
+
+This module also defines the order of the queue (:data:`Turn`), which contains nothing random.
 """
 
 from __future__ import annotations
@@ -17,6 +19,10 @@ from pyswarm.scheduler.view import ClusterView
 
 GroupKey = tuple[str, int, str]
 """Service id and spec version; the task's own id is added if it has no spec version."""
+
+Turn = tuple[int, float, str, GroupKey]
+"""A position in the queue: the negated priority, the :func:`queue_time` and the service's name.
+The key then orders the service's spec versions and slots."""
 
 NO_CLUSTER = ClusterView({}, {})
 
@@ -38,9 +44,24 @@ def succeeds_stopped_task(task: Task) -> bool:
     return bool(task.replaces) and task.origin is TaskOrigin.UPDATED
 
 
-def _placement_order(task: Task) -> tuple[bool, int, float, str]:
-    is_ordinary = not task.replaces or not succeeds_stopped_task(task)  # most need no call
-    return is_ordinary, task.slot, task.created_at, task.id
+def queued_at(task: Task) -> float:
+    """Return when the task's slot first asked for room."""
+    return task.queued_at or task.created_at
+
+
+def queue_time(task: Task) -> float:
+    """Return the time by which a waiting task is queued.
+
+    A slot that has lost its room keeps its seniority. One that has kept its room needs none, and
+    asks for any other room like new work.
+    """
+    return task.queued_at if task.queued_at and task.kept_room is None else task.created_at
+
+
+def _placement_order(task: Task) -> tuple[bool, float, int, str]:
+    if not task.queued_at and not task.replaces:  # most tasks, without further calls
+        return True, task.created_at, task.slot, task.id
+    return not succeeds_stopped_task(task), queue_time(task), task.slot, task.id
 
 
 class TaskGroup:
@@ -59,6 +80,7 @@ class TaskGroup:
         "oldest",
         "policy",
         "cluster",
+        "_name",
     )
 
     def __init__(
@@ -82,9 +104,10 @@ class TaskGroup:
         self.counts: dict[int, int] = counts  # active tasks of the service, by node index
         self.tasks: dict[str, Task] = {task.id: task}
         self.sorted: bool = True
-        self.age: float = task.created_at
-        """The creation time of the oldest task: older groups are placed first."""
-        self.oldest: int = 1  # the number of tasks with that creation time
+        self.age: float = queue_time(task) if task.queued_at else task.created_at
+        """The earliest :func:`queue_time` of the tasks."""
+        self.oldest: int = 1  # the number of tasks with that time
+        self._name = task.service_name
         self.text: str | None = None
         """The last reason given for pending tasks; None if there was none."""
 
@@ -112,6 +135,11 @@ class TaskGroup:
         """The task that is being placed, or any task of the group if they do not differ."""
         return next(iter(self.tasks.values()))
 
+    @property
+    def turn(self) -> Turn:
+        """The position of the group's first task in the queue; the smallest is served first."""
+        return (-self.policy.priority, self.age, self._name, self.key)
+
     def count_on(self, node: NodeInfo) -> int:
         """Return the number of active tasks of the service on ``node``."""
         return self.counts.get(node.index, 0)
@@ -119,16 +147,17 @@ class TaskGroup:
     def put(self, task: Task) -> None:
         self.sorted = False
         self.tasks[task.id] = task
-        if task.created_at <= self.age:
-            self.oldest = self.oldest + 1 if task.created_at == self.age else 1
-            self.age = task.created_at
+        time = queue_time(task) if task.queued_at else task.created_at
+        if time <= self.age or not self.oldest:
+            self.oldest = self.oldest + 1 if time == self.age else 1
+            self.age = time
 
     def drop(self, task_id: str) -> None:
         task = self.tasks.pop(task_id)
-        if task.created_at == self.age:
+        if (queue_time(task) if task.queued_at else task.created_at) == self.age:
             self.oldest -= 1
             if not self.oldest and self.tasks:
-                ages = [task.created_at for task in self.tasks.values()]
+                ages = list(map(queue_time, self.tasks.values()))
                 self.age = min(ages)
                 self.oldest = ages.count(self.age)
 

@@ -12,12 +12,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from heapq import heappop, heappush
-from itertools import islice
 from typing import Any, NamedTuple, cast
 
 from pyswarm.model.codegen import copier_of, set_class
 from pyswarm.model.objects import Task
 from pyswarm.model.states import TaskState
+from pyswarm.scheduler.answers import NodeAnswers
 from pyswarm.scheduler.changelog import ChangeLog
 from pyswarm.scheduler.constraint import parse_all
 from pyswarm.scheduler.filters import FILTERS, Filter, FilterFunction, as_filter
@@ -40,6 +40,8 @@ from pyswarm.scheduler.verdicts import PASSES, REPLICAS, Verdicts, first_rejecti
 
 MESSAGE_ASSIGNED = "scheduler assigned task to node"
 SKIPPED_MAX = 32  # nodes skipped in a shared pool before a service gets a pool of its own
+ANSWERS_MAX = 1 << 15  # cached answers about room on nodes; each has a copy of its node
+ANSWERS_OVERHEAD = 32  # what a cache counts for besides its answers
 NO_LIMIT = 1 << 62
 ASSIGNED = TaskState.ASSIGNED
 copy: Callable[[Any], Any] = copier_of(Task)
@@ -58,7 +60,8 @@ def affinity(info: NodeInfo, group: TaskGroup) -> int:
 
 
 class Decision(NamedTuple):
-    """A task before and after a decision: assigned, pending with a new reason, or evicted."""
+    """A task before and after a decision: assigned, evicted, or still pending with a new
+    reason or reservation."""
 
     old: Task
     new: Task
@@ -110,6 +113,8 @@ class GroupPlacement(Rankings):
         self.load_changed: ChangeLog = ChangeLog()
         """Nodes that changed or whose load changed, for strategies with scores."""
         self.pending: dict[Shape, PendingShape] = {}
+        self._answers: dict[Hashable, NodeAnswers[Any]] = {}
+        self.may_evict: bool = True
         self.now: float = 0.0
         self.version: int | None = None
 
@@ -133,12 +138,32 @@ class GroupPlacement(Rankings):
                 return extra
         return None
 
+    def has_room(self, info: NodeInfo, group: TaskGroup) -> bool:
+        """Return whether a node passes all filters but the limit of replicas per node."""
+        passes = first_rejection(info, group.shape) == PASSES
+        return passes and all(extra.check(info, group) for extra in self.guarded_filters)
+
+    def preference(self, info: NodeInfo, group: TaskGroup) -> tuple[int, int]:
+        """Return the part of a node's score that comes before any strategy: first the service's
+        recent failures there, then its affinities."""
+        penalty = self.failures.penalties.get(group.key[:2], NO_PENALTIES).get(info.id, 0)
+        return penalty, -affinity(info, group) if group.policy.affinities else 0
+
     def score(self, info: NodeInfo, group: TaskGroup) -> Score:
-        """Return a node's score within its branch: first by affinities, then by the strategy."""
-        score = self.guarded_strategy.score(info, group)
-        if self.spreads:
-            score = (self.failures.penalties.get(group.key[:2], {}).get(info.id, 0), *score)
-        return (-affinity(info, group), *score) if group.policy.affinities else score
+        """Return a node's score within its branch."""
+        return (*self.preference(info, group), *self.guarded_strategy.score(info, group))
+
+    def _answers_for(self, question: str, group: TaskGroup, since: float = 0.0) -> NodeAnswers[Any]:
+        """Return the cached answers that all groups with this shape and priority share."""
+        key = (question, group.shape, group.policy.priority, self.may_evict)
+        found = self._answers.pop(key, None)
+        if found is None or since < found.since:
+            found = NodeAnswers(since)
+            size = sum(len(one.found) + ANSWERS_OVERHEAD for one in self._answers.values())
+            if size > ANSWERS_MAX:
+                self._answers.clear()
+        self._answers[key] = found
+        return found
 
     @property
     def reads_tasks(self) -> bool:
@@ -194,10 +219,9 @@ class GroupPlacement(Rankings):
         decisions.append(Decision(task, new))
         return True
 
-    def _place(self, group: TaskGroup, decisions: list[Decision], limit: int) -> None:
+    def _place(self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]) -> None:
+        """Place some tasks of a due group. It becomes pending if one of them finds no node."""
         group.counts = self.services.setdefault(group.key[0], {})
-        room = limit - len(decisions)
-        tasks = list(islice(group.in_order().values(), room))
         shape = group.shape
         if self.filters and not self._watches_load:
             group.shape = self._filtered(group, self.guarded_filters, self._filter_reads)
@@ -205,7 +229,7 @@ class GroupPlacement(Rankings):
             placed = self._place_by_score(group, tasks, decisions)
         elif self.spreads:
             placed = self._spread(group, tasks, decisions)
-        elif self.by_shape and not group.levels:
+        elif self.by_shape and not group.levels and group.key[:2] not in self.failures.penalties:
             placed = self._place_by_shape(group, tasks, decisions)
         else:
             placed = self._place_by_score(group, tasks, decisions)
@@ -217,7 +241,6 @@ class GroupPlacement(Rankings):
         elif placed < len(tasks):
             del self.due[group.key]
             self._keep_pending(group)
-        # Otherwise the limit was reached: the group stays due.
 
     def _place_by_shape(
         self, group: TaskGroup, tasks: Sequence[Task], decisions: list[Decision]
@@ -248,7 +271,6 @@ class GroupPlacement(Rankings):
         tells_twins_apart = bool(
             self._has_plugins
             or group.max_replicas
-            or group.key[:2] in self.failures.penalties
             or shape.node_constraints
             or shape.party
             or shape.needs.ports
@@ -336,6 +358,8 @@ class GroupPlacement(Rankings):
         new.message = message
         new.err = ""
         new.status_at = self.now
+        new.kept_room = None
+        new.reserved_on = ""
         if self.version is not None:  # as the store would set it, which saves it a copy
             new.version = self.version
             new.updated_at = self.now
@@ -383,6 +407,10 @@ class GroupPlacement(Rankings):
         self._note_load_change(info)
         if self._watches_load:  # a custom filter may depend on a node's other tasks
             self.touch_freed(info)
+
+    def _touch_reserved(self, info: NodeInfo, is_freed: bool) -> None:
+        super()._touch_reserved(info, is_freed)
+        self._note_load_change(info)
 
     def _note_load_change(self, info: NodeInfo) -> None:
         if not self.spreads:

@@ -23,8 +23,16 @@ from pyswarm.model.states import Availability, NodeState, TaskState
 from pyswarm.model.strings import printable_lines
 from pyswarm.notebook import table
 from pyswarm.scheduler.constraint import Constraint
-from pyswarm.scheduler.explain import Rejected, rejections_of, show_rejections
+from pyswarm.scheduler.explain import (
+    Rejected,
+    describe_reservation,
+    rejections_of,
+    show_behind,
+    show_rejections,
+    waits_behind,
+)
 from pyswarm.scheduler.filters import Filter, FilterFunction
+from pyswarm.scheduler.group import queued_at
 from pyswarm.scheduler.lookup import label_values, not_found
 from pyswarm.scheduler.node import NodeInfo, is_invalid_node
 from pyswarm.scheduler.picture import Picture, default_label, draw
@@ -223,7 +231,10 @@ class Plan:
         lines: list[str] = []
         for pending in self.pending:
             if pending.service == service_name and pending.reason not in lines:
-                lines += [pending.reason, *show_rejections(pending.rejections)]
+                scheduler, task = self._current_scheduler(), pending.task
+                behind = waits_behind(scheduler, scheduler.group_of(task), task.node_id)
+                notes = filter(None, (show_behind(behind), describe_reservation(scheduler, task)))
+                lines += [pending.reason, *notes, *show_rejections(pending.rejections)]
         return printable_lines(lines)
 
     def __str__(self) -> str:
@@ -308,8 +319,8 @@ def plan(
 ) -> Plan:
     """Place the tasks of ``services`` on ``nodes``, beside the ``existing`` tasks.
 
-    Global services are placed first, then the others in the given order. A spec stands for a
-    service whose id is its name.
+    Tasks are served in the order of a swarm, as if the services were created one after another. A
+    spec stands for a service whose id is its name.
 
     Raises:
         InvalidArgument: a constraint is malformed, or a node or service occurs twice.
@@ -324,7 +335,9 @@ def plan(
     by_service: dict[str, list[Task]] = {}
     tasks: dict[str, Task] = {}
     lost: list[Task] = []
+    latest = 0.0  # the creation time of the newest task
     for task in existing:
+        latest = max(latest, task.created_at)
         info = scheduler.by_id.get(task.node_id)
         if task.node_id and _is_alive(task) and is_invalid_node(info.node if info else None):
             lost.append(task)
@@ -335,7 +348,9 @@ def plan(
             tasks[task.id] = task
     names: dict[str, str] = {}
     taken: set[str] = set()
-    for order, service in enumerate(_as_services(services)):
+    seniority = {(task.service_id, task.slot): queued_at(task) for task in lost}
+    for service in _as_services(services):
+        latest += 1
         if service.id in names or service.spec.name in taken:
             raise InvalidArgument(f"service {service.spec.name} is defined twice")
         check_policy(service.spec)
@@ -346,15 +361,19 @@ def plan(
         scheduler.upsert_service(
             _with_slot_nodes(service, [*lost, *by_service.get(service.id, [])])
         )
-        for task in _wanted(scheduler, service, by_service.get(service.id, []), float(order)):
+        for task in _wanted(scheduler, service, by_service.get(service.id, []), latest):
+            if seniority and (since := seniority.get((service.id, task.slot))):
+                task = replace(task, queued_at=since)
             tasks[task.id] = task
             scheduler.upsert_task(task)
-    evicted = _settle(scheduler, tasks, now)
+    evicted = _settle(scheduler, tasks, now, latest + 1)
     shown = [task for task in tasks.values() if not _is_idle(scheduler, task)]
     return Plan(scheduler, shown, names, lost, evicted)
 
 
-def _settle(scheduler: Scheduler, tasks: dict[str, Task], now: float) -> list[Task]:
+def _settle(
+    scheduler: Scheduler, tasks: dict[str, Task], now: float, requeued_at: float
+) -> list[Task]:
     """Record decisions in ``tasks`` until there are no more; return the evicted tasks."""
     evicted = []
     while decisions := scheduler.schedule(now):
@@ -366,6 +385,7 @@ def _settle(scheduler: Scheduler, tasks: dict[str, Task], now: float) -> list[Ta
                     evicted.append(task)
                 waiting = {"node_id": "", "state": TaskState.PENDING, "assigned_generic": ()}
                 task = replace(decision.old, id=f"{task.id}.again", **waiting)
+                task = replace(task, created_at=requeued_at, queued_at=queued_at(task))
                 scheduler.upsert_task(task)
             tasks[task.id] = task
     return evicted

@@ -1,102 +1,302 @@
-"""Chooses the tasks that must stop so that a task of higher priority fits.
+"""Finds the room that waiting tasks get once stopping tasks and victims have ended.
 
 On each node, all tasks of lower priority are left out. If the waiting task then fits, they are put
 back one by one, starting with the highest priority, as long as it still fits. The rest are the
-victims, so no task is stopped that does not help. The best node is the one whose most important
-victim has the lowest priority, and then the one with the fewest victims.
+victims, and each is exchanged for a smaller one if that is enough. A gang is one victim, which
+frees room on all its nodes.
 
-Tasks that are stopping already count as gone. A waiting task therefore finds the room that was made
-for it again, with no victims, and no record of a preemption has to be stored.
+The best node is the one whose most important victim has the lowest priority, so a node that needs
+no victims comes first. Then follow the service's placement preferences, recent failures and
+affinities, the number of victims, their size, and the strategy.
+
+When all tasks have room, every victim whose room turned out not to be needed is spared.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
-import attrs
+from collections.abc import Collection, Iterable, Sequence
+from heapq import heappop, heappush
+from typing import Any, NamedTuple
 
 from pyswarm.model.objects import Task
-from pyswarm.model.states import TaskState
-from pyswarm.scheduler.group import TaskGroup
+from pyswarm.scheduler.answers import NodeAnswers
+from pyswarm.scheduler.group import TaskGroup, queued_at
 from pyswarm.scheduler.node import NodeInfo
-from pyswarm.scheduler.state import ClusterState
+from pyswarm.scheduler.placement import GroupPlacement
+from pyswarm.scheduler.reservations import is_reservation, reservation_for, without
+from pyswarm.scheduler.strategy import paths_of
 
 NO_VICTIM = -(1 << 62)  # below every priority
 
+Waiting = Sequence[tuple[TaskGroup, Task]]
+Size = tuple[int, int, int]  # thousandths of generic resources, nano-CPUs and bytes
+Branch = tuple[tuple[str, ...], ...]
 
-@attrs.frozen
-class NodeAfterEviction:
+
+class Victim(NamedTuple):
+    """Tasks that stop together: a single task, or all tasks of a gang."""
+
+    priority: int
+    tasks: tuple[Task, ...]
+    size: Size
+
+
+class Room(NamedTuple):
     """A node as it will be once ``victims`` and its stopping tasks have ended."""
 
     node: NodeInfo
-    victims: tuple[Task, ...]
-    cost: tuple[int, int, int]
+    victims: tuple[Victim, ...]
+    priority: int  # of the most important victim
+    loss: tuple[int, ...]  # the number of tasks that stop, and their size
+
+
+def size_of(tasks: Iterable[Task]) -> Size:
+    """Return what tasks reserve in total."""
+    reserved = [task.spec.resources.reservations for task in tasks]
+    return (
+        sum(need.amount for one in reserved for need in one.generic),
+        sum(one.nano_cpus for one in reserved),
+        sum(one.memory_bytes for one in reserved),
+    )
+
+
+def _keeping_order(victim: Victim) -> tuple[object, ...]:
+    """Return a sort key. Keeping gangs and small tasks first leaves few victims."""
+    first = victim.tasks[0]
+    seniority = (queued_at(first), first.service_name, first.slot, first.id)
+    return (-victim.priority, -len(victim.tasks), victim.size, *seniority)
 
 
 class Preemption:
-    """Finds room for waiting tasks one after another, and collects the ``victims``."""
+    """One search for room for waiting tasks of one service. It changes nothing on the nodes.
 
-    def __init__(self, state: ClusterState, accepts: Callable[[NodeInfo, TaskGroup], bool]) -> None:
-        self.victims: dict[str, Task] = {}
-        self._state, self._accepts = state, accepts
-        self._group: TaskGroup | None = None
-        self._rooms: dict[str, NodeAfterEviction | None] = {}  # for ``_group``, by node id
+    ``own`` has the ids of the tasks and placeholders whose room the waiting tasks take over.
+    """
 
-    def take_room(self, group: TaskGroup, node_id: str = "") -> NodeInfo | None:
-        """Return the best node for one more task, without its victims; None if there is none.
+    def __init__(self, state: GroupPlacement, priority: int, own: Collection[str] = ()) -> None:
+        self.reservations: dict[str, Task] = {}
+        """The placeholders of the tasks that have found room, by task id."""
+        self.victims: list[Victim] = []
+        self._state, self._priority, self._own = state, priority, own
+        self._stopped: dict[str, None] = {}  # the ids of the victims' tasks
+        self._taken: dict[int, list[tuple[TaskGroup, Task]]] = {}  # by node index
+        self._counts: dict[int, int] = {}  # the service's tasks by node index, reserved ones too
+        self._changed: dict[int, None] = {}  # nodes to which cached rooms do not apply
+        self._gangs: dict[str, Victim] = {}
+        self._met_gang = False
 
-        ``node_id`` restricts the search to one node.
-        """
-        if group is not self._group:
-            self._group, self._rooms = group, {}
-        nodes = self._state.by_id
-        for id in [node_id] if node_id else nodes:
-            if id not in self._rooms:
-                self._rooms[id] = self._room(nodes[id], group)
-        best = min(filter(None, self._rooms.values()), key=lambda room: room.cost, default=None)
-        if best is None:
-            return None
-        del self._rooms[best.node.id]
-        for victim in best.victims:
-            for task in self._with_gang(victim):
-                self.victims[task.id] = task
-                self._rooms.pop(task.node_id, None)
-        return best.node
+    def search(self, waiting: Waiting, own_nodes: Iterable[NodeInfo]) -> None:
+        """Find room for as many tasks as possible, in their order."""
+        self._changed = dict.fromkeys(info.index for info in own_nodes)
+        self._fill(waiting)
+        gangs = [victim for victim in self.victims if len(victim.tasks) > 1]
+        if len(self.reservations) > 1 and gangs and len(gangs) < len(self.victims):
+            # The room that a gang frees may be enough for tasks that chose their victims earlier.
+            self.victims, self._stopped = [], {}
+            for gang in gangs:
+                self._stop(gang)
+            self._fill(waiting)
+        if len(self.reservations) > 1:
+            for victim in sorted(self.victims, key=_keeping_order):
+                self._spare_if_possible(victim)
 
-    def _room(self, info: NodeInfo, group: TaskGroup) -> NodeAfterEviction | None:
+    def _fill(self, waiting: Waiting) -> None:
+        state = self._state
+        self.reservations, self._taken = {}, {}
+        self._counts = state.counts_without(waiting[0][0].service_id, self._own)
+        left: dict[TaskGroup, list[Task]] = {}
+        for group, task in waiting:
+            group.counts = self._counts
+            info = state.node_set_aside_for(task)
+            room = self._room(info, group) if info is not None else None
+            if room is not None and not room.victims and self._has_place(room.node, group):
+                self._take(group, task, room)
+            else:
+                left.setdefault(group, []).append(task)
+        for group, tasks in left.items():
+            self._fill_group(group, tasks)
+
+    def _fill_group(self, group: TaskGroup, tasks: Sequence[Task]) -> None:
+        state = self._state
+        heaps: dict[Branch, list[tuple[int, Any, int, int, Room]]] = {}
+        rooms: dict[int, Room | None] = {}
+        levels: dict[tuple[str, ...], int] = {}
+        offers = 0
+
+        def offer(index: int, room: Room | None) -> None:
+            nonlocal offers
+            rooms[index] = room
+            if room is not None and self._has_place(room.node, group):
+                info, offers = room.node, offers + 1
+                score = state.guarded_strategy.score(info, group)
+                rank = (*state.preference(info, group), *room.loss, *score)
+                heap = heaps.setdefault(paths_of(group, info) if group.levels else (), [])
+                heappush(heap, (room.priority, rank, index, offers, room))
+
+        def rank_of(branch: Branch) -> tuple[object, ...]:
+            priority, *rest = heaps[branch][0][:3]
+            return priority, [levels.get(path, 0) for path in branch], rest
+
+        for index, room in self._rooms(group, tasks[0].node_id).items():
+            offer(index, room)
+        for index, count in self._counts.items() if group.levels else ():
+            for path in paths_of(group, state.node_at(index)):
+                levels[path] = levels.get(path, 0) + count
+        for task in tasks:
+            for branch, heap in list(heaps.items()):
+                while heap and rooms[heap[0][2]] is not heap[0][4]:
+                    heappop(heap)
+                if not heap:
+                    del heaps[branch]
+            if not heaps:
+                return
+            branch = min(heaps, key=rank_of)
+            changed = self._take(group, task, heaps[branch][0][4])
+            for path in branch:
+                levels[path] = levels.get(path, 0) + 1
+            for index in changed if task is not tasks[-1] else ():
+                offer(index, self._room(state.node_at(index), group))
+
+    def _rooms(self, group: TaskGroup, node_id: str) -> dict[int, Room | None]:
+        """Return the room on each node; only on ``node_id`` for a task created for that node."""
+        state = self._state
+        if node_id or state.filters:  # the answers of custom filters cannot be shared
+            infos = [state.by_id[node_id]] if node_id else state.by_id.values()
+            return {info.index: self._room(info, group) for info in infos}
+        common = Preemption(state, self._priority)
+
+        def evaluate(info: NodeInfo) -> tuple[Room | None, bool]:
+            common._met_gang = False  # what a gang costs depends on its other nodes
+            return common._room(info, group), not common._met_gang
+
+        answers: NodeAnswers[Room] = state._answers_for("rooms", group)
+        rooms: dict[int, Room | None] = {**answers.catch_up(state, evaluate)}
+        return rooms | {index: self._room(state.node_at(index), group) for index in self._changed}
+
+    def _has_place(self, info: NodeInfo, group: TaskGroup) -> bool:
+        return not group.max_replicas or group.count_on(info) < group.max_replicas
+
+    def _take(self, group: TaskGroup, task: Task, room: Room) -> dict[int, None]:
+        """Give a room to a task; return the indexes of the nodes that this changes."""
+        index = room.node.index
+        self.reservations[task.id] = reservation_for(task, room.node)
+        self._taken.setdefault(index, []).append((group, task))
+        self._counts[index] = self._counts.get(index, 0) + 1
+        changed = {index: None}
+        for victim in room.victims:
+            changed |= self._stop(victim)
+        self._changed[index] = None
+        return changed
+
+    def _stop(self, victim: Victim) -> dict[int, None]:
+        self.victims.append(victim)
+        self._stopped |= dict.fromkeys(task.id for task in victim.tasks)
+        nodes = self._nodes_of(victim)
+        self._changed |= nodes
+        return nodes
+
+    def _nodes_of(self, victim: Victim) -> dict[int, None]:
+        return dict.fromkeys(self._state.by_id[task.node_id].index for task in victim.tasks)
+
+    def _is_gone(self, task: Task) -> bool:
+        is_leaving = self._state.reservations.is_leaving(task)
+        return is_leaving or task.id in self._stopped or task.id in self._own
+
+    # One node
+
+    def _room(self, info: NodeInfo, group: TaskGroup) -> Room | None:
+        """Return the node's room for one more task, with the fewest and smallest victims."""
+        state = self._state
         if not group.shape.admits(info):
             return None
         trial = NodeInfo(info.index, info.node, info.class_id)
-        candidates = []
+        lower: dict[str, list[Task]] = {}  # by the id of the task, or of the service for a gang
         for task in info.tasks.values():
-            if task.desired_state > TaskState.COMPLETE or task.id in self.victims:
+            if self._is_gone(task):
                 continue
-            if self._state.can_evict(task) and self._priority(task) < group.policy.priority:
-                candidates.append(task)
+            if self._may_preempt(task):
+                is_gang = state.policy(task.service_id).is_gang
+                lower.setdefault(task.service_id if is_gang else task.id, []).append(task)
             else:
                 trial.add(task)
-        if not self._accepts(trial, group):
+        for _, task in self._taken.get(info.index, ()):
+            trial.add(self.reservations[task.id])
+        if not state.has_room(trial, group):
             return None
-        victims = []
-        for task in sorted(candidates, key=self._worth_keeping):
-            trial.add(task)
-            if not self._accepts(trial, group):
+        candidates = [(self._victim(tasks[0]), tasks) for tasks in lower.values()]
+        candidates.sort(key=lambda candidate: _keeping_order(candidate[0]))
+        victims = self._choose(trial, group, candidates)
+        stopped = [task for victim in victims for task in victim.tasks]
+        highest = max((victim.priority for victim in victims), default=NO_VICTIM)
+        return Room(trial, victims, highest, (len(stopped), *size_of(stopped)))
+
+    def _choose(
+        self, trial: NodeInfo, group: TaskGroup, candidates: Sequence[tuple[Victim, list[Task]]]
+    ) -> tuple[Victim, ...]:
+        """Put as many candidates back on ``trial`` as the task allows; return the others."""
+
+        def exchange(added: list[Task], removed: list[Task]) -> bool:
+            for task in removed:
                 trial.remove(task)
-                victims.append(task)
-        highest = max(map(self._priority, victims), default=NO_VICTIM)
-        stopped = {task.id for victim in victims for task in self._with_gang(victim)}
-        return NodeAfterEviction(trial, tuple(victims), (highest, len(stopped), info.index))
+            for task in added:
+                trial.add(task)
+            if self._state.has_room(trial, group):
+                return True
+            for task in added:
+                trial.remove(task)
+            for task in removed:
+                trial.add(task)
+            return False
 
-    def _priority(self, task: Task) -> int:
-        return self._state.policy(task.service_id).priority
+        kept: list[tuple[Victim, list[Task]]] = []
+        stopped: list[tuple[Victim, list[Task]]] = []
+        for candidate in candidates:
+            (kept if exchange(candidate[1], []) else stopped).append(candidate)
+        victims = []
+        for victim, tasks in stopped:
+            smaller = [one for one in reversed(kept) if _cost(one[0]) < _cost(victim)]
+            smaller.sort(key=lambda one: _cost(one[0]))
+            other = next((one for one in smaller if exchange(tasks, one[1])), None)
+            if other is not None:
+                kept.remove(other)
+            victims.append(other or (victim, tasks))
+        if victims != stopped:  # an exchange may have made another victim needless
+            victims = [one for one in victims if not exchange(one[1], [])]
+        return tuple(victim for victim, _ in victims)
 
-    def _worth_keeping(self, task: Task) -> tuple[int, bool, int, int, float, str]:
-        """Return a sort key. Keeping small tasks first leaves few, large victims."""
-        policy, reserved = self._state.policy(task.service_id), task.spec.resources.reservations
-        size = (reserved.nano_cpus, reserved.memory_bytes)
-        return (-policy.priority, not policy.is_gang, *size, task.created_at, task.id)
+    def _may_preempt(self, task: Task) -> bool:
+        state = self._state
+        is_lower = state.policy(task.service_id).priority < self._priority
+        return is_lower and state.may_evict and state.can_evict(task) and not is_reservation(task)
 
-    def _with_gang(self, task: Task) -> list[Task]:
-        """Return the tasks that stop if ``task`` does."""
-        is_gang = self._state.policy(task.service_id).is_gang
-        return self._state.active_tasks_of(task.service_id) if is_gang else [task]
+    def _victim(self, task: Task) -> Victim:
+        state, service_id = self._state, task.service_id
+        policy = state.policy(service_id)
+        if not policy.is_gang:
+            return Victim(policy.priority, (task,), size_of((task,)))
+        self._met_gang = True
+        if service_id not in self._gangs:
+            tasks = tuple(state.room_holders_of(service_id))
+            self._gangs[service_id] = Victim(policy.priority, tasks, size_of(tasks))
+        return self._gangs[service_id]
+
+    def _spare_if_possible(self, victim: Victim) -> None:
+        """Let a victim run on if all reservations on its nodes fit beside it."""
+        state, ids = self._state, [task.id for task in victim.tasks]
+        for id in ids:
+            del self._stopped[id]
+        renewed = {}
+        for index in self._nodes_of(victim):
+            trial = without(state.node_at(index), self._is_gone)
+            for group, task in self._taken.get(index, ()):
+                if not state.has_room(trial, group):
+                    self._stopped |= dict.fromkeys(ids)
+                    return
+                renewed[task.id] = reservation_for(task, trial)
+                trial.add(renewed[task.id])
+        self.victims.remove(victim)
+        self.reservations |= renewed
+
+
+def _cost(victim: Victim) -> tuple[int, int, Size]:
+    return victim.priority, len(victim.tasks), victim.size

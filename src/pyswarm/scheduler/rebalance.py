@@ -1,29 +1,43 @@
-"""Rebalancing: finds running tasks that would get a better node if they were placed now.
+"""Rebalancing: finds the fewest running tasks that must move for a balanced swarm.
 
-Each task in turn is removed from the scheduler's state and placed again. It moves only if its new
-node ranks strictly better (see :mod:`~pyswarm.scheduler.pools` for the ranking), or if its old node
-no longer fits. So nodes that are equally good exchange no tasks, and a balanced swarm has no moves.
+A task is removed from the scheduler's state and placed again. It moves only if its new node ranks
+strictly better (see :mod:`~pyswarm.scheduler.pools` for the ranking), or if its old node no longer
+fits. So nodes that are equally good exchange no tasks, and a balanced swarm has no moves.
+
+The criteria of the ranking are settled one after another, because a move for an earlier one also
+serves the later ones: a task that leaves a crowded zone also relieves its node. For each criterion,
+tasks leave the fullest places first, so no place gives away a task and then receives one.
+
 A task that moves holds its resources on the old node until its successor runs, so no move relies on
-resources that another move frees.
+resources that another move frees. A task with data on its node never moves.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from functools import partial
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from itertools import groupby
 
 import attrs
 
 from pyswarm.model.objects import Task
 from pyswarm.model.replace import replace
-from pyswarm.model.states import TaskState
+from pyswarm.model.specs import VolumeOptions
+from pyswarm.model.states import MountType, TaskState
 from pyswarm.scheduler.explain import GroupView
 from pyswarm.scheduler.node import NodeInfo
-from pyswarm.scheduler.placement import affinity
 from pyswarm.scheduler.scheduler import Scheduler
+from pyswarm.scheduler.strategy import paths_of
 
 ROUNDS_MAX = 4
 """Rounds over all tasks: a move may let another task fit, but the first round finds most."""
+
+BY_SERVICE, BY_LOAD = 1 << 20, (1 << 20) + 1
+"""The criteria of the ranking that follow the levels of placement preferences, which count from 0:
+those that concern the task's service, and the node's whole load."""
+
+NETWORK_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs")
+"""The types of file system with which the local volume driver mounts storage of other hosts."""
 
 
 @attrs.frozen
@@ -52,45 +66,93 @@ def rebalance(
     is left as if all moves were made.
     """
     scheduler.may_evict = False
-    waiting = sorted(tasks, key=partial(_urgency, scheduler))
+    staying = {task.id: task for task in tasks if task.node_id in scheduler.by_id}
+    staying = {id: task for id, task in staying.items() if not has_local_data(task)}
+    depth = max((len(task.spec.placement.preferences) for task in staying.values()), default=0)
     found: dict[str, list[Move]] = {}
     for _ in range(ROUNDS_MAX):
-        left = []
-        for task in waiting:
-            move = _better_place(scheduler, task, now)
-            if move is None:
-                left.append(task)
-            else:
-                found.setdefault(task.service_id, []).append(move)
-        if len(left) == len(waiting):
+        before = len(staying)
+        for criterion in range(depth + 2):
+            for task in _candidates(scheduler, list(staying.values()), criterion, depth):
+                last = criterion if criterion < depth else BY_SERVICE + criterion - depth
+                if (move := _better_place(scheduler, task, now, last)) is not None:
+                    found.setdefault(task.service_id, []).append(move)
+                    del staying[task.id]
+        if len(staying) == before:
             break
-        waiting = left
     ordered = sorted(found.values(), key=lambda moves: (len(moves), moves[0].service))
     return tuple(move for moves in ordered for move in moves)[:max_moves]
 
 
-def _urgency(scheduler: Scheduler, task: Task) -> tuple[str, int, int, int]:
-    """Return a sort key: a service's tasks on its fullest nodes come first, so that fewer move."""
-    info = scheduler.by_id.get(task.node_id)
-    if info is None:
-        return task.service_name, 0, 0, -task.slot
-    count = scheduler.services.get(task.service_id, {}).get(info.index, 0)
-    return task.service_name, -count, -info.active_tasks, -task.slot
+def has_local_data(task: Task) -> bool:
+    """Return whether a task has a volume or a writable directory that only its node can provide."""
+    for mount in task.spec.container.mounts if task.spec.container is not None else ():
+        if mount.type is MountType.BIND and not mount.read_only:
+            return True
+        options = mount.volume or VolumeOptions()
+        is_remote = options.driver_options.get("type", "").lower() in NETWORK_FILE_SYSTEMS
+        if mount.type is MountType.VOLUME and options.driver in ("", "local") and not is_remote:
+            return True
+    return False
 
 
-def _better_place(scheduler: Scheduler, task: Task, now: float) -> Move | None:
-    """Place one task again and return its move; None if no other node is better."""
-    info = scheduler.by_id.get(task.node_id)
-    if info is None:
-        return None
+def _candidates(
+    scheduler: Scheduler, tasks: list[Task], criterion: int, depth: int
+) -> Iterator[Task]:
+    """Yield the tasks in the order in which they may move for a criterion: one of ``depth`` levels
+    of placement preferences, then the tasks of the service on a node, then the node's load."""
+    tasks.sort(key=lambda task: (task.service_name, -task.slot, task.id))
+    if criterion > depth:
+        yield from _by_load(scheduler, tasks)
+        return
+    for _, of_service in groupby(tasks, lambda task: task.service_name):
+        yield from _by_crowding(scheduler, list(of_service))
+
+
+def _by_load(scheduler: Scheduler, tasks: list[Task]) -> list[Task]:
+    """Return tasks with those of the worst nodes first."""
+    if not scheduler.spreads:
+        infos = scheduler.by_id
+        scores = {t.id: scheduler.score(infos[t.node_id], scheduler.group_of(t)) for t in tasks}
+        return sorted(tasks, key=lambda task: scores[task.id], reverse=True)
+    loads = {info.id: info.active_tasks for info in scheduler.by_id.values()}
+    heights = {}
+    for task in tasks:
+        heights[task.id] = loads[task.node_id]
+        loads[task.node_id] -= 1
+    return sorted(tasks, key=lambda task: -heights[task.id])
+
+
+def _by_crowding(scheduler: Scheduler, tasks: list[Task]) -> list[Task]:
+    """Return the tasks of one service, each from the fullest branch and node that is left."""
+    view = GroupView(scheduler, scheduler.group_of(tasks[0]))
+    group, levels = view.group, view.levels(None)
+    keys: dict[str, tuple[int, ...]] = {}
+    taken: Counter[str] = Counter()
+    for task in tasks:
+        info, earlier = scheduler.by_id[task.node_id], taken[task.node_id]
+        keys[task.id] = (group.count_on(info) - earlier, info.active_tasks - earlier)
+        taken[task.node_id] += 1
+    for level in reversed(range(len(group.levels))):
+        for task in sorted(tasks, key=lambda task: keys[task.id], reverse=True):
+            path = paths_of(group, scheduler.by_id[task.node_id])[level]
+            keys[task.id] = (levels[path], *keys[task.id])
+            levels[path] -= 1
+    return sorted(tasks, key=lambda task: keys[task.id], reverse=True)
+
+
+def _better_place(scheduler: Scheduler, task: Task, now: float, last: int) -> Move | None:
+    """Place one task again and return its move; None if no other node is better by the criteria up
+    to ``last``."""
+    info = scheduler.by_id[task.node_id]
     scheduler.remove_task(task.id)
     again = replace(task, node_id="", state=TaskState.PENDING, err="", assigned_generic=())
     scheduler.upsert_task(again)
     placed = next((one.new for one in scheduler.schedule(now) if one.placed), None)
     scheduler.remove_task(task.id)
     target = scheduler.by_id[placed.node_id] if placed is not None else info
-    reason = "" if target is info else _advantage(scheduler, again, info, target)
-    if not reason or placed is None:
+    criterion, reason = (0, "") if target is info else _advantage(scheduler, again, info, target)
+    if not reason or criterion > last or placed is None:
         scheduler.upsert_task(task)
         return None
     scheduler.upsert_task(replace(task, desired_state=TaskState.SHUTDOWN))
@@ -99,41 +161,31 @@ def _better_place(scheduler: Scheduler, task: Task, now: float) -> Move | None:
     return Move(task.id, name, task.slot, info.name, target.name, target.id, reason)
 
 
-def _advantage(scheduler: Scheduler, task: Task, here: NodeInfo, there: NodeInfo) -> str:
-    """Return why ``there`` is better than ``here`` for a task on neither; "" if it is not."""
+def _advantage(
+    scheduler: Scheduler, task: Task, here: NodeInfo, there: NodeInfo
+) -> tuple[int, str]:
+    """Return the first criterion by which ``there`` is better than ``here`` for a task on neither,
+    and a description of it; that is "" if it is not better."""
     group = scheduler.group_of(task)
     rejecter = scheduler.rejected_by(here, group)
     if rejecter is not None:
-        return rejecter.missing(here, group)
+        return 0, rejecter.missing(here, group)
     view = GroupView(scheduler, group)
     levels = view.levels(None)
-    now, then = view.rank(here, None, levels), view.rank(there, None, levels)
-    if then >= now:
-        return ""
-    if affinity(there, group) > affinity(here, group):
-        return f"{there.name} has a higher affinity"
-    if not scheduler.spreads or group.policy.affinities:
-        return f"{there.name} is better by the strategy {scheduler.strategy.name}"
-    return _difference(now, then, here, there, view, levels)
-
-
-def _difference(
-    now: Sequence[float],
-    then: Sequence[float],
-    here: NodeInfo,
-    there: NodeInfo,
-    view: GroupView,
-    levels: dict[tuple[str, ...], int],
-) -> str:
-    """Describe the first criterion in which two ranks differ."""
-    place = next(index for index, one in enumerate(now) if one != then[index])
-    more, fewer = round(now[place]), round(then[place])
-    branches = len(view.group.levels)
-    if place < branches:
-        old = view.candidate(here, None, levels).branches[place][0]
-        new = view.candidate(there, None, levels).branches[place][0]
-        return f"{new!r} has {fewer} other tasks of the service, {old!r} has {more}"
-    if place == branches:
-        return f"its tasks failed {more} times on {here.name} recently"
-    of = " of the service" if place == branches + 1 else ""
-    return f"{there.name} has {fewer} other tasks{of}, {here.name} has {more}"
+    if view.rank(there, None, levels) >= view.rank(here, None, levels):
+        return 0, ""
+    old, new = view.candidate(here, None, levels), view.candidate(there, None, levels)
+    for level, (source, target) in enumerate(zip(old.branches, new.branches, strict=True)):
+        if source[1] != target[1]:
+            others = f"{target[1]} other tasks of the service"
+            return level, f"{target[0]!r} has {others}, {source[0]!r} has {source[1]}"
+    if old.failures != new.failures:
+        return BY_SERVICE, f"its tasks failed {old.failures} times on {here.name} recently"
+    if old.affinity != new.affinity:
+        return BY_SERVICE, f"{there.name} has a higher affinity"
+    if not scheduler.spreads:
+        return BY_LOAD, f"{there.name} is better by the strategy {scheduler.strategy.name}"
+    if old.service_tasks != new.service_tasks:
+        others = f"{new.service_tasks} other tasks of the service"
+        return BY_SERVICE, f"{there.name} has {others}, {here.name} has {old.service_tasks}"
+    return BY_LOAD, f"{there.name} has {new.tasks} other tasks, {here.name} has {old.tasks}"

@@ -20,7 +20,8 @@ from pyswarm.scheduler.state import ClusterState
 def fields_of(state: ClusterState) -> dict[str, object]:
     """Return the state as JSON data."""
     waiting = [task for group in state.groups.values() for task in group.tasks.values()]
-    tasks = [*state.tasks.values(), *waiting, *state.preassigned.values()]
+    known = [*state.tasks.values(), *waiting, *state.preassigned.values()]
+    tasks = (state.reservations.owners | {task.id: task for task in known}).values()
     return {
         "networks": {id: list(map(attrs.astuple, needs)) for id, needs in state.drivers.items()},
         "nodes": [saved.to_text(info.node) for info in state.nodes if info is not None],

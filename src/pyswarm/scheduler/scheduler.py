@@ -6,54 +6,42 @@ node can take it. The scheduler takes plain objects, not a store, and derives al
 them: after every single change or after the result alone, it decides the same. It uses no
 randomness: ties go to the node that was known first.
 
-Tasks are placed in groups (a service and spec version), the oldest group first, in the order of
-slots. Each task goes to the node that is best at its turn, so a group gets the same places as its
-tasks would one by one. :mod:`~pyswarm.scheduler.placement` chooses the nodes.
+Waiting tasks are served in one order (:data:`~pyswarm.scheduler.group.Turn`), in groups of a
+service and spec version. Each task goes to the node that is best at its turn, so a group gets the
+same places as its tasks would one by one. This module runs the queue.
+:mod:`~pyswarm.scheduler.contention` serves one turn, and :mod:`~pyswarm.scheduler.placement`
+chooses the nodes.
 
-A group that finds no node becomes *pending by shape*. It is tried again when a node that fits its
-shape appears, and its reason is written again when the filters' verdicts have changed.
-
-Groups of higher priority go first, and may stop other tasks (:mod:`~pyswarm.scheduler.preemption`).
-Until those have ended, a *reservation* keeps the room from the groups that follow. A gang is placed
-on trial, which is undone unless all its tasks fit. Reservations last for one call of ``schedule``,
-so these groups are tried again whenever anything else is.
+A group that finds no node becomes *pending by shape*. It is tried again only after a change that
+may give it a node or a reservation, and its reason is written again when the filters' verdicts have
+changed.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import saved
-from pyswarm.model.objects import Service, Task
+from pyswarm.model.objects import Service
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskState
 from pyswarm.scheduler import saving
+from pyswarm.scheduler.backfill import Backfill
+from pyswarm.scheduler.contention import Contention
 from pyswarm.scheduler.filters import FILTERS, Filter, FilterFunction
-from pyswarm.scheduler.group import GroupKey, TaskGroup
-from pyswarm.scheduler.placement import NO_LIMIT, Decision, GroupPlacement
-from pyswarm.scheduler.preemption import Preemption
+from pyswarm.scheduler.group import TaskGroup, Turn
+from pyswarm.scheduler.node import NodeInfo
+from pyswarm.scheduler.placement import NO_LIMIT, Decision, PendingShape
+from pyswarm.scheduler.reservations import is_reservation
 from pyswarm.scheduler.strategy import STRATEGIES, Strategy
 from pyswarm.scheduler.verdicts import REPLICAS, Verdicts, sentence
 
-MESSAGE_CONFIRMED = "scheduler confirmed task can run on preassigned node"
 MESSAGE_GANG = "the gang needs room for all its tasks at once"
-Turn = tuple[int, float, GroupKey]  # a group's negated priority, age and key
 
 
-def _insert_due(queue: list[Turn], entry: Turn) -> None:
-    """Insert an entry into a queue in descending order."""
-    low, high = 0, len(queue)
-    while low < high:
-        middle = (low + high) // 2
-        if queue[middle] > entry:
-            low = middle + 1
-        else:
-            high = middle
-    queue.insert(low, entry)
-
-
-class Scheduler(GroupPlacement):
+class Scheduler(Contention):
     """Places tasks on nodes: report changes to it, then call :meth:`schedule`."""
 
     def __init__(
@@ -63,16 +51,17 @@ class Scheduler(GroupPlacement):
         filters: Iterable[Filter | FilterFunction] = (),
     ) -> None:
         super().__init__(strategy, filters)
-        self.may_evict: bool = True
-        self._reservations: list[Task] = []
-        self._seen = (0, 0)  # the ends of the change logs after the last call of ``schedule``
+        self._seen = 0  # the position in the log `freed` up to which pending groups were woken
         self.queue: list[Turn] = []
-        """Due groups, the next one last; some may no longer be due."""
+        """Due groups, the next one last; some entries may be out of date."""
 
     @property
     def is_due(self) -> bool:
         """Whether :meth:`schedule` has decisions to make without any further change."""
-        return bool(self.due or self.preassigned_due or self.to_shut_down)
+        is_unfinished = (
+            self._has_freed_room or self._has_stopped_tasks or self.reservations.must_renew
+        )
+        return bool(self.due or self.preassigned_due or self.to_shut_down or is_unfinished)
 
     def reschedule(self) -> None:
         """Forget the answers of plug-ins, and try every waiting task again."""
@@ -145,19 +134,21 @@ class Scheduler(GroupPlacement):
         for node_id in self.failures.expire(now):
             self.improve(node_id)
         self._end(decisions, limit)
-        self._confirm(decisions, limit)
-        if self._has_plugins:
-            self._follow_reads()
-        self._wake()
-        self._place_due(decisions, limit)
+        self._lowest_placed = None
+        self.regroup_changed()
+        while len(decisions) < limit:
+            self._serve_queue(self._wake(), decisions, limit)
+            if not (self._has_freed_room or self._has_stopped_tasks):
+                self._seen = self.freed.end  # trials and renewals have freed nothing in the end
+                break
+        if self.reservations.owners:
+            self.reservations.update_nodes()
         self._give_reasons(decisions, limit)
-        while self._reservations:
-            self.untrack(self._reservations.pop())
-        self._seen = (self.freed.end, self.altered.end)
         self._evict()
+        if self._has_rewritten:
+            self._has_rewritten = False
+            return _merged(decisions)
         return decisions
-
-    # Tasks that are to be shut down, and tasks created for a node
 
     def _end(self, decisions: list[Decision], limit: int) -> None:
         for task in list(self.to_shut_down.values())[: max(0, limit - len(decisions))]:
@@ -165,63 +156,94 @@ class Scheduler(GroupPlacement):
             decisions.append(Decision(task, new))
             del self.to_shut_down[task.id]
 
-    def _confirm(self, decisions: list[Decision], limit: int) -> None:
-        if self.policies and self._may_have_changed():
-            for task in self.preassigned.values():
-                if self.policy(task.service_id).priority > self.lowest_priority:
+    # Which tasks are due
+
+    def _wake(self) -> list[tuple[Turn, str]]:
+        """Queue the groups that a change may have helped. Return the turns and ids of the
+        preassigned tasks that are due, the next one last."""
+        is_repeated = self._has_freed_room or self._has_stopped_tasks
+        self._has_freed_room = self._has_stopped_tasks = False
+        if self._has_plugins:
+            self._follow_reads()
+        reservations = self.reservations
+        if reservations.owners:
+            reservations.update_nodes()
+        freed = self._wake_pending(is_repeated)
+        if reservations.reserved and self._must_lift(freed):
+            for task in reservations.lift_all():
+                if task.id in self.waiting:
+                    self.make_due(self.waiting[task.id])
+                else:
                     self.preassigned_due[task.id] = None
-        if not self.preassigned_due:
-            return
-        waiting = [self.preassigned[task_id] for task_id in self.preassigned_due]
-        waiting.sort(
-            key=lambda one: (-self.policy(one.service_id).priority, one.created_at, one.id)
-        )
-        for task in waiting:
-            if len(decisions) >= limit:
-                return
-            del self.preassigned_due[task.id]
-            info = self.by_id.get(task.node_id)
-            if info is None:
-                continue  # the node is not known yet
-            group = self.group_of(task)
-            rejected = self.rejected_by(info, group)
-            if rejected is None:
-                self._assign(task, info, group.shape, MESSAGE_CONFIRMED, decisions)
-                continue
-            if group.policy.priority > self.lowest_priority:
-                self._make_room([(group, task)], decisions)
-            if task.err != (text := rejected.explain(1)):
-                new = self.preassigned[task.id] = replace(task, err=text, status_at=self.now)
-                decisions.append(Decision(task, new))
+            self._lines.clear()
+            self._wake_pending(is_repeated)
+        elif not reservations.reserved:
+            reservations.must_renew, self._last_reserved = False, None
+        due = (self.preassigned[task_id] for task_id in self.preassigned_due)
+        return sorted(((self.turn_of(task), task.id) for task in due), reverse=True)
 
-    # Placing groups
-
-    def _wake(self) -> None:
-        """Queue the pending groups that a change may have helped."""
-        has_changed = bool(self.policies) and self._may_have_changed()
+    def _wake_pending(self, is_repeated: bool) -> Sequence[NodeInfo]:
+        """Queue the pending groups that may get room; return the nodes that have freed some."""
+        freed = self._freed_nodes()
         for pending in self.pending.values():
             verdicts = pending.verdicts
             if verdicts.catch_up(self.nodes, self.altered):
                 pending.stale = True
+            if freed and self._may_reserve(pending, freed):
+                for group in pending.groups.values():
+                    self.make_due(group)
             if not verdicts.passing:
                 continue
             newly_fits = verdicts.newly_fits or (self.filters and pending.freed != self.freed.end)
             verdicts.newly_fits, pending.freed = False, self.freed.end
             for key, group in pending.groups.items():
-                fewer_tasks = self.fewer_tasks.get(key[0], ()) if group.max_replicas else ()
-                if newly_fits or any(map(verdicts.can_take, fewer_tasks)):
+                nodes = self.fewer_tasks.get(key[0], []) if group.max_replicas else []
+                if group.policy.is_gang:  # it also waits while some nodes pass
+                    nodes = [*nodes, *(info.index for info in freed)]
+                if newly_fits or is_repeated or any(map(verdicts.can_take, nodes)):
                     self.make_due(group)
         self.fewer_tasks.clear()
-        if self.policies and (has_changed or self.due):
-            for group in self.groups.values():
-                if self._contends(group):
-                    self.make_due(group)
-        if self.on_neighbours and any(one.shape.needs.party for one in self.due.values()):
+        for task_id in self.reservations.kept if freed else ():
+            if (keeper := self.waiting.get(task_id)) is not None and keeper.key not in self.due:
+                self.make_due(keeper)
+        for info in freed if self.preassigned else ():
+            self.preassigned_due.update(self.preassigned_by_node.get(info.id, {}))
+        is_party_due = (one.shape.needs.party for one in self.due.values())
+        if self.on_neighbours and (self.preassigned_due or any(is_party_due)):
             self._wake_neighbours()
+        self._enqueue()
+        return freed
 
-    def _may_have_changed(self) -> bool:
-        is_due = bool(self.due or self.preassigned_due)
-        return is_due or self._seen != (self.freed.end, self.altered.end)
+    def _freed_nodes(self) -> Sequence[NodeInfo]:
+        """Return the nodes that may have more room than at the last call, if any task waits."""
+        seen, self._seen = self._seen, self.freed.end
+        if seen == self._seen or not (self.pending or self.preassigned or self.reservations.owners):
+            return ()
+        indexes = self.freed.since(seen)
+        infos = self.nodes if indexes is None else map(self.nodes.__getitem__, indexes)
+        return [info for info in infos if info is not None]
+
+    def _may_reserve(self, pending: PendingShape, freed: Sequence[NodeInfo]) -> bool:
+        """Return whether a group of a pending shape may get a reservation on one of these nodes."""
+        shape, groups = pending.verdicts.shape, pending.groups.values()
+        if not shape.dynamic and not self.filters:
+            return False
+        priority = max(group.policy.priority for group in groups) if self.policies else 0
+        since = min(group.age for group in groups)
+        may_end = self.stopping or self.jobs or self.latest_arrival > since
+        if not may_end and priority <= self.lowest_priority:
+            return False
+        backfill = Backfill(self, priority, since)
+        return any(backfill.may_gain_room(info, shape) for info in freed)
+
+    def _must_lift(self, freed: Sequence[NodeInfo]) -> bool:
+        """Return whether the reservations may change, or a task is due that they do not bind."""
+        last = self._last_reserved
+        if last is None or self.reservations.must_renew or (self.queue and self.queue[-1] <= last):
+            return True
+        if any(self.turn_of(self.preassigned[id]) <= last for id in self.preassigned_due):
+            return True
+        return any(is_reservation(task) for info in freed for task in info.tasks.values())
 
     def _wake_neighbours(self) -> None:
         """Queue the pending groups that a due one may let fit. They then have their turn by their
@@ -231,122 +253,49 @@ class Scheduler(GroupPlacement):
                 for group in pending.groups.values():
                     self.make_due(group)
 
-    def _place_due(self, decisions: list[Decision], limit: int) -> None:
-        queue, due = self.queue, self.due
-        self._enqueue()
-        is_ordinary = not self.policies and not self._has_plugins
-        while queue and len(decisions) < limit:
-            turn = rank, age, key = queue.pop()
-            group = due.get(key)
-            if group is None or rank != -group.policy.priority:
-                continue
-            if group.age > age:  # its oldest task left after it was queued
-                _insert_due(queue, (rank, group.age, key))
-                continue
-            if is_ordinary:
-                if len(group.tasks) == 1 and self._place_one(group, decisions):
-                    continue
-                self._place(group, decisions, limit)
-            else:
-                self._place_by_policy(group, decisions, limit)
-                if self._has_plugins and self._follow_reads():
-                    self._enqueue()
-            if key in due:
-                _insert_due(queue, turn)
-        if not due:
-            queue.clear()
-
     def _enqueue(self) -> None:
         if self.fresh:
             due = self.due
-            self.queue += [(-g.policy.priority, g.age, g.key) for g in self.fresh if g.key in due]
+            self.queue += [group.turn for group in self.fresh if group.key in due]
             self.fresh.clear()
             self.queue.sort(reverse=True)  # cheap: it is made of sorted runs
 
-    # Priorities and gangs
+    # The queue
 
-    def _contends(self, group: TaskGroup) -> bool:
-        return group.policy.is_gang or group.policy.priority > self.lowest_priority
+    def _serve_queue(
+        self, preassigned: list[tuple[Turn, str]], decisions: list[Decision], limit: int
+    ) -> None:
+        """Serve due tasks in order, until room is freed that an earlier task may want."""
+        queue, due = self.queue, self.due
+        is_ordinary = not (self.policies or self._has_plugins or self.reservations.owners)
+        while (queue or preassigned) and len(decisions) < limit and not self._has_freed_room:
+            if preassigned and (not queue or preassigned[-1][0] < queue[-1]):
+                task_id = preassigned.pop()[1]
+                self.preassigned_due.pop(task_id, None)
+                self._serve_preassigned(self.preassigned[task_id], decisions, limit)
+            else:
+                turn = queue.pop()
+                group = due.get(turn[3])
+                if group is None or turn[0] != -group.policy.priority:
+                    continue
+                if group.age <= turn[1]:  # otherwise its oldest task left after it was queued
+                    if is_ordinary and len(group.tasks) == 1 and self._place_one(group, decisions):
+                        continue
+                    self._serve_group(group, self._rival_of(group), decisions, limit)
+                if turn[3] in due:
+                    _insert(queue, due[turn[3]].turn)
+            if self._has_plugins and self._follow_reads():
+                self._has_freed_room = True  # all groups were formed again
+        if not due:
+            queue.clear()
+            self.fresh.clear()
 
-    def _place_by_policy(self, group: TaskGroup, decisions: list[Decision], limit: int) -> None:
-        if group.policy.is_gang:
-            self._place_gang(group.service_id, decisions)
-            return
-        is_simple = len(group.tasks) == 1 and not self._has_plugins and not group.policy.affinities
-        if is_simple and self._place_one(group, decisions):
-            return
-        self._place(group, decisions, limit)
-        if self._contends(group) and group.key not in self.due and not self._has_read_more():
-            self._make_room([(group, task) for task in group.in_order().values()], decisions)
-
-    def _place_gang(self, service_id: str, decisions: list[Decision]) -> None:
-        """Place all waiting tasks of a service, or none. A gang that cannot be completed stops."""
-        size, members = self.policy(service_id).gang_size, self.active_tasks_of(service_id)
-        groups = self._groups_of(service_id)
-        if len(members) + sum(len(group.tasks) for group in groups) >= size:
-            trial: list[Decision] = []
-            for group in groups:
-                self.due[group.key] = group
-                self._place(group, trial, NO_LIMIT)
-            left = [(group, task) for group in groups for task in group.in_order().values()]
-            if not left:
-                decisions += trial
-                return
-            is_final = not self._has_read_more()
-            will_fit = is_final and self._make_room(left, decisions, all_or_none=True)
-            for old, new in trial:
-                self.upsert_task(old)
-                if will_fit:
-                    self._reserve(new)
-            if is_final and not will_fit and len(members) < (size or NO_LIMIT):
-                self._stop(members, "the rest of its gang has no room", decisions)
-        for group in self._groups_of(service_id):
-            self.due.pop(group.key, None)
-            self._keep_pending(group)
-
-    def _groups_of(self, service_id: str) -> list[TaskGroup]:
-        keys = sorted(key for key in self.groups if key[0] == service_id)
-        return [self.groups[key] for key in keys]
-
-    def _make_room(
-        self,
-        waiting: Sequence[tuple[TaskGroup, Task]],
-        decisions: list[Decision],
-        *,
-        all_or_none: bool = False,
-    ) -> bool:
-        """Evict tasks of lower priority and reserve their room; return whether all tasks get
-        some."""
-        if not waiting or not self.may_evict:
-            return False
-        search = Preemption(self, lambda info, group: self.rejected_by(info, group) is None)
-        before = len(self._reservations)
-        for group, task in waiting:
-            group.counts = self.services.get(task.service_id, {})
-            if (info := search.take_room(group, task.node_id)) is None:
-                break
-            self._reserve(self._assigned(task, info, group.shape, ""))
-        is_complete = len(self._reservations) - before == len(waiting)
-        if is_complete or not all_or_none:
-            self._stop(search.victims.values(), f"preempted by {task.service_name}", decisions)
-        else:
-            while len(self._reservations) > before:
-                self.untrack(self._reservations.pop())
-        return is_complete
-
-    def _reserve(self, task: Task) -> None:
-        # Without a slot, a reservation is never chosen as a victim.
-        self._reservations.append(
-            replace(task, id=f"{task.id}.reserved", slot=0, job_iteration=None)
-        )
-        self.track(self._reservations[-1])
-
-    def _stop(self, tasks: Iterable[Task], why: str, decisions: list[Decision]) -> None:
-        for task in tasks if self.may_evict else ():
-            if self.can_evict(task):
-                new = replace(task, desired_state=TaskState.SHUTDOWN, err=why)
-                self.upsert_task(new)
-                decisions.append(Decision(task, new))
+    def _rival_of(self, group: TaskGroup) -> Turn | None:
+        """Return the next turn of another group."""
+        queue = self.queue
+        while queue and (queue[-1][3] == group.key or queue[-1][3] not in self.due):
+            queue.pop()
+        return queue[-1] if queue else None
 
     # Pending groups
 
@@ -400,3 +349,22 @@ class Scheduler(GroupPlacement):
         if group.policy.is_gang:
             explanation = "; ".join(filter(None, (MESSAGE_GANG, explanation)))
         return f"no suitable node ({explanation})" if explanation else "no suitable node"
+
+
+def _insert(queue: list[Turn], turn: Turn) -> None:
+    """Insert a turn into a queue in descending order."""
+    queue.insert(bisect_left(queue, True, key=lambda other: other <= turn), turn)
+
+
+def _merged(decisions: list[Decision]) -> list[Decision]:
+    """Combine the decisions about each waiting task into one."""
+    merged: list[Decision | None] = []
+    waiting: dict[str, int] = {}  # positions in `merged`
+    for old, new in decisions:
+        if (position := waiting.pop(new.id, None)) is not None:
+            earlier, merged[position] = merged[position], None
+            old = old if earlier is None else earlier.old
+        if new.state <= TaskState.PENDING:
+            waiting[new.id] = len(merged)
+        merged.append(Decision(old, new) if old != new else None)
+    return [decision for decision in merged if decision is not None]

@@ -9,7 +9,9 @@ resources: a filter's answer can have changed only for them.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Collection, Mapping
+from math import inf
 
 import attrs
 
@@ -20,15 +22,17 @@ from pyswarm.model.states import TaskState
 from pyswarm.scheduler.changelog import ChangeLog
 from pyswarm.scheduler.constraint import fold
 from pyswarm.scheduler.failures import Failures, is_failure
-from pyswarm.scheduler.group import GroupKey, TaskGroup, group_key, single_key
+from pyswarm.scheduler.group import GroupKey, TaskGroup, group_key, queue_time, single_key
 from pyswarm.scheduler.neighbours import ConstrainedService, may_mean, on_neighbours
 from pyswarm.scheduler.node import ClassKey, NodeInfo, class_key
+from pyswarm.scheduler.reservations import Reservations
 from pyswarm.scheduler.shape import NO_NEEDS, Needs, PluginNeed, Shape, needs_of, network_needs
 from pyswarm.scheduler.tree import Tree
 from pyswarm.scheduler.units import same_units
 from pyswarm.scheduler.view import ClusterView
 
-ASSIGNED, RUNNING, COMPLETE = TaskState.ASSIGNED, TaskState.RUNNING, TaskState.COMPLETE
+ASSIGNED, READY = TaskState.ASSIGNED, TaskState.READY
+RUNNING, COMPLETE = TaskState.RUNNING, TaskState.COMPLETE
 
 NEIGHBOURS_SLACK = 32  # unused constraints on neighbours that are tolerated
 
@@ -37,6 +41,11 @@ def _kilobytes(needs: Needs) -> int:
     """Estimate the memory of a shape, which has its constraints as strings and parsed."""
     items = (needs.constraints, needs.platforms, needs.plugins, needs.generic, needs.ports)
     return 1 + (3 * sum(map(len, needs.constraints)) + 128 * sum(map(len, items))) // 1024
+
+
+def is_job(task: Task) -> bool:
+    """Return whether a task is meant to end by itself."""
+    return task.job_iteration is not None or task.desired_state is COMPLETE
 
 
 class ClusterState:
@@ -88,6 +97,13 @@ class ClusterState:
         self.cluster: ClusterView = ClusterView(self.by_id, self.service_labels)
         self.global_jobs: dict[str, None] = {}
         self.by_task: bool = False  # whether every task is a group of its own
+        self.reservations: Reservations = Reservations(self.by_id, self.tasks, self._touch_reserved)
+        self.stopping: dict[str, None] = {}  # the tasks on nodes that are being shut down
+        self.jobs: dict[str, None] = {}  # the tasks of jobs that hold resources or host ports
+        self.latest_arrival: float = -inf
+        """No other task that holds any has a slot that asked for room later than this."""
+        self._priorities: Counter[int] = Counter()  # the services with each priority but 0
+        self._changed_policies: dict[str, None] = {}  # services whose groups may be out of date
 
     # Services
 
@@ -114,11 +130,35 @@ class ClusterState:
             self.policies[service_id] = policy
         if slot_nodes:
             self.slot_nodes[service_id] = slot_nodes
-        if old[0].priority != policy.priority:  # this changes whom other services may preempt
-            self.lowest_priority = min([0, *(one.priority for one in self.policies.values())])
-            self.regroup()
-        elif old != (policy, slot_nodes):
-            self.regroup(service_id)
+        if old[0].priority != policy.priority:
+            self._priorities[policy.priority] += 1
+            self._priorities[old[0].priority] -= 1
+            if (
+                policy.priority < self.lowest_priority
+                or old[0].priority == self.lowest_priority < 0
+            ):
+                self.lowest_priority = min([0, *+self._priorities])
+        if old == (policy, slot_nodes):
+            return
+        if self.waiting or self.preassigned:
+            self._changed_policies[service_id] = None
+        if old[0] != policy:  # this may change whom other services can preempt
+            for task in self.room_holders_of(service_id):
+                self.touch_freed(self.by_id[task.node_id])
+
+    def regroup_changed(self) -> None:
+        """Form the groups again of the services whose policies have changed."""
+        changed, self._changed_policies = self._changed_policies, {}
+        for group in [g for g in self.groups.values() if g.key[0] in changed] if changed else ():
+            policy = self.policy(group.service_id)
+            if group.policy != policy or policy.is_sticky:
+                self._regroup(group)
+        for task in self.preassigned.values() if changed else ():
+            if task.service_id in changed:
+                self.preassigned_due[task.id] = None
+        owners = self.reservations.owners.values() if changed else ()
+        if any(task.service_id in changed for task in owners):
+            self.reservations.must_renew = True
 
     def policy(self, service_id: str) -> Policy:
         """Return the scheduling policies of a service."""
@@ -136,6 +176,35 @@ class ClusterState:
         tasks = (task for info in infos if info is not None for task in info.tasks.values())
         own = (one for one in tasks if one.service_id == service_id)
         return sorted((t for t in own if t.desired_state <= COMPLETE), key=lambda t: (t.slot, t.id))
+
+    def room_holders_of(self, service_id: str) -> list[Task]:
+        """Return the active tasks of a service, and whatever keeps room for its slots."""
+        found = {task.id: task for task in self.active_tasks_of(service_id)}
+        return list((found | self.reservations.holders_of_kept_room(service_id)).values())
+
+    def counts_of(self, service_id: str) -> dict[int, int]:
+        """Return the number of a service's active tasks by node index."""
+        return self.services.get(service_id, {})
+
+    def counts_without(self, service_id: str, task_ids: Collection[str]) -> dict[int, int]:
+        """Return a copy of :meth:`counts_of` that leaves out some tasks."""
+        counts = dict(self.counts_of(service_id))
+        for task in filter(None, map(self.tasks.get, task_ids)):
+            if task.desired_state <= COMPLETE:
+                counts[self.by_id[task.node_id].index] -= 1
+        return counts
+
+    def node_set_aside_for(self, task: Task) -> NodeInfo | None:
+        """Return the node on which a waiting task has a reservation, or else kept room."""
+        room = self.reservations.kept.get(task.id)
+        node_id = self.reservations.reserved.get(task.id) or (room.node_id if room else "")
+        return self.by_id.get(node_id)
+
+    def node_at(self, index: int) -> NodeInfo:
+        """Return a node that is known to exist."""
+        info = self.nodes[index]
+        assert info is not None
+        return info
 
     # Nodes
 
@@ -164,9 +233,11 @@ class ClusterState:
 
     def remove_node(self, node_id: str) -> None:
         """Remove a node. Its tasks stay until they are removed themselves."""
-        info = self.by_id.pop(node_id, None)
+        info = self.by_id.get(node_id)
         if info is None:
             return
+        self.reservations.leave_node(info)
+        del self.by_id[node_id]
         for task in list(info.tasks.values()):
             self._uncount(info, task)
             self.orphans.setdefault(node_id, {})[task.id] = task
@@ -233,6 +304,14 @@ class ClusterState:
         if self.preassigned_by_node:
             self.preassigned_due.update(self.preassigned_by_node.get(info.id, {}))
 
+    def _touch_reserved(self, info: NodeInfo, is_freed: bool) -> None:
+        """Note that other room is set aside on a node."""
+        self.altered.append(info.index)
+        self.altered.trim(len(self.by_id))
+        if is_freed:
+            self.freed.append(info.index)
+            self.freed.trim(len(self.by_id))
+
     def upsert_network(self, network: Network) -> None:
         """Add or update a network, which decides what its tasks need of a node."""
         needs = network_needs(network)
@@ -271,6 +350,13 @@ class ClusterState:
                     self._recount(info, task)
                 return
             self.untrack(old)
+        if (
+            task.kept_room is not None
+            or task.reserved_on
+            or (task.desired_state is READY and state > RUNNING)
+            or task.id in self.reservations.owners
+        ):
+            self.reservations.note(task)
         if state is TaskState.PENDING:
             self._wait(task)
             return
@@ -285,6 +371,8 @@ class ClusterState:
         old = self.tasks.get(task_id)
         if old is not None:
             self.untrack(old)
+        if task_id in self.reservations.owners:
+            self.reservations.forget(task_id)
         self._leave(task_id)
         for node_id in self.failures.forget(task_id):
             self.improve(node_id)
@@ -332,14 +420,22 @@ class ClusterState:
     def count(self, info: NodeInfo, task: Task) -> None:
         if info.add(task):
             self.touch_altered(info)
+            if is_job(task):
+                self.jobs[task.id] = None
+            elif (arrival := task.queued_at or task.created_at) > self.latest_arrival:
+                self.latest_arrival = arrival
             if task.assigned_generic:
                 self.cluster.demand.count(task, 1)
         if self.on_neighbours:
             self._touch_neighbours(info)
         if task.desired_state <= COMPLETE:
             self._count_active(info, task.service_id)
+        else:
+            self.stopping[task.id] = None
 
     def _uncount(self, info: NodeInfo, task: Task) -> None:
+        if self.jobs:
+            self.jobs.pop(task.id, None)
         if task.assigned_generic:
             self.cluster.demand.count(task, -1)
         if info.remove(task) or self.on_neighbours:
@@ -347,6 +443,8 @@ class ClusterState:
         self.touch_freed(info)
         if task.desired_state <= COMPLETE:
             self._uncount_active(info, task.service_id)
+        else:
+            del self.stopping[task.id]
 
     def _touch_neighbours(self, info: NodeInfo) -> None:
         """Note that a node's tasks changed, so a neighbour may now fit there, or no longer."""
@@ -368,9 +466,11 @@ class ClusterState:
         if self.on_neighbours:
             self._touch_neighbours(info)
         if task.desired_state <= COMPLETE:
+            del self.stopping[task.id]
             info.active_tasks += 1
             self._count_active(info, task.service_id)
         else:
+            self.stopping[task.id] = None
             info.active_tasks -= 1
             self.touch_freed(info)
             self._uncount_active(info, task.service_id)
@@ -445,14 +545,26 @@ class ClusterState:
     def regroup(self, service_id: str = "") -> None:
         """Form the groups of one service or of all services again, and make their tasks due."""
         for group in [one for one in self.groups.values() if service_id in ("", one.key[0])]:
-            tasks = list(group.tasks.values())
-            for task in tasks:
-                self._leave_group(task.id)
-            for task in tasks:
-                self._wait_in_group(task)
+            self._regroup(group)
         for task in self.preassigned.values():
             if service_id in ("", task.service_id):
                 self.preassigned_due[task.id] = None
+
+    def _regroup(self, group: TaskGroup) -> None:
+        tasks = list(group.tasks.values())
+        for task in tasks:
+            self._leave_group(task.id)
+        for task in tasks:
+            self._wait_in_group(task)
+
+    def replace_in_group(self, group: TaskGroup, task: Task) -> None:
+        """Replace a waiting task by a version with the same needs."""
+        if queue_time(task) == queue_time(group.tasks[task.id]):
+            group.tasks[task.id] = task
+        else:
+            group.drop(task.id)
+            group.put(task)
+            self.make_due(group)
 
     @staticmethod
     def _same_needs(old: Task, new: Task) -> bool:
@@ -460,6 +572,7 @@ class ClusterState:
         return (
             old.spec_version == new.spec_version
             and (old.origin, old.replaces) == (new.origin, new.replaces)  # these decide its turn
+            and old.kept_room == new.kept_room
             and (old.spec is new.spec or old.spec == new.spec)
             and (old.endpoint is new.endpoint or old.endpoint == new.endpoint)
             and (old.networks is new.networks or old.networks == new.networks)

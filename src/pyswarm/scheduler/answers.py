@@ -1,0 +1,48 @@
+"""A cache of one answer for each node, of which only those of changed nodes are computed again."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Generic, TypeVar
+
+from pyswarm.scheduler.node import NodeInfo
+from pyswarm.scheduler.state import ClusterState
+
+T = TypeVar("T")
+
+
+class NodeAnswers(Generic[T]):
+    """The answers to one question by node index. Nodes without an answer take no memory."""
+
+    __slots__ = ("found", "since", "_volatile", "_positions")
+
+    def __init__(self, since: float) -> None:
+        self.found: dict[int, T] = {}
+        self.since: float = since
+        """The earliest time from which an asker may have waited, if the answers depend on it."""
+        self._volatile: list[int] = []
+        self._positions = (-1, -1)
+
+    def catch_up(
+        self, state: ClusterState, evaluate: Callable[[NodeInfo], tuple[T | None, bool]]
+    ) -> Mapping[int, T]:
+        """Return the current answers. ``evaluate`` returns a node's answer, and whether that stays
+        valid until the node or its tasks change."""
+        freed = state.freed.since(self._positions[0])
+        altered = state.altered.since(self._positions[1])
+        self._positions = (state.freed.end, state.altered.end)
+        if freed is None or altered is None:
+            changed = dict.fromkeys(range(len(state.nodes)))
+        else:
+            changed = dict.fromkeys([*freed, *altered, *self._volatile])
+        self._volatile = []
+        for index in changed:
+            info = state.nodes[index]
+            answer, is_stable = (None, True) if info is None else evaluate(info)
+            if answer is None:
+                self.found.pop(index, None)
+            else:
+                self.found[index] = answer
+            if not is_stable:
+                self._volatile.append(index)
+        return self.found

@@ -1,0 +1,162 @@
+"""Reserves room for a gang or large task, so that later work cannot overtake it for ever.
+
+The scheduler does not know when tasks end. It expects jobs to end, and services to stay. A waiting
+task reserves a node if it would fit there without the jobs, the tasks of lower priority, and the
+*later work*: slots that first asked for room after it began to wait. Later work then gets only what
+the reservation leaves free, as with backfill in Slurm.
+
+So a task that only older services keep out, or that fits on no node, holds up nobody. When those
+services are gone, it needs to wait only for the tasks that have overtaken it until then.
+
+A node on which only jobs are in the way comes first, since they are certain to end. Among equals,
+a task keeps its node, or else takes the one that lacks least.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from pyswarm.model.objects import Task
+from pyswarm.scheduler.answers import NodeAnswers
+from pyswarm.scheduler.group import TaskGroup, queued_at
+from pyswarm.scheduler.node import NodeInfo
+from pyswarm.scheduler.placement import GroupPlacement
+from pyswarm.scheduler.preemption import Waiting
+from pyswarm.scheduler.reservations import holds_room, is_reservation, reservation_for, without
+from pyswarm.scheduler.shape import Shape
+from pyswarm.scheduler.state import is_job
+
+NEVER = float("inf")
+
+Rank = tuple[bool, float, int]  # whether services must end, what the node lacks, and its index
+
+
+class Backfill:
+    """One search for reservations for tasks of ``service_id`` that wait ``since`` a cluster time.
+
+    ``own`` has the ids of the tasks and placeholders whose room the waiting tasks take over.
+    """
+
+    def __init__(
+        self,
+        state: GroupPlacement,
+        priority: int,
+        since: float,
+        service_id: str = "",
+        own: Collection[str] = (),
+    ) -> None:
+        self.reservations: dict[str, Task] = {}
+        """The placeholders of the tasks that have found room, by task id."""
+        self._state, self._priority, self._since = state, priority, since
+        self._service_id, self._own = service_id, own
+        self._taken: dict[int, list[Task]] = {}  # placeholders by node index
+        self._counts: dict[int, int] = {}
+
+    def search(self, waiting: Waiting) -> None:
+        """Find a node for as many tasks as possible."""
+        state = self._state
+        self._counts = state.counts_without(self._service_id, self._own)
+        for since in (NEVER, self._since):  # at first, no service is expected to end
+            left: dict[TaskGroup, list[Task]] = {}
+            for group, task in waiting:
+                group.counts = self._counts
+                if task.id in self.reservations:
+                    continue
+                info = state.by_id.get(task.node_id) or state.node_set_aside_for(task)
+                if (info is None or not self._take(info, group, task, since)) and not task.node_id:
+                    left.setdefault(group, []).append(task)
+            for group, tasks in left.items():
+                tasks.reverse()
+                for needs_services, _, index in self._ranked(group):
+                    if not tasks or (needs_services and since == NEVER):
+                        break
+                    while tasks and self._take(state.node_at(index), group, tasks[-1], since):
+                        tasks.pop()
+
+    def may_gain_room(self, info: NodeInfo, shape: Shape) -> bool:
+        """Return whether tasks are expected to end on a node that may let a task fit there."""
+        ending = filter(self.is_expected_to_end, info.tasks.values())
+        if not any(self._state.filters or _competes(task, shape) for task in ending):
+            return False
+        return self._may_fit(info, shape)
+
+    def _may_fit(self, info: NodeInfo, shape: Shape) -> bool:
+        if not shape.admits(info):
+            return False
+        trial = self._later(info, self._since)
+        return shape.has_room(trial) and shape.ports_free(trial)
+
+    def is_expected_to_end(self, task: Task) -> bool:
+        """Return whether the waiting tasks can expect to get the room of a task on a node."""
+        return self._ends(task, self._since)
+
+    def _ranked(self, group: TaskGroup) -> list[Rank]:
+        """Return the nodes that are worth trying, best first."""
+        answers: NodeAnswers[Rank] = self._state._answers_for("backfill", group, self._since)
+        common, shape = Backfill(self._state, self._priority, answers.since), group.shape
+
+        def evaluate(info: NodeInfo) -> tuple[Rank | None, bool]:
+            if not common._may_fit(info, shape):
+                return None, True
+            needs_services = not shape.fits(common._later(info, NEVER))
+            return (needs_services, _shortage(info, shape), info.index), True
+
+        return sorted(answers.catch_up(self._state, evaluate).values())
+
+    def _take(self, info: NodeInfo, group: TaskGroup, task: Task, since: float) -> bool:
+        trial = without(info, lambda other: self._ends(other, since))
+        for placeholder in self._taken.get(info.index, ()):
+            trial.add(placeholder)
+        if self._state.rejected_by(trial, group) is not None:
+            return False
+        self.reservations[task.id] = reservation_for(task, trial)
+        self._taken.setdefault(info.index, []).append(self.reservations[task.id])
+        self._counts[info.index] = self._counts.get(info.index, 0) + 1
+        return True
+
+    def _later(self, info: NodeInfo, since: float) -> NodeInfo:
+        """Return a node as it will be; the node itself if none of its tasks is expected to end."""
+        if not any(self._ends(task, since) for task in info.tasks.values()):
+            return info
+        return without(info, lambda task: self._ends(task, since))
+
+    def _ends(self, task: Task, since: float) -> bool:
+        state = self._state
+        if is_reservation(task):
+            return False
+        if task.id in self._own or state.reservations.is_leaving(task):
+            return True
+        policy, is_own = state.policy(task.service_id), task.service_id == self._service_id
+        is_rival = not is_own and policy.priority <= self._priority and state.can_evict(task)
+        if is_rival and policy.priority < self._priority and state.may_evict:
+            return True
+        if is_job(task):
+            return not (is_own and policy.is_gang) and holds_room(task)
+        return is_rival and queued_at(task) > since and holds_room(task)
+
+
+def _competes(task: Task, shape: Shape) -> bool:
+    """Return whether a task may hold something that tasks of a shape need."""
+    held, needs = task.spec.resources.reservations, shape.needs
+    return bool(
+        (needs.nano_cpus and held.nano_cpus)
+        or (needs.memory_bytes and held.memory_bytes)
+        or (needs.generic and task.assigned_generic)
+        or (needs.ports and task.endpoint)
+        or needs.party
+    )
+
+
+def _shortage(info: NodeInfo, shape: Shape) -> float:
+    """Return about how much of a node must become free for a task."""
+    needs, offer = shape.needs, info.offer
+    lacking = 0.0
+    if needs.nano_cpus:
+        lacking += max(needs.nano_cpus - info.nano_cpus, 0) / offer.nano_cpus
+    if needs.memory_bytes:
+        lacking += max(needs.memory_bytes - info.memory_bytes, 0) / offer.memory_bytes
+    for need in needs.generic:
+        units = info.units[need.kind]
+        if not units.has(need):
+            lacking += (max(need.count, 1) - units.whole) / units.total
+    return lacking

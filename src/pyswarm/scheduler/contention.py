@@ -1,0 +1,438 @@
+"""One turn of a service in the queue: its tasks get nodes, or else room is set aside for them.
+
+Tasks first return to the room that their slots have kept, unless a better node is free. Those that
+find no node reserve the room of stopping tasks and of victims
+(:mod:`~pyswarm.scheduler.preemption`), or else room that becomes free later
+(:mod:`~pyswarm.scheduler.backfill`). A gang is placed on trial, which is undone unless all its
+tasks fit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable, Sequence
+from itertools import chain, islice, takewhile
+from math import inf
+
+from pyswarm.model.objects import KeptRoom, Task
+from pyswarm.model.replace import replace
+from pyswarm.model.states import TaskOrigin, TaskState
+from pyswarm.scheduler.backfill import Backfill
+from pyswarm.scheduler.filters import Filter, FilterFunction
+from pyswarm.scheduler.group import TaskGroup, Turn, queue_time, succeeds_stopped_task
+from pyswarm.scheduler.node import NodeInfo, host_ports, is_invalid_node
+from pyswarm.scheduler.placement import MESSAGE_ASSIGNED, NO_LIMIT, Decision, GroupPlacement
+from pyswarm.scheduler.preemption import Preemption, Waiting
+from pyswarm.scheduler.reservations import KEPT, is_placeholder, is_reservation, room_of, without
+from pyswarm.scheduler.shape import FITS, Needs, Shape
+from pyswarm.scheduler.strategy import Strategy
+
+MESSAGE_CONFIRMED = "scheduler confirmed task can run on preassigned node"
+MESSAGE_GANG_STOPPED = "the rest of its gang has no room"
+
+
+class Contention(GroupPlacement):
+    """The part of the scheduler that serves one group, gang or preassigned task."""
+
+    def __init__(
+        self, strategy: Strategy | str, filters: Iterable[Filter | FilterFunction]
+    ) -> None:
+        super().__init__(strategy, filters)
+        self._has_freed_room = False  # whether the queue must be served again from its start
+        self._has_stopped_tasks = False  # the same, but once its end is reached
+        self._has_rewritten = False  # whether a task may be in more than one decision
+        self._last_reserved: Turn | None = None  # no owner of a reservation has a later turn
+        self._lines: dict[Hashable, str] = {}  # the task that has backfill reserved for its kind
+        self._lowest_placed: int | None = None  # the lowest priority on any node, once needed
+
+    # Groups
+
+    def _serve_group(
+        self, group: TaskGroup, rival: Turn | None, decisions: list[Decision], limit: int
+    ) -> None:
+        """Serve the tasks of a group that come before the next turn in the queue, ``rival``."""
+        if group.policy.is_gang:
+            self._serve_gang(group.service_id, decisions)
+            return
+        start = len(decisions)
+        if self.reservations.kept:
+            self._return_to_kept_room(group, decisions, limit)
+        if group.key in self.due and len(decisions) == start:
+            self._place_first(group, rival, decisions, limit)
+        if self.reservations.owners:
+            self._release(decisions[start:])
+        if group.key in self.groups and group.key not in self.due and not self._has_read_more():
+            self._set_room_aside([group], decisions, limit)
+
+    def _place_first(
+        self, group: TaskGroup, rival: Turn | None, decisions: list[Decision], limit: int
+    ) -> None:
+        is_simple = len(group.tasks) == 1 and not self._has_plugins and not group.policy.affinities
+        if is_simple and self._place_one(group, decisions):
+            return
+        tasks: Iterable[Task] = group.in_order().values()
+        if rival is not None and group.oldest < len(group.tasks):
+            rank, age, name, key = group.turn
+            tasks = takewhile(
+                lambda task: (
+                    succeeds_stopped_task(task)
+                    or (time := queue_time(task)) == age
+                    or (rank, time, name, key) < rival
+                ),
+                tasks,
+            )
+        self._place(group, list(islice(tasks, limit - len(decisions))), decisions)
+
+    # Kept room
+
+    def _return_to_kept_room(self, group: TaskGroup, decisions: list[Decision], limit: int) -> None:
+        """Place the tasks of a group whose predecessors have ended."""
+        keepers = self._keepers(group, decisions)
+        lifted = (task for task in keepers if self.reservations.lift_kept(task.id))
+        if returning := list(islice(lifted, limit - len(decisions))):
+            self._place(group, returning, decisions)
+            self._place_on_kept_nodes(group, returning, decisions)
+            self._restore_kept(returning, decisions)
+
+    def _keepers(self, group: TaskGroup, decisions: list[Decision]) -> list[Task]:
+        """Return the tasks of a group that keep room, after giving up what is of no use to them."""
+        kept = self.reservations.kept
+        keepers = []
+        for task in [task for task in group.in_order().values() if task.id in kept]:
+            if self._may_keep(group.shape, kept[task.id]):
+                keepers.append(task)
+            else:
+                self._give_up_kept_room(task, decisions)
+        return keepers
+
+    def _may_keep(self, shape: Shape, room: KeptRoom) -> bool:
+        """Return False if the slot must move to another node. If its new spec may run on no node,
+        it keeps its room for the rollback."""
+
+        def is_allowed(info: NodeInfo) -> bool:
+            return shape.class_fit(info) == FITS and shape.named(info)
+
+        info = self.by_id.get(room.node_id)
+        if info is None or is_invalid_node(info.node):
+            return False
+        return is_allowed(info) or not any(map(is_allowed, self.by_id.values()))
+
+    def _place_on_kept_nodes(
+        self, group: TaskGroup, returning: Sequence[Task], decisions: list[Decision]
+    ) -> None:
+        """Let tasks return although the reservations of others overlap their kept room."""
+        left = [task for task in returning if task.id in group.tasks and _fits_kept_room(task)]
+        if not left or not self.reservations.reserved or self._has_read_more():
+            return
+        for task in returning:
+            info = self.by_id[self.reservations.kept[task.id].node_id]
+            info, group.counts = without(info, is_reservation), self.counts_of(group.service_id)
+            if left and self.rejected_by(info, group) is None:
+                self._assign(left.pop(0), info, group.shape, MESSAGE_ASSIGNED, decisions)
+        if not group.tasks:
+            self.close(group)
+
+    def _restore_kept(self, tasks: Iterable[Task], decisions: list[Decision]) -> None:
+        """Set aside the kept room of those ``tasks`` that still wait, as far as it is left."""
+        for task in tasks:
+            if task.id in self.tasks:
+                continue
+            room = self.reservations.kept[task.id]
+            if _shape_of(room).fits(without(self.by_id[room.node_id], is_reservation)):
+                self.reservations.restore_kept(task.id)
+            else:
+                self._give_up_kept_room(task, decisions)
+
+    def _give_up_kept_room(self, task: Task, decisions: list[Decision]) -> None:
+        self._rewrite(task, decisions, kept_room=None)
+        self._has_freed_room = True
+
+    def _release(self, decisions: Iterable[Decision]) -> None:
+        """Release the room that was set aside for the tasks that these decisions place."""
+        reservations = self.reservations
+        placed = [one.new for one in decisions if one.placed and one.new.id in reservations.owners]
+        for task in placed:
+            room = reservations.kept.get(task.id)
+            if room is not None and (self.pending or self.preassigned):
+                is_used_up = room.node_id == task.node_id and _has_same_size(room, room_of(task))
+                self._has_freed_room |= not is_used_up
+            reservations.forget(task.id)
+
+    # Tasks that were created for a node
+
+    def _serve_preassigned(self, task: Task, decisions: list[Decision], limit: int) -> None:
+        info = self.by_id.get(task.node_id)
+        if info is None:
+            return  # the node is not known yet
+        group, start = self.group_of(task), len(decisions)
+        is_returning = self.reservations.lift_kept(task.id)
+        if is_returning and _fits_kept_room(task):
+            info = without(info, is_reservation)
+        rejected = self.rejected_by(info, group)
+        if rejected is None:
+            self._assign(task, info, group.shape, MESSAGE_CONFIRMED, decisions)
+            self._release(decisions[start:])
+            return
+        if is_returning:
+            self._restore_kept([task], decisions)
+        self._set_room_aside([group], decisions, limit)
+        if task.err != (text := rejected.explain(1)):
+            self._rewrite(task, decisions, err=text, status_at=self.now)
+        self.preassigned_due.pop(task.id, None)
+
+    # Gangs
+
+    def _serve_gang(self, service_id: str, decisions: list[Decision]) -> None:
+        """Place all waiting tasks of a service, or none. A gang that cannot be completed stops."""
+        size, members = self.policy(service_id).gang_size, self.active_tasks_of(service_id)
+        groups = self._groups_of(service_id)
+        waiting = [task for group in groups for task in group.tasks.values()]
+        if len(members) + len(waiting) < size:
+            self._record_reservations(groups, {}, decisions)
+        elif self._try_gang(groups, decisions):
+            return
+        elif not self._has_read_more():
+            groups = self._groups_of(service_id)
+            will_fit = self._set_room_aside(groups, decisions, NO_LIMIT)
+            is_incomplete = len(members) < (size or NO_LIMIT)
+            if not will_fit and is_incomplete and not _is_stuck_update(members, waiting):
+                self._stop(members, MESSAGE_GANG_STOPPED, decisions)
+                for task in waiting if members and self.may_evict else ():
+                    if task.id in self.reservations.kept:
+                        self._give_up_kept_room(task, decisions)
+        for group in self._groups_of(service_id):
+            self.due.pop(group.key, None)
+            self._keep_pending(group)
+
+    def _try_gang(self, groups: Sequence[TaskGroup], decisions: list[Decision]) -> bool:
+        """Place all tasks of these groups and return True, or leave them all waiting."""
+        reservations, preassigned_due = self.reservations, dict(self.preassigned_due)
+        returning = {
+            group: [t for t in self._keepers(group, decisions) if reservations.lift_kept(t.id)]
+            for group in groups
+        }
+        trial: list[Decision] = []
+        for group in groups:
+            self.due[group.key] = group
+            self._place(group, list(group.in_order().values()), trial)
+            self._place_on_kept_nodes(group, returning[group], trial)
+        if not any(group.tasks for group in groups):
+            decisions += trial
+            self._release(trial)
+            return True
+        for old, _ in trial:
+            self.untrack(self.tasks[old.id])
+            self._wait_in_group(old)
+        self.preassigned_due = preassigned_due
+        self._restore_kept(chain.from_iterable(returning.values()), decisions)
+        return False
+
+    def _groups_of(self, service_id: str) -> list[TaskGroup]:
+        keys = sorted(key for key in self.groups if key[0] == service_id)
+        return [self.groups[key] for key in keys]
+
+    # Reservations
+
+    def _set_room_aside(
+        self, groups: Sequence[TaskGroup], decisions: list[Decision], limit: int
+    ) -> bool:
+        """Reserve room for the tasks of one service that have found no node. Return whether all of
+        them need to wait only for tasks that are stopping."""
+        policy, found = groups[0].policy, dict[str, Task]()
+        may_preempt, may_backfill = self._may_preempt(groups[0]), self._may_backfill(groups)
+        if not (may_preempt or may_backfill or policy.is_gang or self.reservations.owners):
+            return False
+        waiting = [(group, task) for group in groups for task in group.in_order().values()]
+        if not policy.is_gang:
+            waiting = self._needing_room(waiting, max(limit - len(decisions), 1))
+        own = self._taken_over_by(task for _, task in waiting)
+        is_ready = False
+        if waiting and (may_preempt or own):
+            search = Preemption(self, policy.priority, own)
+            search.search(waiting, (self.by_id[node_id] for node_id in own.values()))
+            is_ready = len(search.reservations) == len(waiting)
+            if (is_ready or not policy.is_gang) and not self._has_read_more():
+                found = search.reservations
+                why = f"preempted by {waiting[0][1].service_name}"
+                self._stop([task for one in search.victims for task in one.tasks], why, decisions)
+        if waiting and may_backfill and not found:
+            found = self._backfill(waiting if policy.is_gang else waiting[:1], own)
+        for group in groups:
+            group.counts = self.counts_of(group.service_id)
+        self._record_reservations(groups, found, decisions)
+        if is_ready and not policy.is_gang and len(decisions) >= limit:
+            self.reservations.must_renew = True  # more tasks may follow in the next call
+        return is_ready
+
+    def _may_preempt(self, group: TaskGroup) -> bool:
+        """Return whether any task is stopping, or has a lower priority than ``group``."""
+        if not group.shape.dynamic and not self.filters:
+            return False
+        priority = group.policy.priority
+        if self.stopping or not self.may_evict or priority <= self.lowest_priority:
+            return bool(self.stopping)
+        if self._lowest_placed is None:
+            keepers = (task.service_id for task in self.reservations.owners.values())
+            policies = map(self.policy, chain(self.services, keepers))
+            self._lowest_placed = min((one.priority for one in policies), default=priority)
+        return self._lowest_placed < priority
+
+    def _may_backfill(self, groups: Sequence[TaskGroup]) -> bool:
+        """Return whether any job or later work holds room."""
+        group = groups[0]
+        return group.shape.dynamic and (bool(self.jobs) or self.latest_arrival > group.age)
+
+    def _needing_room(self, waiting: Waiting, new_max: int) -> list[tuple[TaskGroup, Task]]:
+        """Return the tasks that need more than kept room, with at most ``new_max`` newcomers."""
+        reservations, found = self.reservations, []
+        for group, task in waiting:
+            if task.id in reservations.kept and _fits_kept_room(task):
+                info = self.by_id.get(reservations.kept[task.id].node_id)
+                if info is not None and group.shape.admits(info):
+                    continue
+            new_max -= task.id not in reservations.reserved
+            if new_max < 0:
+                break
+            found.append((group, task))
+        return found
+
+    def _taken_over_by(self, tasks: Iterable[Task]) -> dict[str, str]:
+        """Return the ids of the predecessors and placeholders whose room goes to these tasks, each
+        with the id of its node."""
+        found = {}
+        for task in tasks:
+            if (room := self.reservations.kept.get(task.id)) is not None:
+                found[room.task_id] = found[KEPT + task.id] = room.node_id
+            if (old := self._running_predecessor(task)) is not None:
+                found[old.id] = old.node_id
+        return {id: node_id for id, node_id in found.items() if node_id in self.by_id}
+
+    def _running_predecessor(self, task: Task) -> Task | None:
+        """Return the task that a gang's update stops as soon as ``task`` is certain of its room."""
+        old = self.tasks.get(task.replaces)
+        return old if old is not None and old.desired_state <= TaskState.COMPLETE else None
+
+    def _backfill(self, waiting: Waiting, own: dict[str, str]) -> dict[str, Task]:
+        """Return reservations for all these tasks, or none.
+
+        Of the tasks with equal needs only the first one gets any: the others are behind it anyway.
+        """
+        group, task = waiting[0]
+        is_unique = group.policy.is_gang or group.max_replicas or self.filters or task.node_id
+        line = (group.shape, group.policy.priority)
+        if not is_unique and self.reservations.is_in_force(self._lines.get(line, "")):
+            return {}
+        if any(self._running_predecessor(task) for _, task in waiting):
+            return {}  # a reservation would tell the update to stop that task
+        since = min(task.created_at for _, task in waiting)
+        search = Backfill(self, group.policy.priority, since, group.service_id, own)
+        search.search(waiting)
+        if len(search.reservations) < len(waiting) or self._has_read_more():
+            return {}
+        if not is_unique:
+            self._lines[line] = task.id
+        return search.reservations
+
+    def _record_reservations(
+        self, groups: Sequence[TaskGroup], found: dict[str, Task], decisions: list[Decision]
+    ) -> None:
+        """Give the tasks of ``groups`` the reservations in ``found``, and cancel their others."""
+        reservations = self.reservations
+        for group in groups if found or reservations.reserved else ():
+            for task in list(group.tasks.values()):
+                placeholder = found.get(task.id)
+                node_id = "" if placeholder is None else placeholder.node_id
+                if placeholder is not None:
+                    reservations.reserve(placeholder)
+                    turn = self.turn_of(task)
+                    self._last_reserved = max(self._last_reserved or turn, turn)
+                elif task.id in reservations.reserved:
+                    reservations.cancel(task.id)
+                if task.reserved_on != node_id:
+                    self._rewrite(task, decisions, reserved_on=node_id)
+
+    def turn_of(self, task: Task) -> Turn:
+        """Return the position of a waiting task in the queue; the smallest is served first."""
+        if (group := self.waiting.get(task.id)) is not None:
+            return group.turn
+        rank = -self.policy(task.service_id).priority
+        if not task.node_id:
+            return (rank, queue_time(task), task.service_name, self.key_of(task))
+        info = self.by_id.get(task.node_id)
+        order = f"{queue_time(task):020.6f} {task.service_name}"
+        return (rank, -inf, order, ("", -1 if info is None else info.index, f"{task.slot:09}"))
+
+    # Decisions
+
+    def _rewrite(self, task: Task, decisions: list[Decision], **changes: object) -> None:
+        """Change a task that goes on waiting."""
+        group = self.waiting.get(task.id)
+        old = self.preassigned.get(task.id, task) if group is None else group.tasks[task.id]
+        new = replace(old, **changes)
+        if group is not None:
+            self.replace_in_group(group, new)
+        elif task.id in self.preassigned:
+            self.preassigned[task.id] = new
+        self.reservations.note(new)
+        self._has_rewritten = True
+        decisions.append(Decision(old, new))
+
+    def _stop(self, tasks: Iterable[Task], why: str, decisions: list[Decision]) -> None:
+        """Evict running tasks, and take away kept room."""
+        for task in tasks if self.may_evict else ():
+            keeper = self.reservations.keeper_of(task)
+            if keeper is not None and keeper.state > TaskState.RUNNING:
+                self._evict_task(keeper, keeper.err or why, decisions)
+            elif keeper is not None:
+                self._rewrite(keeper, decisions, kept_room=None)
+            is_running = task.desired_state <= TaskState.COMPLETE and not is_placeholder(task)
+            if is_running and self.can_evict(task):
+                self._evict_task(task, why, decisions)
+            self._has_stopped_tasks = True
+
+    def _evict_task(self, task: Task, why: str, decisions: list[Decision]) -> None:
+        new = replace(task, desired_state=TaskState.SHUTDOWN, err=why)
+        self.upsert_task(new)
+        decisions.append(Decision(task, new))
+
+
+def _shape_of(room: KeptRoom) -> Shape:
+    reserved = room.reservations
+    ports = tuple((port.protocol.value, port.published_port) for port in room.ports)
+    return Shape(
+        Needs(
+            nano_cpus=reserved.nano_cpus,
+            memory_bytes=reserved.memory_bytes,
+            generic=reserved.generic,
+            ports=ports,
+        )
+    )
+
+
+def _has_same_size(kept: KeptRoom, other: KeptRoom | None) -> bool:
+    return other is not None and (kept.reservations, kept.ports) == (
+        other.reservations,
+        other.ports,
+    )
+
+
+def _fits_kept_room(task: Task) -> bool:
+    """Return whether a task needs no more than its slot has kept."""
+    if task.kept_room is None:
+        return False
+    kept, needs = _shape_of(task.kept_room).needs, task.spec.resources.reservations
+    amounts = {one.kind: one.amount for one in kept.generic}
+    return (
+        needs.nano_cpus <= kept.nano_cpus
+        and needs.memory_bytes <= kept.memory_bytes
+        and all(one.amount <= amounts.get(one.kind, 0) for one in needs.generic)
+        and all(port in kept.ports for port in host_ports(task))
+    )
+
+
+def _is_stuck_update(members: Sequence[Task], waiting: Sequence[Task]) -> bool:
+    """Return whether a gang is incomplete only because its new spec finds no room."""
+    return all(
+        (task.origin is TaskOrigin.UPDATED or task.kept_room is not None)
+        and any(member.spec != task.spec for member in members)
+        for task in waiting
+    )

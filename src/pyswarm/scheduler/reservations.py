@@ -1,0 +1,250 @@
+"""Room that is set aside for waiting tasks. Both kinds are stored in the tasks themselves.
+
+*Kept room* (``Task.kept_room``) is what a slot's earlier task held. It stays with the slot until
+its successor has a node, and only a higher priority can take it.
+
+A *reservation* (``Task.reserved_on``) is room that a waiting task gets once other tasks have ended.
+It binds only the tasks that come later in the queue. So before an earlier task is served, all
+reservations are *lifted*, and each owner renews its own when its turn comes.
+
+On a node, either kind is a *placeholder*: a pending copy of its owner that holds resources and host
+ports, but is not active. Filters and rankings therefore need not know about reservations.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+
+import attrs
+
+from pyswarm.model.objects import Endpoint, KeptRoom, Task
+from pyswarm.model.replace import replace
+from pyswarm.model.resources import ResourceRequirements
+from pyswarm.model.states import PublishMode, TaskState
+from pyswarm.scheduler.node import NodeInfo, host_ports
+
+KEPT, RESERVED = "kept/", "reserved/"  # the prefixes of the ids of placeholders
+
+
+def holds_room(task: Task) -> bool:
+    """Return whether an assigned task holds resources or host ports."""
+    reserved = task.spec.resources.reservations
+    has_resources = reserved.nano_cpus or reserved.memory_bytes or task.assigned_generic
+    return bool(has_resources or host_ports(task))
+
+
+def room_of(task: Task) -> KeptRoom | None:
+    """Return what an assigned task holds on its node; None if that is nothing."""
+    if not holds_room(task):
+        return None
+    reserved = task.spec.resources.reservations
+    published = task.endpoint.ports if task.endpoint is not None else ()
+    ports = tuple(p for p in published if p.publish_mode is PublishMode.HOST and p.published_port)
+    return KeptRoom(task.id, task.node_id, reserved, task.assigned_generic, ports)
+
+
+def is_placeholder(task: Task) -> bool:
+    """Return whether a task on a node stands for room that is set aside."""
+    return task.state is TaskState.PENDING
+
+
+def is_reservation(task: Task) -> bool:
+    """Return whether a task on a node is the placeholder of a reservation."""
+    return task.state is TaskState.PENDING and task.id.startswith(RESERVED)
+
+
+def reservation_for(task: Task, node: NodeInfo) -> Task:
+    """Return the placeholder for a task on ``node``, which is given as it will be then."""
+    needs = task.spec.resources.reservations.generic
+    units = node.claim(needs) if node.has(needs) else ()
+    return replace(_placeholder(RESERVED, task, node.id), assigned_generic=units)
+
+
+def _kept_for(task: Task, room: KeptRoom) -> Task:
+    resources = ResourceRequirements(reservations=room.reservations)
+    return replace(
+        _placeholder(KEPT, task, room.node_id),
+        spec=attrs.evolve(task.spec, resources=resources),
+        endpoint=Endpoint(ports=room.ports),
+        assigned_generic=room.assigned_generic,
+    )
+
+
+def _placeholder(prefix: str, task: Task, node_id: str) -> Task:
+    return replace(
+        task,
+        id=prefix + task.id,
+        replaces=task.id,
+        node_id=node_id,
+        state=TaskState.PENDING,
+        desired_state=TaskState.SHUTDOWN,
+    )
+
+
+def without(info: NodeInfo, is_gone: Callable[[Task], bool]) -> NodeInfo:
+    """Return a copy of a node without some of its tasks."""
+    copy = NodeInfo(info.index, info.node, info.class_id)
+    for task in info.tasks.values():
+        if not is_gone(task):
+            copy.add(task)
+    return copy
+
+
+class Reservations:
+    """The tasks that have room set aside, and their placeholders on the nodes.
+
+    ``touch(node, is_freed)`` is called for every node on which that room changes.
+    """
+
+    def __init__(
+        self,
+        nodes: Mapping[str, NodeInfo],
+        placed: Mapping[str, Task],
+        touch: Callable[[NodeInfo, bool], None],
+    ) -> None:
+        self._nodes, self._placed, self._touch = nodes, placed, touch
+        self.owners: dict[str, Task] = {}
+        """All tasks that keep room or have a reservation, by id."""
+        self.kept: dict[str, KeptRoom] = {}  # by the id of the owner
+        self.reserved: dict[str, str] = {}  # node ids, by the id of the owner
+        self.must_renew: bool = False
+        """Whether reservations were reported from outside, and have not been checked yet."""
+        self._successors: dict[str, str] = {}  # owners, by the task whose room they keep
+        self._placeholders: dict[str, Task] = {}  # those that are on their nodes
+        self._lifted: dict[str, Task] = {}
+
+    # What the tasks say
+
+    def note(self, task: Task) -> None:
+        """Follow the latest version of a task."""
+        room, node_id = None, ""
+        if task.state <= TaskState.PENDING and task.desired_state <= TaskState.COMPLETE:
+            room, node_id = task.kept_room, task.reserved_on
+        elif task.state > TaskState.RUNNING and task.desired_state is TaskState.READY:
+            room = room_of(task)  # it gets its successor only when its own delay is over
+        self._set(task.id, room, node_id)
+        if room is not None or node_id:
+            self.owners[task.id] = task
+
+    def forget(self, task_id: str) -> None:
+        """Release all room that is set aside for a task."""
+        self._set(task_id, None, "")
+
+    def _set(self, task_id: str, room: KeptRoom | None, node_id: str) -> None:
+        self.owners.pop(task_id, None)
+        if room != self.kept.get(task_id):
+            self.lift_kept(task_id)
+            if (old := self.kept.pop(task_id, None)) is not None:
+                if self._successors.get(old.task_id) == task_id:
+                    del self._successors[old.task_id]
+                self._touch_id(old.node_id, True)
+            if room is not None:
+                self.kept[task_id], self._successors[room.task_id] = room, task_id
+                self._touch_id(room.node_id, False)
+        if node_id != self.reserved.get(task_id, ""):
+            self.cancel(task_id)
+            if node_id:
+                self.reserved[task_id] = node_id
+                self.must_renew = True
+
+    def leave_node(self, info: NodeInfo) -> None:
+        """Take the placeholders off a node that is being removed."""
+        for task in list(filter(is_placeholder, info.tasks.values())):
+            self.must_renew |= is_reservation(task)
+            self._take(task.id)
+
+    def update_nodes(self) -> None:
+        """Put the placeholders that are missing on their nodes."""
+        for task_id in self.kept:
+            self.restore_kept(task_id)
+        lifted, self._lifted = self._lifted, {}
+        for task_id, node_id in self.reserved.items() if lifted or self.must_renew else ():
+            info = self._nodes.get(node_id)
+            if info is not None and RESERVED + task_id not in self._placeholders:
+                empty = NodeInfo(info.index, info.node, info.class_id)
+                self._put(lifted.get(task_id) or reservation_for(self.owners[task_id], empty))
+
+    # Kept room
+
+    def keeper_of(self, task: Task) -> Task | None:
+        """Return the task for which a placeholder or a stopping task keeps its room, if any."""
+        if task.state is TaskState.PENDING:
+            owner = task.replaces if task.id.startswith(KEPT) else ""
+        else:
+            owner = self._successors.get(task.id, "")
+        return self.owners.get(owner)
+
+    def holders_of_kept_room(self, service_id: str) -> dict[str, Task]:
+        """Return the placeholders and predecessors that keep room for a service, by id."""
+        found = {}
+        for task_id, room in self.kept.items():
+            if self.owners[task_id].service_id == service_id and room.node_id in self._nodes:
+                holder = self._placeholders.get(KEPT + task_id) or self._placed.get(room.task_id)
+                if holder is not None:
+                    found[holder.id] = holder
+        return found
+
+    def is_leaving(self, task: Task) -> bool:
+        """Return whether a task on a node is about to give its room to anybody who waits."""
+        if task.desired_state <= TaskState.COMPLETE or is_reservation(task):
+            return False
+        keeper = self.keeper_of(task)
+        if keeper is None:
+            return True
+        reservation = self._placeholders.get(RESERVED + keeper.id)
+        return reservation is not None and reservation.node_id == task.node_id  # it counts instead
+
+    def lift_kept(self, task_id: str) -> bool:
+        """Free a task's kept room for its own placement; False if it is not free yet."""
+        return self._take(KEPT + task_id) is not None
+
+    def restore_kept(self, task_id: str) -> None:
+        """Set a task's kept room aside, unless its predecessor still holds it."""
+        room = self.kept[task_id]
+        is_held = room.task_id in self._placed or KEPT + task_id in self._placeholders
+        if not is_held and room.node_id in self._nodes:
+            self._put(_kept_for(self.owners[task_id], room))
+
+    # Reservations
+
+    def reserve(self, placeholder: Task) -> None:
+        """Make or renew the reservation of a task."""
+        self.cancel(placeholder.replaces)
+        self.reserved[placeholder.replaces] = placeholder.node_id
+        self._put(placeholder)
+
+    def cancel(self, task_id: str) -> None:
+        """Cancel the reservation of a task."""
+        self.reserved.pop(task_id, None)
+        self._lifted.pop(task_id, None)
+        self._take(RESERVED + task_id)
+
+    def is_in_force(self, task_id: str) -> bool:
+        """Return whether a task has a reservation that is not lifted."""
+        return RESERVED + task_id in self._placeholders
+
+    def lift_all(self) -> Iterator[Task]:
+        """Lift all reservations until they are renewed; yields their owners."""
+        self.must_renew = False
+        for task_id in self.reserved:
+            if (placeholder := self._take(RESERVED + task_id)) is not None:
+                self._lifted[task_id] = placeholder
+            yield self.owners[task_id]
+
+    def _put(self, placeholder: Task) -> None:
+        info = self._nodes[placeholder.node_id]
+        self._placeholders[placeholder.id] = placeholder
+        info.add(placeholder)
+        self._touch(info, False)
+
+    def _take(self, placeholder_id: str) -> Task | None:
+        placeholder = self._placeholders.pop(placeholder_id, None)
+        if placeholder is not None:
+            info = self._nodes[placeholder.node_id]
+            info.remove(placeholder)
+            self._touch(info, True)
+        return placeholder
+
+    def _touch_id(self, node_id: str, is_freed: bool) -> None:
+        if (info := self._nodes.get(node_id)) is not None:
+            self._touch(info, is_freed)
