@@ -89,7 +89,7 @@ class FormationSimulation:
                 yield
                 if not listed or self._rng.chance(self._refresh_rate):
                     listed = [one for one in self._addrs if one not in self._unlisted]
-                formation.add_peers(listed)
+                formation.list_peers(listed, 0.0)
                 peers, survey = list(formation.own.peers), {}
                 self._rng.shuffle(peers)
                 for peer in peers:

@@ -486,6 +486,8 @@ class Cluster(Block[Cluster]):
         peers: str | Sequence[str],
         secret: str | Sequence[str],
         managers: int | None = None,
+        elastic: bool | None = None,
+        bootstrap_expect: int | None = None,
         timeout: float | None = None,
         default_addr_pools: Sequence[str] = ('10.0.0.0/8',),
         subnet_size: int = 24,
@@ -495,10 +497,16 @@ class Cluster(Block[Cluster]):
     ) -> Self:
         """Start one of several replicas: restart its node, join its peers' swarm, or found one.
 
-        ``peers`` lists the replicas, or is one DNS name for all of them. ``managers`` of them
-        (by default all that are listed) become managers, and the others workers. They share a
-        ``secret`` from :func:`new_secret`; a list accepts several, for a rotation. The other
-        keywords are those of :meth:`open_or_init`. See docs/replicas.md.
+        ``peers`` lists the replicas, or is one DNS name for all of them. They share a ``secret``
+        from :func:`new_secret`; a list accepts several, for a rotation. Every replica can use the
+        whole API. ``managers`` of them (by default all that are listed) vote, and the others take
+        over the votes of those that stop or fail.
+
+        With ``elastic`` (the default for a DNS name), replicas may leave for good: one that stops
+        gives up its vote, and dead ones are removed. ``bootstrap_expect`` replicas (by default
+        ``managers``) must answer before a swarm is founded; with 1, replicas that cannot see each
+        other may found two. The other keywords are those of :meth:`open_or_init`. See
+        docs/replicas.md.
 
         The block begins when the swarm has a leader. Raises ``WrongSecret``, ``ForeignPeer``,
         ``DuplicateIdentity``, and ``PeerUnreachable`` after ``timeout`` seconds.

@@ -228,6 +228,8 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         peers: str | Sequence[str],
         secret: str | Sequence[str],
         managers: int | None = None,
+        elastic: bool | None = None,
+        bootstrap_expect: int | None = None,
         timeout: float | None = None,
         default_addr_pools: Sequence[str] = ("10.0.0.0/8",),
         subnet_size: int = 24,
@@ -237,10 +239,16 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     ) -> Startable[Cluster]:
         """Start one of several replicas: restart its node, join its peers' swarm, or found one.
 
-        ``peers`` lists the replicas, or is one DNS name for all of them. ``managers`` of them
-        (by default all that are listed) become managers, and the others workers. They share a
-        ``secret`` from :func:`new_secret`; a list accepts several, for a rotation. The other
-        keywords are those of :meth:`open_or_init`. See docs/replicas.md.
+        ``peers`` lists the replicas, or is one DNS name for all of them. They share a ``secret``
+        from :func:`new_secret`; a list accepts several, for a rotation. Every replica can use the
+        whole API. ``managers`` of them (by default all that are listed) vote, and the others take
+        over the votes of those that stop or fail.
+
+        With ``elastic`` (the default for a DNS name), replicas may leave for good: one that stops
+        gives up its vote, and dead ones are removed. ``bootstrap_expect`` replicas (by default
+        ``managers``) must answer before a swarm is founded; with 1, replicas that cannot see each
+        other may found two. The other keywords are those of :meth:`open_or_init`. See
+        docs/replicas.md.
 
         The block begins when the swarm has a leader. Raises ``WrongSecret``, ``ForeignPeer``,
         ``DuplicateIdentity``, and ``PeerUnreachable`` after ``timeout`` seconds.
@@ -249,12 +257,16 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         settings = sdk.settings({**options, "state_dir": state_dir, "network": network})
         swarm = sdk.new_swarm(default_addr_pools=default_addr_pools, subnet_size=subnet_size)
         how = sdk.resuming(unlock_key)
-        replica = sdk.Replica(settings, swarm, how, peers, secret, managers, timeout)
+        replica = sdk.Replica(
+            settings, swarm, how, peers, secret, managers, timeout, elastic, bootstrap_expect
+        )
         if shared:
             later = replica.without_timeout()
             takeover = later.prepare, later.wait
-            return _share_node(cls, settings, (replica.prepare, replica.wait), takeover, timeout)
-        return _start_node(cls, settings, replica.prepare, replica.wait)
+            return _share_node(
+                cls, replica.settings, (replica.prepare, replica.wait), takeover, timeout
+            )
+        return _start_node(cls, replica.settings, replica.prepare, replica.wait)
 
     @classmethod
     @checks_keywords

@@ -14,7 +14,11 @@ from pyswarm.node.formation import Formation, states_of
 def founds_without_the_silent_peers(patch: Patch) -> None:
     """Enough replicas without state found a swarm, although other peers do not answer."""
     obstacle = Formation._obstacle
-    patch.setattr(Formation, "_obstacle", lambda self, survey: obstacle(self, states_of(survey)))
+
+    def careless(self: Formation, survey: Any, is_first: bool | None) -> Any:
+        return obstacle(self, states_of(survey), is_first)
+
+    patch.setattr(Formation, "_obstacle", careless)
 
 
 @planted("formation", seed=305, finds="one swarm")
@@ -28,9 +32,9 @@ def ignores_the_peers_of_peers(patch: Patch) -> None:
     """A replica founds a swarm although its peers know a replica that it does not."""
     obstacle = Formation._obstacle
 
-    def credulous(self: Formation, survey: Any) -> Any:
+    def credulous(self: Formation, survey: Any, is_first: bool | None) -> Any:
         states = states_of(survey).items()
         agreeing = {addr: attrs.evolve(one, peers=self.own.peers) for addr, one in states}
-        return obstacle(self, {**survey, **agreeing})
+        return obstacle(self, {**survey, **agreeing}, is_first)
 
     patch.setattr(Formation, "_obstacle", credulous)

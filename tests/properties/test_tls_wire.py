@@ -38,7 +38,7 @@ from pyswarm.model.session import (
     SessionRefused,
     StatusRecorded,
 )
-from pyswarm.node.messages import ForwardReply, ForwardRequest, LeaveNotice, RaftPacket
+from pyswarm.node.messages import ForwardReply, ForwardRequest, LeaveNotice, RaftPacket, StopNotice
 from pyswarm.raft import Entry, EntryKind
 from pyswarm.raft.message import AppendEntries, VoteRequest
 from pyswarm.runtime.tls import frames, wire
@@ -80,6 +80,7 @@ MESSAGES = st.one_of(
     st.builds(ForwardRequest, number, st.builds(Request, word, body, identity)),
     st.builds(ForwardReply, number, value),
     st.builds(LeaveNotice, word, st.booleans()),
+    st.builds(StopNotice, st.integers(0, 2**32)),
     st.builds(OpenSession, word, description),
     st.builds(Heartbeat, word),
     st.builds(ReportStatus, word, number, st.lists(st.tuples(word, status)).map(tuple)),

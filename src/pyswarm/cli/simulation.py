@@ -50,7 +50,7 @@ CHUNK = 8  # histories that a process gets at once: a few seconds' work
         [
             *("mixed", "life", "members", "certificates", "rotations"),
             *("stacks", "timers", "placement", "capacity", "policies", "large"),
-            *("objects", "locks", "any"),
+            *("objects", "locks", "replicas", "any"),
         ]
     ),
     default="mixed",

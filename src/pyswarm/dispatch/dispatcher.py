@@ -31,7 +31,7 @@ from pyswarm.ids import new_id
 from pyswarm.machine import frozen
 from pyswarm.model import Network, Node, NodeState, Task, TaskState, TaskStatus
 from pyswarm.model.assignment_parts import PORT_BYTES
-from pyswarm.model.formats import format_of, within
+from pyswarm.model.formats import FORMAT, format_of, within
 from pyswarm.model.limits import storable
 from pyswarm.model.session import (
     HeartbeatAnswer,
@@ -146,7 +146,8 @@ class Dispatcher:
         self._sessions[node.id] = session
         self._set_deadline(node.id, session.deadline)
         known, networks = tuple(managers), self._networks_of(view, node)
-        opened = SessionOpened(session.id, period, node, known, self._current_trust(view), networks)
+        trust = self._current_trust(view)
+        opened = SessionOpened(session.id, period, node, known, trust, networks, FORMAT)
         self._send(session, opened)
         messages = (
             (self._traffic.full(), self._networks.full(node, view))
@@ -355,7 +356,11 @@ class Dispatcher:
             return
         if change.old is None and node.id not in self._deadline_of:
             self._set_deadline(node.id, now + TAKEOVER_PERIODS * self._period)
-        if session is not None and _concerns_agent(change.old, node):
+        if session is not None and node.state is NodeState.DISCONNECTED:
+            # If the announcement of an earlier run came late, a new session corrects the state.
+            del self._sessions[node.id]
+            self._refuse(node.id, session.addr, "unavailable", "the node has stopped", session.id)
+        elif session is not None and _concerns_agent(change.old, node):
             self._notify(session, node, view, managers)
 
     def _notify(

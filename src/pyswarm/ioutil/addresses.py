@@ -96,6 +96,22 @@ def is_here(text: str) -> bool:
     return _is_own(split(text).host)
 
 
+def is_loopback(address: Address) -> bool:
+    """Return whether only this system can reach the address."""
+    return ipaddress.ip_address(address.host).is_loopback
+
+
+def source_host(target: Address) -> str | None:
+    """Return this system's address on its route to ``target``, or None if it has no route."""
+    family = socket.AF_INET6 if ":" in target.host else socket.AF_INET
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect((target.host, target.port))  # this sends nothing
+            return str(probe.getsockname()[0])
+    except OSError:
+        return None
+
+
 def moved_address(text: str) -> str:
     """Return the new address of a node whose system no longer has the address ``text``.
 

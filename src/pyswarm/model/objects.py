@@ -312,6 +312,8 @@ class ManagerStatus:
     member_id: int
     addr: str = ""
     epoch: int = 0
+    is_voter: bool = attrs.field(default=True, metadata=since(4))
+    """False for a spare replica of ``Cluster.form``, which has the swarm's state but no vote."""
 
 
 @value
@@ -460,6 +462,8 @@ class Swarm(Serializable):
     """The plug-ins that the leader must have, such as ``"admission:team_quota"``."""
     subnet_releases: tuple[tuple[str, str], ...] = attrs.field(default=(), metadata=since(3))
     """The id and IPAM driver of each removed network whose subnets are still to be released."""
+    is_forming: bool = attrs.field(default=False, metadata=since(4))
+    """Whether too few replicas hold this new swarm yet, so that the leader refuses writes."""
 
 
 @value

@@ -134,6 +134,8 @@ class SessionOpened:
     managers: tuple[ManagerAddress, ...] = ()
     trust: Trust = Trust()
     networks: tuple[Network, ...] = ()
+    leader_format: int = attrs.field(default=0, metadata=since(4))
+    """The format of the leader's version, which tells the messages that it accepts."""
 
 
 @value

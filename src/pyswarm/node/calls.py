@@ -62,6 +62,20 @@ class Calls:
         deadline: float | None,
     ) -> None:
         """Forward ``request``; without an answer in time its outcome is unknown."""
+        if isinstance(request, Request):
+            self.ask(leader, lambda number: ForwardRequest(number, request), done, now, deadline)
+        else:
+            self.ask(leader, lambda number: AttachmentRequest(number, request), done, now, deadline)
+
+    def ask(
+        self,
+        leader: ManagerAddress | None,
+        message: Callable[[int], object],
+        done: Done,
+        now: float,
+        deadline: float | None = None,
+    ) -> None:
+        """Send ``message(number)``, which a ``ForwardReply`` with that number answers."""
         if leader is None:
             done(None, Unavailable("this node has no connection to the swarm's leader"))
             return
@@ -76,12 +90,7 @@ class Calls:
         if deadline is not None:
             limit = min(limit, deadline)
         self.forwarded[self._next] = _Forwarded(leader.node_id, leader.addr, done, limit)
-        message = (
-            ForwardRequest(self._next, request)
-            if isinstance(request, Request)
-            else AttachmentRequest(self._next, request)
-        )
-        self._out.send(leader.node_id, leader.addr, message)
+        self._out.send(leader.node_id, leader.addr, message(self._next))
 
     def replier(self, node_id: str, addr: str, number: int) -> Done:
         """Return the function that answers the request ``number`` of another node."""

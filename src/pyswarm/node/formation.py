@@ -12,7 +12,11 @@ joins as soon as a manager answers. It founds a swarm only if all of these hold:
    replica does not answer while it founds or joins, and starts a new run after that or a restart.
    Equal runs therefore prove that all peers were without state at one instant.
 
-No rule depends on time, and nothing is stored, so a lost disk cannot break a promise.
+Nothing is stored, so a lost disk cannot break a promise. The rules rely on ``peers`` listing every
+replica that runs. An address is therefore forgotten only after it has been unlisted for a while.
+
+A list of peers that start one by one cannot meet the first two rules. There the first entry founds
+the swarm without the peers that do not answer.
 """
 
 from __future__ import annotations
@@ -23,6 +27,14 @@ from typing import Literal
 import attrs
 
 from pyswarm.errors import DuplicateIdentity, ForeignPeer, PeerUnreachable, SwarmError, WrongSecret
+from pyswarm.model.session import ManagerAddress
+from pyswarm.node.inputs import PeersFound
+from pyswarm.node.machine import NodeMachine
+from pyswarm.node.voters import REPLICAS_FORMAT
+
+FORGET_AFTER_S = 10.0
+"""How long an address is still surveyed after it has left DNS. Name servers may disagree for a
+while, and the one that omits a replica may be the one that is out of date."""
 
 
 @attrs.frozen
@@ -44,6 +56,10 @@ class PeerState:
     is_leader: bool = False
     is_promoted: bool = False
     """In the leader's answer to an admission: whether the asking node is to be a manager."""
+    manager_token: str = attrs.field(default="", repr=False)
+    """The managers' join token. It is reported once all managers accept spare replicas."""
+    has_removed_caller: bool = False
+    """Whether a user has removed the asking node from this manager's swarm."""
 
 
 @attrs.frozen
@@ -80,20 +96,27 @@ class Wait:
 
 
 class Formation:
-    """One run of a replica that has no state. ``managers`` replicas are needed to found a swarm."""
+    """One run of a replica that has no state. ``expect`` replicas are needed to found a swarm."""
 
-    def __init__(self, own: PeerState, managers: int) -> None:
+    def __init__(self, own: PeerState, expect: int) -> None:
         self.own: PeerState = own
-        self._managers = managers
+        self._expect = expect
         self._confirming: dict[str, str] = {}
+        self._listed_at: dict[str, float] = {}
+        self._members: dict[str, str] = {}
 
-    def add_peers(self, addrs: Iterable[str]) -> None:
-        """Add addresses to survey. None is ever dropped: a DNS name may omit a replica that it
-        considers unhealthy, and that replica may have state."""
-        self.own = attrs.evolve(self.own, peers=tuple(sorted({*self.own.peers, *addrs})))
+    def list_peers(self, addrs: Iterable[str], now: float) -> None:
+        """Note the addresses that ``peers`` stands for now. Forget those that it no longer lists,
+        unless a member of a swarm answers there."""
+        self._listed_at.update(dict.fromkeys((*addrs, *self._members), now))
+        self._listed_at = {
+            addr: at for addr, at in self._listed_at.items() if now < at + FORGET_AFTER_S
+        }
+        self.own = attrs.evolve(self.own, peers=tuple(sorted(self._listed_at)))
 
-    def step(self, survey: Survey) -> FoundSwarm | Join | Wait:
-        """Decide on a survey of ``own.peers`` that began after the previous one had ended.
+    def step(self, survey: Survey, *, is_first: bool | None = None) -> FoundSwarm | Join | Wait:
+        """Decide on a survey of ``own.peers`` that began after the previous one had ended. If
+        listed peers start one by one, ``is_first`` says whether this replica is the first entry.
 
         Raises ``DuplicateIdentity``, ``ForeignPeer`` and ``WrongSecret``.
         """
@@ -102,17 +125,20 @@ class Formation:
         states = states_of(survey)
         runs = {addr: one.run for addr, one in states.items()}
         members = {addr: one.swarm_id for addr, one in states.items() if one.swarm_id}
+        self._members = members
         if len(set(members.values())) > 1:
             error = _foreign("the peers belong to different swarms", members)
             self._confirming = {addr: runs[addr] for addr in members}
             if self._confirming == previous:  # otherwise one swarm may have ended during the survey
                 raise error
             return Wait(error)
-        if tokens := {addr: one.token for addr, one in states.items() if one.token}:
-            return Join(tuple(tokens), next(iter(tokens.values())))
+        if managers := [addr for addr, one in states.items() if one.token]:
+            managers.sort(key=lambda addr: not states[addr].is_leader)
+            first = states[managers[0]]
+            return Join(tuple(managers), first.manager_token or first.token)
         if all(one.run == self.own.run for one in states.values()):
             _check_accepted(survey)
-        if (reason := self._obstacle(survey)) is not None:
+        if (reason := self._obstacle(survey, is_first)) is not None:
             return Wait(reason)
         self._confirming = runs
         if self._is_confirmed(previous):
@@ -122,15 +148,20 @@ class Formation:
     def _is_confirmed(self, previous: dict[str, str]) -> bool:
         return self._confirming == previous
 
-    def _obstacle(self, survey: Survey) -> SwarmError | None:
+    def _obstacle(self, survey: Survey, is_first: bool | None) -> SwarmError | None:
         """Return the reason why this replica must not found a swarm, or None."""
+        if is_first is not None:
+            absent = _silent(survey, "unreachable")
+            survey = {addr: one for addr, one in survey.items() if addr not in absent}
         if (silence := explain_silence(survey)) is not None:
             return silence
         states = states_of(survey)
         if members := [addr for addr, one in states.items() if one.swarm_id]:
             return _waiting("a manager of the swarm that these peers belong to", members)
-        if (count := len({one.run for one in states.values()})) < self._managers:
-            return _waiting(f"{self._managers} replicas, but the peers are only {count}", states)
+        if (count := len({one.run for one in states.values()})) < self._expect:
+            return _waiting(f"{self._expect} replicas, but the peers are only {count}", states)
+        if is_first is not None:
+            return None if is_first else _waiting("the first of the peers to found the swarm", ())
         if differing := [addr for addr, one in states.items() if one.peers != self.own.peers]:
             return _waiting(f"these peers to list exactly {', '.join(self.own.peers)}", differing)
         if states[founder := min(states)].run != self.own.run:
@@ -141,6 +172,37 @@ class Formation:
 def states_of(survey: Survey) -> dict[str, PeerState]:
     """Return the peers that reported their state."""
     return {addr: one for addr, one in survey.items() if isinstance(one, PeerState)}
+
+
+def member_state(own: PeerState, machine: NodeMachine, caller: str = "") -> PeerState:
+    """Return what a replica reports while its node runs. ``caller`` is the asking node's id."""
+    if machine.manager is None or not machine.store.has_swarm:
+        return own
+    swarm = machine.store.swarm
+    return attrs.evolve(
+        own,
+        token=swarm.root_ca.worker_token,
+        manager_token=swarm.root_ca.manager_token if swarm.format >= REPLICAS_FORMAT else "",
+        is_leader=machine.is_leader,
+        has_removed_caller=any(one.node_id == caller for one in swarm.revoked),
+    )
+
+
+def lacks_leader(machine: NodeMachine) -> bool:
+    """Return whether a running replica should survey its peers, which may all have moved."""
+    manager = machine.manager
+    return not machine.agent.session_id or (manager is not None and manager.leader is None)
+
+
+def peers_found(own: PeerState, survey: Survey) -> PeersFound:
+    """Return the input that tells a running node where the other replicas of its swarm are."""
+    managers = [
+        one
+        for one in states_of(survey).values()
+        if one.swarm_id == own.swarm_id and one.node_id != own.node_id
+    ]
+    leader_addr = next((one.addr for one in managers if one.is_leader), "")
+    return PeersFound(tuple(ManagerAddress(one.node_id, one.addr) for one in managers), leader_addr)
 
 
 def check_unique(own: PeerState, survey: Survey) -> None:

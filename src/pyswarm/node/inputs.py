@@ -12,6 +12,7 @@ from typing import Any
 from pyswarm.exports import exported_by
 from pyswarm.machine import frozen
 from pyswarm.model import Identity, Request
+from pyswarm.model.session import ManagerAddress
 from pyswarm.node.calls import Barrier
 
 CALLS_TOGETHER = 64
@@ -107,6 +108,15 @@ class SessionBroken:
 
 
 @frozen
+class PeersFound:
+    """A survey has found these managers of the node's swarm, perhaps at new addresses.
+    ``leader_addr`` is that of the one that claims to lead, if any."""
+
+    managers: tuple[ManagerAddress, ...]
+    leader_addr: str = ""
+
+
+@frozen
 class Stop:
     """Stop cleanly: this node's tasks end within their grace periods; it stays a member. With
     ``keep_tasks`` they keep running instead."""
@@ -124,6 +134,7 @@ NodeInput = (
     | KeysWrapped
     | FromExecutor
     | SessionBroken
+    | PeersFound
     | Stop
 )
 

@@ -37,22 +37,26 @@ from pyswarm.model import (
 from pyswarm.model.defaults import heartbeat_period
 from pyswarm.model.formats import check_within
 from pyswarm.model.requests import (
+    InternalBody,
     JoinNode,
+    LeaveNode,
     RecordStatuses,
     RegisterNode,
+    RemoveNode,
     RequestScope,
     SetNodeStates,
     Together,
     UpdateNode,
 )
-from pyswarm.node import control, replacement
+from pyswarm.node import control, replacement, voters
 from pyswarm.node.admission import Admission
 from pyswarm.node.clock import ClusterClock, Times, earlier
 from pyswarm.node.config import NodeConfig
 from pyswarm.node.context import Context
 from pyswarm.node.locks import LockTimers, check_fences, expire_lock
-from pyswarm.node.membership import RaftMembership, check_demotion, manager_addresses
+from pyswarm.node.membership import RaftMembership, check_demotion, holder, manager_addresses
 from pyswarm.node.networks import create_predefined
+from pyswarm.node.nodes import drop_replica
 from pyswarm.node.outbox import Outbox
 from pyswarm.node.plugins import scheduler_for
 from pyswarm.node.reconcilers import Reconciling, concerns_reconcilers
@@ -64,7 +68,7 @@ from pyswarm.orchestrator.allocate import Allocator
 from pyswarm.orchestrator.leases import Leases
 from pyswarm.orchestrator.order import RECONCILERS
 from pyswarm.orchestrator.schedules import Schedules, run_due
-from pyswarm.raft import Replica
+from pyswarm.raft import PromoteMember, Replica
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.node import RECONNECTING, is_up
 from pyswarm.store import TURN_CHANGES_MAX, Change, Commit, Store, Transaction
@@ -84,6 +88,9 @@ it."""
 
 UNHEARD = f"{RECONNECTING}, and has not answered the new leader"
 """The message of a manager whose failure may have caused the election; it gets no new tasks."""
+
+FORMING = "the swarm is still forming: too few replicas have joined it to store a write safely"
+_ALLOWED_WHILE_FORMING = JoinNode | UpdateNode | LeaveNode | RemoveNode | InternalBody
 
 
 class _Deciding(NamedTuple):
@@ -132,8 +139,8 @@ class Leadership:
             store, RECONCILERS, self._make_scheduler, self._admit_rollback, rng, out
         )
         self._managers = replica.configuration, manager_addresses(replica.configuration)
-        self._quiet_until = float("-inf")
-        self._now = now
+        self._quiet_until = self._review_at = float("-inf")
+        self._now = self._began = now
         self._schedules = Schedules(store.services())
         self._lock_timers = lock_timers or LockTimers()
         self._lock_timers.align(store, now)
@@ -198,6 +205,11 @@ class Leadership:
             done(None, Unavailable(f"{QUEUE_MAX} requests are waiting", hint="retry later"))
             return
         body, replaced = request.body, []
+        swarm = self._store.swarm if self._store.has_swarm else self._config.bootstrap
+        if swarm is not None and swarm.is_forming and not isinstance(body, _ALLOWED_WHILE_FORMING):
+            hint = "start the other replicas, or lower bootstrap_expect"
+            done(None, Unavailable(FORMING, hint=hint, outcome="not_applied"))
+            return
         may_change_managers = isinstance(body, (JoinNode, UpdateNode))
         try:
             if self._succession.missing:
@@ -257,16 +269,31 @@ class Leadership:
         settled."""
         assert self.dispatcher is not None
         dispatcher, node_id = self.dispatcher, identity.node_id
-        if not dispatcher.admits(self._store.node(node_id), node_id, addr, now):
+        known = self._store.node(node_id)
+        rejoin = self._rejoin_request(identity, body) if known is None else None
+        if not dispatcher.admits(known if rejoin is None else Node(node_id), node_id, addr, now):
             return
+        if rejoin is not None:
+            self._out.observe("replica.rejoined", replica=node_id)
+            self.do(rejoin)
 
         def done(_: Node | None, error: SwarmError | None) -> None:
             # Read the store: if registering changed nothing, `_` lacks the turn's other changes.
             node = self._store.node(node_id)
-            if node is not None and error is None:
+            if node is not None and error is None and node.state is not NodeState.DISCONNECTED:
                 dispatcher.opened(node, addr, self._store, self.managers(), self._now)
 
         self.do(body, done)
+
+    def _rejoin_request(self, identity: Identity, body: RegisterNode) -> JoinNode | None:
+        """Return the request that admits an unknown node again, if it is a replica that the swarm
+        gave up on. Its manager certificate entitles it to that, unless a user has removed it."""
+        policy, swarm = voters.policy_in(body.description), self._store.swarm
+        is_revoked = any(one.node_id == identity.node_id for one in swarm.revoked)
+        if policy is None or not identity.is_manager or is_revoked:
+            return None
+        token = swarm.root_ca.manager_token
+        return JoinNode(token, identity.node_id, body.addr, body.description, policy.availability)
 
     def knows_manager(self, node_id: str) -> bool:
         """Return whether the leader's store (not a certificate) says that the node is or becomes a
@@ -303,7 +330,7 @@ class Leadership:
             self._succession.hand_over(now)
         # During a leadership transfer nothing is proposed, and requests continue waiting.
         while self._turn is None and self._membership is None and self._replica.transferee is None:
-            if self._deciding is None and self._propose_membership():
+            if self._deciding is None and (self._propose_membership() or self._review_replicas()):
                 continue
             if not self._open(now):
                 break
@@ -440,7 +467,7 @@ class Leadership:
     def membership_applied(self, index: int) -> None:
         """Send the new managers to the agents, after a membership change was committed."""
         if self._membership is not None and index >= self._membership:
-            self._membership = None
+            self._membership, self._review_at = None, self._now
         if self.dispatcher is not None:
             self.dispatcher.managers_changed(self._store, self.managers())
 
@@ -484,6 +511,36 @@ class Leadership:
             with suppress(SwarmError):
                 self._membership = self._replica.propose_membership(change)
                 return True
+        return False
+
+    def _review_replicas(self) -> bool:
+        """Apply the rules of :mod:`~pyswarm.node.voters`, at most once in a tick. Return whether a
+        membership change was proposed."""
+        if self._now < self._review_at or self.members is None:
+            return False
+        tick_s, store, replica = self._config.tick_s, self._store, self._replica
+        self._review_at = self._now + tick_s
+        is_needed = self.members.replicas or store.swarm.is_forming
+        if not is_needed or store.swarm.format < voters.REPLICAS_FORMAT:
+            return False
+        nodes = {
+            member.id: node
+            for member in replica.configuration.members
+            if (node := store.node(holder(member).node_id)) is not None and node.wants_seat
+        }
+        states = voters.member_states(replica, nodes, led_s=self._now - self._began, tick_s=tick_s)
+        cluster_now = self.clock.at(self._now)
+        for change in voters.vote_changes(states, cluster_now):
+            with suppress(SwarmError):
+                self._membership = replica.propose_membership(change)
+                event = "voter.added" if isinstance(change, PromoteMember) else "voter.removed"
+                self._out.observe(event, replica=nodes[change.id].id)
+                return True
+        if store.swarm.is_forming and voters.has_gathered(states):
+            self._queue.appendleft(Work(_end_forming, _nobody))
+        for node in voters.dead_replicas(states, cluster_now):
+            self._out.observe("replica.removed", replica=node.id)
+            self._queue.appendleft(Work(partial(drop_replica, node=node), _nobody))
         return False
 
     # -- deadlines and the end ---------------------------------------------------------------
@@ -568,6 +625,10 @@ def _refuse(error: SwarmError, tx: Transaction) -> None:
     raise error
 
 
+def _end_forming(tx: Transaction) -> None:
+    tx.update(replace(tx.swarm, is_forming=False), Reason("formed"))
+
+
 def _nobody(value: Any, error: SwarmError | None) -> None:
     """Ignore the outcome."""
 
@@ -578,7 +639,7 @@ def _unsettle(tx: Transaction, node_ids: Iterable[str], replica: Replica) -> Non
     heard = [one.id for one in replica.status().followers if one.heard_ticks_ago is not None]
     for node_id in node_ids:
         node = tx.node(node_id)
-        if node is None or node.state is NodeState.DOWN:
+        if node is None or node.state in (NodeState.DOWN, NodeState.DISCONNECTED):
             continue
         if node.manager is not None and node.manager.member_id not in (replica.id, *heard):
             message = UNHEARD

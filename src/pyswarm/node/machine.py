@@ -62,13 +62,14 @@ from pyswarm.node.inputs import (
     FromPeer,
     KeysWrapped,
     NodeInput,
+    PeersFound,
     Persisted,
     SessionBroken,
     SnapshotSaved,
     Stop,
     Wake,
 )
-from pyswarm.node.join import JOINED_AND_REMOVED, Removal, join_request
+from pyswarm.node.join import JOINED_AND_REMOVED, REMOVED_CODE, Removal, join_request
 from pyswarm.node.manager import Manager
 from pyswarm.node.messages import (
     AttachmentRequest,
@@ -78,9 +79,12 @@ from pyswarm.node.messages import (
     JoinRequest,
     LeaveNotice,
     RaftPacket,
+    StopNotice,
 )
 from pyswarm.node.outbox import Outbox
 from pyswarm.node.record import RECORD, NodeRecord
+from pyswarm.node.shutdown import STOP_NOTICE_FORMAT, Shutdown, stop_request
+from pyswarm.node.voters import policy_in
 from pyswarm.raft import HardState, Message
 from pyswarm.store import Store
 from pyswarm.store.transaction import CALLERS_FORMAT
@@ -92,8 +96,6 @@ NOT_A_MANAGER = (
 
 NEVER_FOUNDED = "This node stopped before its swarm was created."
 FOUND_AGAIN = "remove its state directory and initialise the swarm again"
-
-HAND_OVER_S = 1.0  # how long a leader that stops waits for a successor, once its tasks have ended
 
 _address_of = lru_cache(maxsize=4096)(ManagerAddress)  # one is needed for every message
 
@@ -111,10 +113,10 @@ class NodeMachine:
         self._wall_ahead = 0.0
         self._calls = Calls(self._out, self._rng.child("calls"))
         self._managers = config.managers
-        self._stopping = False
+        self._shutdown: Shutdown | None = None
         self._halt_reason = "stopped"
         self._removal = Removal()
-        self._halt_by: float | None = None
+        self._leader_format = 0  # of the leader of the last session
         self._former_member_ids: tuple[int, ...] = ()
         self.manager: Manager | None = None
         self.agent: Agent = Agent(
@@ -125,7 +127,7 @@ class NodeMachine:
         )
         if config.log is not None and config.log.member_id:
             self._join_raft_group(config.log)
-        self._leader_addr = ""
+        self._leader: ManagerAddress | None = None  # as the agent was last told
         # the agent or the replica may know of a change in this node's Raft membership
         self._has_heard = False
         self._agent_at = self.agent.wake_at()
@@ -182,7 +184,9 @@ class NodeMachine:
                 first = at
         if self._calls.forwarded:
             first = earlier(first, self._calls.wake_at())
-        return first if self._halt_by is None else earlier(first, self._halt_by)
+        if self._shutdown is not None and (due := self._shutdown.wake_at()) is not None:
+            first = earlier(first, due)
+        return first
 
     def _take(self, input: NodeInput) -> None:
         match input:
@@ -204,6 +208,11 @@ class NodeMachine:
             case SessionBroken(addr, reason, untrusted):
                 self._calls.broken(addr)
                 self._step_agent(SessionLost(addr, reason, untrusted))
+            case PeersFound(managers, leader_addr):
+                if self.manager is not None:
+                    for peer in managers:
+                        self.manager.locate(peer)
+                self._step_agent(ManagersKnown(managers, leader_addr))
             case Stop(keep_tasks):
                 self._stop(keep_tasks=keep_tasks)
 
@@ -220,6 +229,8 @@ class NodeMachine:
         while moved or out.to_self:
             if out.to_self:
                 self._deliver_to_self()
+            if self._shutdown is not None:
+                self._shutdown.work(manager, now)
             if manager is None:
                 moved = False
                 continue
@@ -235,7 +246,7 @@ class NodeMachine:
             self._check_founded(manager)
         if self._has_heard:
             self._check_membership()
-        if self._halt_by is not None and (now >= self._halt_by or not self.is_leader):
+        if self._shutdown is not None and self._shutdown.is_over(self.manager, now):
             self._halt(self._halt_reason)
 
     def _deliver_to_self(self) -> None:
@@ -265,6 +276,9 @@ class NodeMachine:
                 answer = self._calls.replier(identity.node_id, addr, number)
                 as_worker = attrs.evolve(identity, role=Role.WORKER)  # only for its own containers
                 self._submit(Request("", wanted, as_worker), answer, None)
+            case StopNotice(number):
+                answer = self._calls.replier(identity.node_id, addr, number)
+                self._submit(stop_request(identity.node_id), answer, None)
             case ForwardReply(number, value, error):
                 self._calls.answered(identity.node_id, number, value, error)
             case LeaveNotice(request_id, force):
@@ -273,8 +287,7 @@ class NodeMachine:
             case JoinReply():
                 pass
             case SessionRefused():
-                session_id = self.agent.session_id
-                if identity.is_manager and self._removal.refused(message, session_id, self._now):
+                if identity.is_manager and self._is_removed(message):
                     self._halt_reason = "removed"
                     self._stop()
                 # A former manager may still refuse a session; other workers may not.
@@ -285,6 +298,14 @@ class NodeMachine:
             case _:
                 if identity.role is Role.MANAGER:
                     self._from_leader(peer, message)
+
+    def _is_removed(self, refusal: SessionRefused) -> bool:
+        """Return whether a manager's refusal means that this node was removed for good."""
+        node = self.agent.node
+        may_rejoin = policy_in(self.config.description) and (node is None or node.wants_seat)
+        if may_rejoin and refusal.code != REMOVED_CODE:
+            return False  # the leader admits an unknown replica again with its next session
+        return self._removal.refused(refusal, self.agent.session_id, self._now)
 
     def _from_replica(self, peer: ManagerAddress, message: Message) -> None:
         manager = self.manager
@@ -320,6 +341,8 @@ class NodeMachine:
         if isinstance(message, (SessionOpened, SessionChanged)):
             self._removal.known()
             self._note_managers(message.managers)
+        if isinstance(message, SessionOpened):
+            self._leader_format = message.leader_format
         if isinstance(message, ToAgent):
             self._step_agent(FromManager(peer, message))
 
@@ -354,7 +377,7 @@ class NodeMachine:
 
     def _call(self, call: Call) -> None:
         token = call.token
-        if self._stopping:
+        if self._shutdown is not None:
             self._out.reply(token, error=Unavailable("this node is stopping"))
         elif isinstance(call.body, Leave):
             self._leave(token)
@@ -421,6 +444,9 @@ class NodeMachine:
         else:
             assert self.manager is not None
             self.manager.notices.forwarded(self._now)
+            node = self.manager.store.node(identity.node_id)
+            if node is not None and node.manager is not None:
+                self.manager.replica.expedite(node.manager.member_id)
             leadership.submit(request, answer)
 
     # -- the agent --------------------------------------------------------------------------
@@ -439,8 +465,8 @@ class NodeMachine:
                 case SessionFound(addr):
                     self._out.observe("session.found", addr=addr)
                 case AgentStopped():
-                    hands_over = self.manager is not None and self.manager.replica.transferee
-                    self._halt_by = self._now + (HAND_OVER_S if hands_over else 0.0)
+                    assert self._shutdown is not None
+                    self._shutdown.tasks_ended(self._now)
                 case _:
                     self._out.add(effect)
         self._agent_at, self._has_heard = self.agent.wake_at(), True
@@ -458,14 +484,12 @@ class NodeMachine:
         self._has_heard = True
         if replica.role.name == "LEADER" and manager.leadership is None:
             return
-        addr = leader.addr if leader is not None else ""
-        if addr and addr != self._leader_addr:
-            self._leader_addr = addr
-            self._calls.follow(addr)
+        if leader is not None and leader != self._leader:
+            self._leader = leader
+            self._calls.follow(leader.addr)
             known = tuple(self._known_managers()) or self._managers
-            if leader is not None and leader not in known:
-                known = (*known, leader)
-            self._step_agent(ManagersKnown(known, addr))
+            # The leader comes last, in case another manager had its address before.
+            self._step_agent(ManagersKnown((*known, leader), leader.addr))
         # A leader that the log does not list yet may still turn up at another address.
         manager.has_changed = (
             replica.leader is not None and replica.leader not in replica.configuration
@@ -554,12 +578,23 @@ class NodeMachine:
     # -- the end ----------------------------------------------------------------------------
 
     def _stop(self, *, keep_tasks: bool = False) -> None:
-        """Transfer leadership if another manager can take it, end the tasks, then halt."""
-        if self._stopping:
+        """End the tasks, hand over this node's duties (:mod:`~pyswarm.node.shutdown`), then
+        halt."""
+        if self._shutdown is not None:
             return
-        self._stopping = True
-        self._hand_over()
+        rounds: list[tuple[ManagerAddress, ...]] = []
+        if self._halt_reason == "stopped" and self._leader_format >= STOP_NOTICE_FORMAT:
+            if self.agent.session_id and self.agent.manager is not None:
+                rounds.append((self.agent.manager,))
+            rounds.append(self._managers)
+        self._shutdown = Shutdown(self._announce_stop, rounds)
         self._step_agent(StopAgent(keep_tasks))
+
+    def _announce_stop(self, manager: ManagerAddress | None, done: Done) -> None:
+        if manager is None:
+            self._submit(stop_request(self.node_id), done, None)
+        else:
+            self._calls.ask(manager, StopNotice, done, self._now)
 
     def _hand_over(self) -> None:
         if self.is_leader and self.manager is not None:

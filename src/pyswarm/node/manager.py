@@ -29,6 +29,7 @@ from pyswarm.node.messages import RaftPacket
 from pyswarm.node.notices import CommitNotices
 from pyswarm.node.outbox import Outbox
 from pyswarm.node.snapshots import SnapshotRestorer, Snapshots, restore
+from pyswarm.node.voters import policy_in
 from pyswarm.raft import (
     Configuration,
     DiskLost,
@@ -100,16 +101,19 @@ class Manager:
         self._next_read = 0
         self._peers: dict[int, ManagerAddress] = {}
         self._indexed_configuration: Configuration | None = None
-        self._holders: dict[int, ManagerAddress] = {}  # the members of that configuration
+        self._recorded: dict[int, ManagerAddress] = {}  # the members of that configuration
+        self._holders: dict[int, ManagerAddress] = {}  # the same, at their latest known addresses
         self._standing: tuple[object, ...] = ()
         self.has_changed: bool = True
         """Set when the replica's ``standing`` or the leadership changes; the node resets it."""
         self._heard: dict[int, float] = {}
         self.confirmed_at: float = 0.0
         """The wall-clock time of the last message from the leader, or to this member as leader."""
-        self._began = now
+        self._began = self._leader_heard_at = now
         self.store: Store = restore(log.snapshot.chunks) if log.snapshot else Store()
         self._timings = attrs.evolve(config.raft or RaftConfig(id=1), id=log.member_id)
+        if policy_in(config.description) is not None:
+            self._timings = attrs.evolve(self._timings, batch_learners=True)
         self.replica: Replica = self._replica(log)
         self._pipeline = Pipeline(self.replica)
         self.notices: CommitNotices = CommitNotices(self.replica)
@@ -151,11 +155,21 @@ class Manager:
         if member_node is not None and member_node.node_id != peer.node_id:
             self.out.observe("peer.refused", "warning", addr=peer.addr, node=peer.node_id)
             return
+        if member_node is not None and member_node.addr != peer.addr:
+            self.locate(peer)
         self._peers[message.from_] = peer
         self._heard[message.from_] = self._now
         self.replica.step(message)
         if self.replica.leader in (message.from_, self.replica.id):
             self.confirmed_at = self._now + self._wall_ahead
+            self._leader_heard_at = self._now
+
+    def locate(self, peer: ManagerAddress) -> None:
+        """Use this address for a member, until the log or a message has another one."""
+        members = self._member_nodes()
+        for id, known in members.items():
+            if known.node_id == peer.node_id and known != peer and id != self.replica.id:
+                members[id], self.has_changed = peer, True
 
     def woken(self, wall: float, now: float) -> None:
         """Note the wall clock's time."""
@@ -301,11 +315,18 @@ class Manager:
                 self.out.send(peer.node_id, peer.addr, RaftPacket(message))
 
     def _member_nodes(self) -> dict[int, ManagerAddress]:
-        """Return the nodes by Raft member id, as the log records them. Other members are reached at
-        the address from which their last message came."""
+        """Return the nodes of the configuration by Raft member id. Other members are reached at the
+        address from which their last message came."""
         if (configuration := self.replica.configuration) is not self._indexed_configuration:
             self._indexed_configuration = configuration
-            self._holders = {member.id: holder(member) for member in configuration.members}
+            before = self._recorded
+            self._recorded = {member.id: holder(member) for member in configuration.members}
+            self._holders = {
+                id: self._holders[id] if before.get(id) == node else node
+                for id, node in self._recorded.items()
+            }
+            if (own := self._holders.get(self.replica.id)) is not None:
+                self._holders[self.replica.id] = attrs.evolve(own, addr=self.config.addr)
         return self._holders
 
     @property
@@ -516,7 +537,10 @@ class Manager:
         """Return whether the member was heard within three election timeouts: in that time every
         member that is up campaigns or votes. After a start, all members get that time."""
         timeout_s = self._timings.election_timeout_ticks * self.config.tick_s
-        return self._now - self._heard.get(member_id, self._began) <= 3 * timeout_s
+        heard_at = self._heard.get(member_id, self._began)
+        if self.replica.id not in self.replica.configuration.voters:
+            heard_at = max(heard_at, self._leader_heard_at)  # an election may bypass a learner
+        return self._now - heard_at <= 3 * timeout_s
 
     @property
     def leader(self) -> ManagerAddress | None:

@@ -5,7 +5,8 @@ and ``node.manager`` show the observed state. The leader reconciles the three, o
 at a time:
 
 - a node that should be a manager and is not a member is added as a learner, and promoted to voter
-  once it has caught up;
+  once it has caught up (for replicas, :mod:`pyswarm.node.voters` decides that);
+- a replica's member follows it to a new address;
 - a member is removed if its node should be a worker, has left or was deleted (a leader transfers
   leadership first);
 - ``node.role`` and ``node.manager`` follow the configuration, and the swarm's ``format`` is the
@@ -24,6 +25,7 @@ from pyswarm.model.formats import FORMAT, format_of
 from pyswarm.model.requests import UpdateNode
 from pyswarm.model.session import ManagerAddress
 from pyswarm.node.plugins import plugins_of, plugins_to_record
+from pyswarm.node.voters import REPLICAS_FORMAT, is_replica
 from pyswarm.orchestrator.reasons import because
 from pyswarm.raft import (
     AddMember,
@@ -33,6 +35,7 @@ from pyswarm.raft import (
     PromoteMember,
     RemoveMember,
     Replica,
+    UpdateMember,
 )
 from pyswarm.store import Change, Reader, Transaction
 
@@ -50,7 +53,7 @@ def holder(member: Member) -> ManagerAddress:
     return _holder(member.context)
 
 
-@lru_cache(maxsize=64)  # needed for every message to a member; a swarm has few members
+@lru_cache(maxsize=1024)  # needed for every member in each of the leader's reviews
 def _holder(context: bytes) -> ManagerAddress:
     node_id, _, addr = context.decode().partition(" ")
     return ManagerAddress(node_id, addr)
@@ -62,6 +65,8 @@ class RaftMembership:
     def __init__(self, view: Reader) -> None:
         self._wanted: dict[str, None] = {}
         self._members: dict[str, None] = {}
+        self.replicas: dict[str, None] = {}
+        """The ids of the managers that ``Cluster.form`` started."""
         self._still: Configuration | None = None
         for node in view.nodes():
             self._note(node.id, node)
@@ -78,6 +83,10 @@ class RaftMembership:
             self._wanted[node_id] = None
         else:
             self._wanted.pop(node_id, None)
+        if node_id in self._wanted and is_replica(node):
+            self.replicas[node_id] = None
+        else:
+            self.replicas.pop(node_id, None)
         if node is not None and (node.manager is not None or node.role is Role.MANAGER):
             self._members[node_id] = None
         else:
@@ -103,28 +112,38 @@ class RaftMembership:
                 found = True
                 yield AddMember(context(node_id, node.addr))
         for node_id, member in taken.items():
-            if not member.voter and member.id in ready and node_id in self._wanted:
+            node = view.node(node_id)
+            if node is not None and node_id in self.replicas and node.addr != holder(member).addr:
                 found = True
-                yield PromoteMember(member.id)
+                yield UpdateMember(member.id, context(node_id, node.addr))
+        for node_id, member in taken.items():
+            if not member.voter and node_id in self._wanted and not self._is_spare(view, member):
+                found = True
+                if member.id in ready:
+                    yield PromoteMember(member.id)
         for node_id, member in taken.items():
             if node_id not in self._wanted:
                 found = True
                 yield RemoveMember(member.id)
-        if not found and all(member.voter for member in configuration.members):
+        if not found:
             self._still = configuration
+
+    def _is_spare(self, view: Reader, member: Member) -> bool:
+        """Return whether a member is a replica without a vote, which may stay so."""
+        may_stay = view.swarm.format >= REPLICAS_FORMAT and holder(member).node_id in self.replicas
+        return may_stay and not member.voter
+
+    def _status(self, view: Reader, member: Member, epoch: int) -> ManagerStatus:
+        is_voter = not self._is_spare(view, member)
+        return ManagerStatus(member.id, holder(member).addr, epoch, is_voter)
 
     def behind(self, view: Reader, configuration: Configuration) -> bool:
         """Return True if the node objects, or the swarm's ``format`` and ``plugins``, do not show
         the configuration yet."""
-        members = {holder(member).node_id: member.id for member in configuration.members}
-        for node_id, member_id in members.items():
+        members = {holder(member).node_id: member for member in configuration.members}
+        for node_id, member in members.items():
             node = view.node(node_id)
-            status = node.manager if node is not None else None
-            if node is not None and (
-                status is None
-                or status.member_id != member_id
-                or status.epoch != configuration.epoch
-            ):
+            if node is not None and node.manager != self._status(view, member, configuration.epoch):
                 return True
         is_newer = self._format(view, members) > view.swarm.format
         is_newer |= self._plugins(view, members) != view.swarm.plugins
@@ -136,8 +155,9 @@ class RaftMembership:
         read = [format_of(node.description if node is not None else None) for node in nodes]
         return min([FORMAT, *read])
 
-    @staticmethod
-    def _plugins(view: Reader, node_ids: Iterable[str]) -> tuple[str, ...]:
+    def _plugins(self, view: Reader, members: Mapping[str, Member]) -> tuple[str, ...]:
+        """Return the plug-ins to record. Those of spares do not count, as a spare cannot lead."""
+        node_ids = [id for id, member in members.items() if not self._is_spare(view, member)]
         return plugins_to_record(view.swarm, map(view.node, node_ids))
 
     def write(self, tx: Transaction, configuration: Configuration) -> None:
@@ -152,7 +172,7 @@ class RaftMembership:
             node = tx.node(node_id)
             if node is None:
                 continue
-            status = ManagerStatus(member.id, holder(member).addr, configuration.epoch)
+            status = self._status(tx, member, configuration.epoch)
             if node.manager != status or node.role is not Role.MANAGER:
                 tx.update(
                     replace(node, role=Role.MANAGER, manager=status), Reason("seat", (member.id,))
@@ -210,11 +230,14 @@ def _concerns_membership(old: Node | None, new: Node | None) -> bool:
         or old.wants_seat is not new.wants_seat
         or old.role is not new.role
         or old.manager != new.manager
+        or old.addr != new.addr
+        or is_replica(old) is not is_replica(new)
         or format_of(old.description) != format_of(new.description)
         or (old.description is not new.description and plugins_of(old) != plugins_of(new))
     )
 
 
 def manager_addresses(configuration: Configuration) -> tuple[ManagerAddress, ...]:
-    """Return the addresses of the managers, in order of their member ids."""
-    return tuple(holder(member) for member in configuration.members)
+    """Return the addresses of the managers. The voters come first, since spares may be gone."""
+    members = sorted(configuration.members, key=lambda member: not member.voter)
+    return tuple(holder(member) for member in members)

@@ -45,9 +45,17 @@ class AttachmentRequest:
     body: SetAttachments
 
 
+@value
+@frozen(weakref_slot=False)
+class StopNotice:
+    """A worker announces that it stops. Any manager passes that on to the leader."""
+
+    number: int
+
+
 @frozen
 class ForwardReply:
-    """The leader's answer to a :class:`ForwardRequest` or an :class:`AttachmentRequest`."""
+    """The leader's answer to the message with this ``number``, such as a ``ForwardRequest``."""
 
     number: int
     value: Any = attrs.field(default=None, repr=False)

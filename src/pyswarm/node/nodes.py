@@ -38,6 +38,7 @@ from pyswarm.model.requests import (
 from pyswarm.model.session import OUTAGE_LABEL, PROBLEM_LABEL
 from pyswarm.node.context import Context
 from pyswarm.node.lookup import free_id
+from pyswarm.node.voters import has_stopped
 from pyswarm.orchestrator.orphan import orphan_tasks
 from pyswarm.store import Reader, Transaction
 
@@ -143,6 +144,13 @@ def leave_node(tx: Transaction, request: LeaveNode, context: Context) -> None:
         set_node_state(tx, node, NodeState.DOWN, "node left the swarm")
 
 
+def drop_replica(tx: Transaction, node: Node) -> None:
+    """Delete a replica that seems to be gone. Its certificate stays valid, so that it can join
+    again if it returns."""
+    orphan_tasks(tx, node.id, is_removed=True)
+    tx.delete("node", node.id, Reason("remove-node", (node.hostname,)))
+
+
 def _forget(tx: Transaction, node: Node) -> None:
     orphan_tasks(tx, node.id, is_removed=True)
     swarm = tx.swarm
@@ -181,9 +189,12 @@ def register_node(tx: Transaction, request: RegisterNode, context: Context) -> N
 
 
 def set_node_states(tx: Transaction, request: SetNodeStates, context: Context) -> None:
-    """Write the states of nodes that stopped answering, as the dispatcher found them."""
+    """Write the states of nodes that stopped answering, or that announce their stop."""
     for node_id, state, message in request.states:
-        if (node := tx.node(node_id)) is not None and node.state is not NodeState.DOWN:
+        node = tx.node(node_id)
+        if node is None or node.state is state:
+            continue
+        if node.state is not NodeState.DOWN or not has_stopped(node):
             set_node_state(tx, node, state, message)
 
 

@@ -61,7 +61,8 @@ def without_plugin(view: Reader, name: str) -> tuple[str, ...]:
         hint = f"the swarm has {', '.join(recorded) or 'no plug-ins'}"
         raise NotFound(f"plug-in {name} not found", hint=hint)
     for node in view.nodes():
-        if node.role is Role.MANAGER and name in plugins_of(node):
+        is_spare = node.manager is not None and not node.manager.is_voter
+        if node.role is Role.MANAGER and not is_spare and name in plugins_of(node):
             raise FailedPrecondition(
                 f"the manager {node.hostname} still has {name}",
                 hint="restart that manager without the plug-in, or demote it",

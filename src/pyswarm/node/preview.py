@@ -256,6 +256,7 @@ def _unfinished(view: Reader, service: Service) -> str:
 def quorum_warning(nodes: Iterable[Node]) -> str:
     """Return a warning if there are managers, but no majority of them is up; otherwise ""."""
     managers = [node for node in nodes if node.role is Role.MANAGER]
+    managers = [node for node in managers if node.manager is None or node.manager.is_voter]
     up = sum(node.state is not NodeState.DOWN for node in managers)
     needed = len(managers) // 2 + 1
     if up >= needed or not managers:

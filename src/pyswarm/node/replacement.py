@@ -10,6 +10,9 @@ A manager that answers is never replaced. A wrong guess destroys nothing either:
 returns as a worker, and can be promoted again. A manager that returns with both a new name and a
 new address cannot be recognized, so the leader warns when it adds a manager while others are
 unreachable.
+
+A predecessor that is a replica of ``Cluster.form`` is deleted instead. If it does return, it joins
+again by itself.
 """
 
 from __future__ import annotations
@@ -20,7 +23,8 @@ from pyswarm.model import Node, Request, Role, replace
 from pyswarm.model.requests import JoinNode, UpdateNode
 from pyswarm.node.config import NodeConfig
 from pyswarm.node.membership import holder
-from pyswarm.node.nodes import role_of
+from pyswarm.node.nodes import drop_replica, role_of
+from pyswarm.node.voters import is_replica
 from pyswarm.raft import RaftConfig, Replica
 from pyswarm.store import Reader, Transaction
 
@@ -63,7 +67,8 @@ def predecessors(
 
 def unreachable_managers(view: Reader, request: Request, replica: Replica) -> list[str]:
     """Return the node IDs of the unreachable managers, if ``request`` adds a manager."""
-    if _newcomer(view, request) is None:
+    newcomer = _newcomer(view, request)
+    if newcomer is None or is_replica(newcomer):  # a replica takes over such a manager's vote
         return []
     active = replica.active_members()
     return [holder(one).node_id for one in replica.configuration.members if one.id not in active]
@@ -72,7 +77,9 @@ def unreachable_managers(view: Reader, request: Request, replica: Replica) -> li
 def demote(tx: Transaction, node_id: str) -> None:
     """Demote a manager that was replaced. It stays listed as a worker until it is removed."""
     node = tx.node(node_id)
-    if node is not None and node.wants_seat:
+    if node is not None and is_replica(node):
+        drop_replica(tx, node)
+    elif node is not None and node.wants_seat:
         spec = replace(node.spec, desired_role=Role.WORKER)
         tx.update(replace(node, spec=spec), Reason("replaced", (node.hostname,)))
 

@@ -43,6 +43,7 @@ from pyswarm.node.machine import NEVER_FOUNDED
 from pyswarm.node.messages import JoinReply, JoinRequest
 from pyswarm.node.plugins import PLUGINS_LABEL
 from pyswarm.node.record import RECORD, NodeRecord
+from pyswarm.node.voters import REPLICA_LABEL
 from pyswarm.raft import RaftConfig
 from pyswarm.runtime.custom_parts import check_has_state, check_storage, with_checked_plugins
 from pyswarm.runtime.fips import check_fips, founded_by
@@ -563,7 +564,7 @@ async def _reopened(
 ) -> Prepared:
     record = remembered.record
     assert record is not None
-    if record.member_id:
+    if record.member_id and REPLICA_LABEL not in settings.labels:  # replicas find each other again
         check_not_moved(place, record.addr)
     executor = _executor(settings)
     return await _prepared(

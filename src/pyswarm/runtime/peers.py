@@ -11,12 +11,15 @@ import attrs
 import trio
 
 from pyswarm.errors import InvalidArgument, shown
-from pyswarm.ioutil.addresses import Address, split
+from pyswarm.ioutil.addresses import Address, is_here, is_loopback, source_host, split
 from pyswarm.model.strings import trimmed
 from pyswarm.node.formation import NoAnswer, PeerState
 from pyswarm.runtime.tls.forming import ask_peer, derive_keys
 
 RESOLVE_S = 5.0  # the timeout of resolving one name: the resolver's own for one attempt
+STRAGGLERS_S = 1.0
+"""How long a survey waits for the other peers once a manager has answered. DNS may still list
+replicas that are gone, and connections to those only time out."""
 SURVEYED_AT_ONCE = 32  # half of the unauthenticated connections that a node accepts
 HOST_NAME = re.compile(r"([\w-]{1,63}\.)*[\w-]{1,63}\.?", re.ASCII)
 EXAMPLE = 'pass a list such as ["10.0.0.5", "10.0.0.6:2377"], or one DNS name'
@@ -28,7 +31,7 @@ class PeerList:
 
     entries: tuple[Address, ...]
     managers: int
-    family: socket.AddressFamily
+    listen: Address
     keys: tuple[bytes, ...] = attrs.field(repr=False)
 
     @classmethod
@@ -47,9 +50,8 @@ class PeerList:
         if not listen.port:
             raise InvalidArgument("listen_addr needs a fixed port, at which the peers find it")
         entries = tuple(dict.fromkeys(_entry(one, listen.port) for one in given))
-        family = socket.AF_INET6 if ":" in listen.host else socket.AF_INET
         count = len(entries) if managers is None else managers
-        parsed = cls(entries, count, family, derive_keys(secret))
+        parsed = cls(entries, count, listen, derive_keys(secret))
         if parsed.is_one_name and managers is None:
             raise InvalidArgument(
                 f"the number of replicas behind the DNS name {entries[0].host} is unknown",
@@ -69,18 +71,20 @@ class PeerList:
     async def resolve(self) -> tuple[list[str], dict[str, NoAnswer]]:
         """Return the peers' present addresses, and the names that have none."""
         addrs: list[str] = []
+        named: list[Address] = []
+        family = socket.AF_INET6 if ":" in self.listen.host else socket.AF_INET
         unresolved: dict[str, NoAnswer] = {}
 
         async def resolve(entry: Address) -> None:
             try:
                 with trio.fail_after(RESOLVE_S):
                     found = await trio.socket.getaddrinfo(
-                        entry.host, entry.port, self.family, socket.SOCK_STREAM
+                        entry.host, entry.port, family, socket.SOCK_STREAM
                     )
             except (OSError, trio.TooSlowError):
                 unresolved[str(entry)] = NoAnswer("unreachable", "the name does not resolve")
             else:
-                addrs.extend(str(Address(str(one[4][0]), entry.port)) for one in found)
+                named.extend(Address(str(one[4][0]), entry.port) for one in found)
 
         async with trio.open_nursery() as nursery:
             for entry in self.entries:
@@ -88,21 +92,54 @@ class PeerList:
                     addrs.append(str(entry))
                 else:
                     nursery.start_soon(resolve, entry)
+        # Debian maps a host's own name to 127.0.1.1, but its peers know it by another address.
+        own_host = self.own_host([*addrs, *map(str, named)])
+        for address in named:
+            host = own_host if own_host is not None and is_loopback(address) else address.host
+            addrs.append(str(Address(host, address.port)))
         return addrs, unresolved
 
-    async def survey(self, addrs: Iterable[str]) -> dict[str, PeerState | NoAnswer]:
-        """Ask the replicas at ``addrs`` for their states."""
-        answers: dict[str, PeerState | NoAnswer] = {}
+    def own_host(self, addrs: Iterable[str]) -> str | None:
+        """Return the IP address at which the replicas at ``addrs`` would reach this one, or None if
+        they are all on the loopback interface."""
+        remote = [one for one in map(split, sorted(addrs)) if not is_loopback(one)]
+        if not remote or is_loopback(self.listen):
+            return None
+        if not self.listen.is_any:
+            return self.listen.host
+        return next(filter(None, map(source_host, remote)), None)
+
+    def is_own(self, addr: str) -> bool:
+        """Return whether this replica is the one that listens at ``addr``."""
+        if not self.listen.is_any:
+            return addr == str(self.listen)
+        return split(addr).port == self.listen.port and is_here(addr)
+
+    def has_host(self, name: str) -> bool:
+        """Return whether an entry names this host, as ``web-0.app`` does the host ``web-0``."""
+        names = (one.host for one in self.entries if one.port == self.listen.port)
+        return any(not _is_ip(one) and f"{one}.".startswith(f"{name.lower()}.") for one in names)
+
+    async def survey(
+        self, addrs: Iterable[str], node_id: str = ""
+    ) -> dict[str, PeerState | NoAnswer]:
+        """Ask the replicas at ``addrs`` for their states. ``node_id`` is this replica's own."""
+        answers: dict[str, PeerState | NoAnswer] = dict.fromkeys(
+            sorted(addrs), NoAnswer("unreachable", "timed out")
+        )
         limiter = trio.CapacityLimiter(SURVEYED_AT_ONCE)
 
         async def ask(addr: str) -> None:
             async with limiter:
-                answers[addr] = await ask_peer(addr, self.keys)
+                answer = answers[addr] = await ask_peer(addr, self.keys, node_id=node_id)
+            if isinstance(answer, PeerState) and answer.token and answer.node_id != node_id:
+                scope = nursery.cancel_scope
+                scope.deadline = min(scope.deadline, trio.current_time() + STRAGGLERS_S)
 
         async with trio.open_nursery() as nursery:
-            for addr in set(addrs):
+            for addr in answers:
                 nursery.start_soon(ask, addr)
-        return {addr: answers[addr] for addr in sorted(answers)}
+        return answers
 
 
 def _entry(text: object, default_port: int) -> Address:

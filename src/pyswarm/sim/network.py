@@ -75,6 +75,10 @@ class SimulatedNetwork:
         """Undo every cut."""
         self._cuts.clear()
 
+    def connects(self, one: str, other: str) -> bool:
+        """Return whether messages pass between two hosts in both directions."""
+        return (one, other) not in self._cuts and (other, one) not in self._cuts
+
     @property
     def is_cut(self) -> bool:
         """True while some link is cut."""

@@ -44,6 +44,7 @@ from pyswarm.sim.workloads.objects import ObjectWorkload
 from pyswarm.sim.workloads.placement import PlacementWorkload
 from pyswarm.sim.workloads.policies import PolicyWorkload
 from pyswarm.sim.workloads.production import Production, ProductionWorkload
+from pyswarm.sim.workloads.replicas import ReplicaWorkload
 from pyswarm.sim.workloads.services import Setting, Workload
 from pyswarm.sim.workloads.stacks import StackWorkload
 from pyswarm.sim.workloads.timers import TimersWorkload
@@ -95,11 +96,13 @@ WORKLOADS: dict[str, type[Workload]] = {
     "large": LargeWorkload,
     "locks": LocksWorkload,
     "objects": ObjectWorkload,
+    "replicas": ReplicaWorkload,
 }
 """What the simulated users do: a little of everything, service life cycles, members that join and
 leave, certificates that expire and roots that are replaced, stacks that are deployed, updates that
 wait for approval, services that choose their neighbours, services that do not fit, specs of
-megabytes, or transactions on an application's objects."""
+megabytes, transactions on an application's objects, or a platform that deploys and scales replicas.
+"""
 
 
 @contextmanager
@@ -176,7 +179,9 @@ class Simulation:
         self._digest = hashlib.sha256()
         self._calm = True
         self.world.observers.append(self._observe)
-        self._add_hosts(managers + workers)
+        self.workload.faults = self.faults
+        if not self.workload.starts_hosts:
+            self._add_hosts(managers + workers)
         self._managers = managers
         self._sample_at = 0.0
         self._looks = seed
@@ -205,6 +210,8 @@ class Simulation:
 
     def form(self) -> bool:
         """Create the swarm, without faults."""
+        if self.workload.starts_hosts:
+            return True
         world = self.world
         first, *others = world.hosts.values()
         world.network.faults, faulty = (
@@ -383,7 +390,9 @@ class Simulation:
         seats = {holder(one).node_id: one.voter for one in manager.replica.configuration.members}
         for node in store.nodes():
             wanted = node.wants_seat
-            if seats.get(node.id, False) is not wanted or (node.role is Role.MANAGER) is not wanted:
+            is_spare = node.manager is not None and not node.manager.is_voter
+            votes = wanted and not is_spare
+            if seats.get(node.id, False) is not votes or (node.role is Role.MANAGER) is not wanted:
                 found.append(f"{node.hostname} should be a {node.spec.desired_role}")
         return found
 

@@ -93,6 +93,8 @@ class SimulatedHost:
     clock_skew_s: float = 0.0
     format: int = FORMAT
     """The format number of the version that runs here (:mod:`pyswarm.model.formats`)."""
+    labels: dict[str, str] = attrs.field(factory=dict)
+    """Further engine labels of the node, from its next start on."""
     machine: NodeMachine | None = None
     executor: SimulatedExecutor | None = None
     identity: Identity | None = None
@@ -141,6 +143,8 @@ class World:
         """The certificate that a host reports."""
         self.entered: Callable[[SimulatedHost, Role], None] = lambda host, role: None
         """Called with each host that becomes a member, just before its node starts."""
+        self.checks_node_ids = False
+        """Whether a message for one node is refused by another that has its address, as in TLS."""
         self.log_entries = 0
         """A new swarm compacts its log after this many entries; 0: as its spec says."""
         self.records = records
@@ -208,8 +212,30 @@ class World:
         self.hosts[name] = self._by_addr[host.addr] = host
         return host
 
+    def move(self, host: SimulatedHost, addr: str) -> None:
+        """Give a host whose node is not running another address."""
+        self._release_address(host)
+        host.addr = addr
+        self._by_addr[addr] = host
+
+    def remove_host(self, host: SimulatedHost) -> None:
+        """Remove a machine with its disk, for good."""
+        self.wipe(host)
+        self._release_address(host)
+        del self.hosts[host.name]
+
+    def _release_address(self, host: SimulatedHost) -> None:
+        if self._by_addr.get(host.addr) is host:
+            self.cancel_join(host)
+            del self._by_addr[host.addr]
+
     def found(
-        self, host: SimulatedHost, root: RootCAState | None = None, spec: SwarmSpec | None = None
+        self,
+        host: SimulatedHost,
+        root: RootCAState | None = None,
+        spec: SwarmSpec | None = None,
+        *,
+        is_forming: bool = False,
     ) -> None:
         """Start the first node of a new swarm on ``host``; ``root`` has no tokens yet."""
         rng = self.rng.child("founding")
@@ -226,7 +252,9 @@ class World:
                 spec.raft, snapshot_interval=self.log_entries, log_entries_for_slow_followers=kept
             )
             spec = attrs.evolve(spec, raft=raft)
-        self._swarm = Swarm(id=swarm_id, root_ca=root, spec=spec, format=host.format)
+        self._swarm = Swarm(
+            id=swarm_id, root_ca=root, spec=spec, format=host.format, is_forming=is_forming
+        )
         identity = Identity(node_id, Role.MANAGER, swarm_id)
         record = NodeRecord(identity, host.addr, member_id=1)
         host.disk.save(RECORD, record.to_bytes())
@@ -249,6 +277,10 @@ class World:
         request = JoinRequest(name, token, host.addr, self._description(host))
         self._joins[host.addr] = role, done or _ignore
         self._transmit(host, via.addr, request)
+
+    def cancel_join(self, host: SimulatedHost) -> None:
+        """Have ``host`` ignore a late answer to its request to join."""
+        self._joins.pop(host.addr, None)
 
     def _swarm_seen_by(self, host: SimulatedHost) -> Swarm:
         """Return the swarm as ``host`` knows it, for its join tokens."""
@@ -314,7 +346,9 @@ class World:
             platform=Platform("linux", "x86_64"),
             resources=NODE_RESOURCES,
             engine_version="simulated",
-            engine_labels=FrozenDict({FORMAT_LABEL: str(host.format), OVERLAY_LABEL: "simulated"}),
+            engine_labels=FrozenDict(
+                {FORMAT_LABEL: str(host.format), OVERLAY_LABEL: "simulated", **host.labels}
+            ),
             tls=self.certified(host),
         )
 
@@ -414,7 +448,7 @@ class World:
             for observer in self.observers:
                 observer(self.now, host, effect)
             if type(effect) is SendTo:  # most effects are
-                self._transmit(host, effect.addr, effect.message)
+                self._transmit(host, effect.addr, effect.message, effect.node_id)
             elif type(effect) not in ONLY_OBSERVED:
                 self._perform(host, effect)
                 if host.machine is not machine:
@@ -472,21 +506,26 @@ class World:
             case _:
                 raise AssertionError(f"nobody performs {effect!r}")
 
-    def _transmit(self, sender: SimulatedHost, addr: str, message: Any) -> None:
+    def _transmit(self, sender: SimulatedHost, addr: str, message: Any, node_id: str = "") -> None:
         to = self._by_addr.get(addr)
         if to is None:
             return
         identity = None if type(message) is JoinRequest else self.identified(sender)
         life = sender.life
+        is_addressee = not self.checks_node_ids or node_id in ("", to.node_id)
 
         def arrive() -> None:
             if type(message) is JoinReply:
                 self._joined(to, message)
-            elif to.machine is not None and (
-                self.believes is _always
-                or identity is None
-                or sender is to
-                or (self.believes(sender, to) and self.believes(to, sender))
+            elif (
+                to.machine is not None
+                and is_addressee
+                and (
+                    self.believes is _always
+                    or identity is None
+                    or sender is to
+                    or (self.believes(sender, to) and self.believes(to, sender))
+                )
             ):
                 self._step(to, FromPeer(identity, sender.addr, message))
             elif sender.machine is not None and sender.life == life:

@@ -70,15 +70,23 @@ async def replicas(root: Path, addrs: int | list[str]) -> AsyncIterator[Replicas
         nursery.cancel_scope.cancel()
 
 
-async def managers_of(cluster: Cluster) -> set[str]:
-    return {node.id for node in await cluster.nodes.list() if node.manager is not None}
+async def voters_of(cluster: Cluster) -> set[str]:
+    return {one.id for one in await cluster.nodes.list() if one.manager and one.manager.is_voter}
+
+
+async def until_voters(cluster: Cluster, count: int) -> set[str]:
+    """Wait until ``count`` nodes vote, and return their ids."""
+    with trio.fail_after(WAIT_S):
+        while len(voters := await voters_of(cluster)) != count:  # noqa: ASYNC110
+            await trio.sleep(0.02)
+    return voters
 
 
 async def test_replicas_form_one_swarm_and_replace_a_lost_disk(tmp_path: Path) -> None:
     async with replicas(tmp_path, 4) as group:
         await group.start(3, 1, 0, 2, managers=3)
-        managers = {number: one for number, one in group.running.items() if one.is_manager}
-        assert len(managers) == 3
+        voters = await until_voters(group.running[0], 3)
+        managers = {number: one for number, one in group.running.items() if one.node_id in voters}
         lost = next(number for number, one in managers.items() if not one.is_leader)
         leader = next(one for one in managers.values() if one.is_leader)
         await leader.configs.create("setting", b"kept")
@@ -90,8 +98,7 @@ async def test_replicas_form_one_swarm_and_replace_a_lost_disk(tmp_path: Path) -
         assert (await back.configs.get("setting")).name == "setting"
         everyone = group.running.values()
         assert {node.id for node in await back.nodes.list()} == {one.node_id for one in everyone}
-        assert await managers_of(back) == {one.node_id for one in everyone if one.is_manager}
-        assert len(await managers_of(back)) == 3
+        assert await until_voters(back, 3) < {one.node_id for one in everyone if one.is_manager}
 
 
 @pytest.mark.long
@@ -106,14 +113,13 @@ async def test_a_dns_name_and_a_restart_with_a_rotated_secret(
         return [found for one in listed for found in getaddrinfo(one, *args, **kwargs)]
 
     monkeypatch.setattr(socket, "getaddrinfo", resolve)
-    options, new = {"peers": "app.test", "managers": 3}, pyswarm.new_secret()
+    options, new = {"peers": "app.test", "managers": 3, "elastic": False}, pyswarm.new_secret()
     async with replicas(tmp_path, [f"{host}:{port}" for host in hosts]) as group:
         await group.start(0, 1, 2, **options)
-        before = await managers_of(group.running[0])
-        assert len(before) == 3
+        before = await until_voters(group.running[0], 3)
         await group.stop(0, 1, 2)
         await group.start(1, 2, **options, secret=[SECRET, new])
-        assert await managers_of(group.running[1]) == before
+        assert await voters_of(group.running[1]) == before
         shutil.rmtree(tmp_path / "0")
         await group.start(0, **options, secret=f"\ufeff{new}\r\n")
         assert group.running[0].is_manager
@@ -154,14 +160,15 @@ async def test_each_misconfiguration_has_its_own_error(tmp_path: Path) -> None:
         assert type(error) is pyswarm.ForeignPeer
 
 
-async def test_an_unlisted_replica_is_a_worker_and_its_copy_is_detected(tmp_path: Path) -> None:
+async def test_an_unlisted_replica_gets_no_vote_and_its_copy_is_detected(tmp_path: Path) -> None:
     async with replicas(tmp_path, 3) as group:
         peers = group.addrs[:1]
         await group.start(0, 1, peers=peers)
         await group.stop(1)
         shutil.copytree(tmp_path / "1", tmp_path / "2")
         await group.start(1, peers=peers)
-        assert not group.running[1].is_manager
+        async with group.running[1].lock("works"):
+            assert await voters_of(group.running[1]) == {group.running[0].node_id}
         error = await group.refusal(2, peers=peers)
         assert type(error) is pyswarm.DuplicateIdentity
         assert group.running[1].node_id in str(error)
@@ -219,6 +226,9 @@ async def test_the_proof_is_bound_to_the_tls_session(tmp_path: Path) -> None:
         ({"peers": ["localhost"]}, "number of replicas behind the DNS name"),
         ({"managers": 0}, "positive integer"),
         ({"managers": 3}, "only 2 peers"),
+        ({"elastic": "yes"}, "elastic must be True, False or None"),
+        ({"bootstrap_expect": 0}, "bootstrap_expect must be a positive integer"),
+        ({"bootstrap_expect": 3}, "bootstrap_expect is 3, but there are only 2 peers"),
         ({"listen_addr": "127.0.0.1:0"}, "fixed port"),
         ({"listen_addr": None, "network": MemoryNetwork()}, "must be a TlsNetwork"),
     ],

@@ -33,6 +33,7 @@ from pyswarm.model import Identity
 from pyswarm.model.session import Heartbeat, OpenSession, ReportStatus, SessionRefused
 from pyswarm.node import SessionBroken
 from pyswarm.node.join import REMOVED_CODE
+from pyswarm.node.messages import RaftPacket
 from pyswarm.runtime.network import OnBroken, Receive
 from pyswarm.runtime.tls import wire
 from pyswarm.runtime.tls.connection import Broken, Connection, Refused
@@ -389,6 +390,8 @@ class TlsEndpoint:
             return True
         if connection.identity != former.identity:
             return True  # the peer's role has changed: the new certificate counts
+        if connection.hello.addr != former.hello.addr:
+            return True  # the peer has restarted elsewhere, and could not close its old connection
         ours_is_smaller = self.identity.node_id < connection.identity.node_id
         return connection.dialed is ours_is_smaller
 
@@ -508,7 +511,11 @@ class TlsEndpoint:
             about = {"node": node, "error": str(problem), "hint": problem.hint}
             self._refuse("garbage", addr=connection.addr, **about)
             raise
-        if isinstance(message, RootRequest):
+        if type(message) is RaftPacket or type(message) is OpenSession:
+            # These tell where a node is now. ``connection.addr`` is the address by which this node
+            # last called it, which may be a former one.
+            self._receive(peer, connection.hello.addr, message)
+        elif isinstance(message, RootRequest):
             at = time.time() if message.with_time else 0.0
             connection.put(RootResponse(self.present_root(), at))
         elif not isinstance(message, (FormOpen, FormQuestion)):

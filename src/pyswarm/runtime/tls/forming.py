@@ -81,7 +81,8 @@ class Admission:
 
     node_id: str
     managers: int
-    """The node is promoted if the swarm has fewer managers than this."""
+    """Until all managers accept spare replicas, the node is promoted only if the swarm has fewer
+    managers than this."""
 
 
 def _binding(certificate: bytes, callers_nonce: bytes, peers_nonce: bytes) -> bytes:
@@ -101,11 +102,15 @@ def _load(cls: Any, fields: dict[str, Any]) -> Any:
 
 
 async def ask_peer(
-    addr: str, keys: Sequence[bytes], admission: Admission | None = None
+    addr: str, keys: Sequence[bytes], admission: Admission | None = None, *, node_id: str = ""
 ) -> PeerState | NoAnswer:
-    """Return the state of the replica at ``addr``. Raises its refusal of an ``admission``."""
+    """Return the state of the replica at ``addr``. ``node_id`` is the caller's, if it has one.
+
+    Raises the replica's refusal of an ``admission``.
+    """
     nonce = secrets.token_bytes(NONCE_BYTES)
-    body = json.dumps({"admission": admission and attrs.asdict(admission)}).encode()
+    question = {"admission": admission and attrs.asdict(admission), "node_id": node_id}
+    body = json.dumps(question).encode()
     try:
         with plain_errors():
             async with contact(addr, blind_context()) as peer:
@@ -129,12 +134,12 @@ async def ask_peer(
 
 
 class Responder:
-    """Answers :func:`ask_peer` with ``state()``, after it has carried out an admission."""
+    """Answers :func:`ask_peer` with ``state(node_id)``, after it has carried out an admission."""
 
     def __init__(
         self,
         keys: Sequence[bytes],
-        state: Callable[[], PeerState],
+        state: Callable[[str], PeerState],
         admit: Callable[[Admission], Awaitable[bool]] | None = None,
     ) -> None:
         self._keys = keys
@@ -150,7 +155,7 @@ class Responder:
             nonce = secrets.token_bytes(NONCE_BYTES)
             certificate = load_bundle(connection.own_chain)[0].public_bytes(Encoding.DER)
             self._bindings[connection] = _binding(certificate, message.nonce, nonce)
-            connection.put(FormChallenge(nonce, bool(self._state().swarm_id)))
+            connection.put(FormChallenge(nonce, bool(self._state("").swarm_id)))
             return
         binding, self._bindings[connection] = self._bindings.get(connection), None
         if binding is None or isinstance(message, FormOpen):
@@ -168,12 +173,13 @@ class Responder:
         self, connection: Connection, question: bytes, key: bytes, binding: bytes
     ) -> None:
         try:
-            is_promoted = False
-            if (admission := json.loads(question).get("admission")) is not None:
+            asked, is_promoted = json.loads(question), False
+            if (admission := asked.get("admission")) is not None:
                 if self._admit is None:
                     raise Unavailable("this replica is not a manager")
                 is_promoted = await self._admit(_load(Admission, admission))
-            fields = attrs.asdict(attrs.evolve(self._state(), is_promoted=is_promoted))
+            state = self._state(asked.get("node_id", ""))
+            fields = attrs.asdict(attrs.evolve(state, is_promoted=is_promoted))
         except SwarmError as error:
             fields = {"error": encode_error(error)}
         body = json.dumps(fields).encode()

@@ -29,6 +29,7 @@ from pyswarm.node.messages import (
     ForwardRequest,
     LeaveNotice,
     RaftPacket,
+    StopNotice,
 )
 from pyswarm.raft import message, wire as raft_wire
 
@@ -271,6 +272,7 @@ register(11, ForwardRequest, Sender.MANAGER, encode=_encode_request, decode=_dec
 register(12, ForwardReply, Sender.MANAGER, encode=_encode_reply, decode=_decode_reply)
 register(13, LeaveNotice, Sender.MEMBER)
 register(14, AttachmentRequest, Sender.MEMBER)
+register(15, StopNotice, Sender.MEMBER)
 register(20, session.OpenSession, Sender.MEMBER)
 register(21, session.Heartbeat, Sender.MEMBER)
 register(22, session.ReportStatus, Sender.MEMBER)

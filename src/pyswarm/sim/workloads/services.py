@@ -112,6 +112,9 @@ def activations(nodes: Iterable[Node]) -> Iterator[UpdateNode]:
 class Workload:
     """Random requests, ``every_s`` seconds apart on average, until ``stop``."""
 
+    starts_hosts = False
+    """Whether the workload adds the hosts and forms the swarm itself, while the faults happen."""
+
     @classmethod
     def setting(cls, rng: Rng) -> Setting:
         """Return the setting of one history."""
@@ -122,6 +125,8 @@ class Workload:
         self._rng = rng  # the randomness of the current request
         self._times = rng.child("times")
         self.every_s = every_s
+        self.faults: Faults = Faults.none()
+        """The faults of this history; the simulation sets them."""
         self._names = 0
         self._stopped = False
         self.asked: int = 0

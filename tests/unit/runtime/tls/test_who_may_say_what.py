@@ -32,6 +32,7 @@ from pyswarm.node.messages import (
     JoinRequest,
     LeaveNotice,
     RaftPacket,
+    StopNotice,
 )
 from pyswarm.raft.message import VoteRequest
 from pyswarm.runtime.location import refusals
@@ -74,6 +75,7 @@ ANYONE: list[Any] = [
 MEMBERS: list[Any] = [
     CertificateRequest(1, b"csr"),
     LeaveNotice("id"),
+    StopNotice(1),
     AttachmentRequest(1, SetAttachments("node")),
     OpenSession("s", DESCRIPTION),
     Heartbeat("s"),

@@ -1,8 +1,9 @@
-"""The leader's part of ``Cluster.form``: it gives each joined replica its role.
+"""The leader's part of ``Cluster.form``: it promotes replicas that are workers.
 
-Every replica joins as a worker, and then asks the leader for admission. The leader handles one
-admission at a time, so replicas that start together cannot become more managers than were asked
-for. An admission can be repeated, which completes one that a crash interrupted.
+A replica usually joins as a manager. It is a worker if it was demoted, or if it joined while a
+manager ran a version without spare replicas. It then asks the leader for admission. As long as
+every manager must vote, the leader admits no more than were asked for, so it handles one admission
+at a time. An admission can be repeated, which completes one that a crash interrupted.
 """
 
 from __future__ import annotations
@@ -11,13 +12,14 @@ from pyswarm.errors import Unavailable
 from pyswarm.model import Node, Request, Role, replace
 from pyswarm.model.requests import RemoveNode, UpdateNode
 from pyswarm.node.replacement import predecessors
+from pyswarm.node.voters import REPLICAS_FORMAT, is_replica
 from pyswarm.runtime.node import RunningNode
 from pyswarm.runtime.tls.forming import Admission
 
 
 async def admit(leader: RunningNode, admission: Admission) -> bool:
-    """Promote the node if a manager is missing or it replaces one, and remove the nodes that it was
-    before it lost its disk. Return whether it is to be a manager.
+    """Promote the node if it can be a spare, if a manager is missing, or if it replaces one.
+    Return whether it is to be a manager.
 
     Raises an error, which the replica retries, until all that is done.
     """
@@ -26,16 +28,23 @@ async def admit(leader: RunningNode, admission: Admission) -> bool:
     if manager is None or not leader.machine.is_leader:
         raise Unavailable("this replica is no longer the leader")
     node: Node = store.need("node", admission.node_id)
-    if admission.managers and not node.wants_seat:
+    can_be_spare = is_replica(node) and store.swarm.format >= REPLICAS_FORMAT
+    if (can_be_spare or admission.managers) and not node.wants_seat:
         promotion = UpdateNode(node.id, node.version, replace(node.spec, desired_role=Role.MANAGER))
         replaced = predecessors(
             store, Request("admission", promotion), manager.replica, leader.machine.config
         )
-        if replaced or sum(one.wants_seat for one in store.nodes()) < admission.managers:
+        is_missing = sum(one.wants_seat for one in store.nodes()) < admission.managers
+        if can_be_spare or replaced or is_missing:
             node = await leader.request(promotion)
-    for former in [one for one in leader.store.nodes() if _is_former_self(one, node)]:
-        await leader.request(RemoveNode(former.id, True))
+    await remove_former_selves(leader, node)
     return node.wants_seat
+
+
+async def remove_former_selves(manager: RunningNode, node: Node) -> None:
+    """Remove the workers that ``node`` was before it lost its disk."""
+    for former in [one for one in manager.store.nodes() if _is_former_self(one, node)]:
+        await manager.request(RemoveNode(former.id, True))
 
 
 def _is_former_self(other: Node, node: Node) -> bool:

@@ -2,7 +2,8 @@
 
 :mod:`pyswarm.node.formation` makes the decision, and this module does the I/O. While a replica has
 no state, it answers its peers at the node's address, with a temporary certificate. Once its node
-runs, the node's own endpoint answers them.
+runs, the node's own endpoint answers them, and the replica surveys its peers again whenever it has
+lost its leader, since they may all have moved.
 """
 
 from __future__ import annotations
@@ -11,22 +12,31 @@ import copy
 import math
 import os
 import secrets
+import socket
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import aclosing, asynccontextmanager, closing
+from contextlib import aclosing, asynccontextmanager, closing, suppress
 from functools import partial
 
 import attrs
 import trio
 
+from pyswarm.agent import DescriptionChanged
 from pyswarm.ca import FingerprintMismatch, RootCA
-from pyswarm.errors import InvalidArgument, PeerUnreachable, SwarmError, Unavailable
+from pyswarm.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    PeerUnreachable,
+    SwarmError,
+    Unavailable,
+    shown,
+)
 from pyswarm.ioutil import addresses
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.errorgroups import beside, plain_errors
 from pyswarm.ioutil.observe import SafeObserver, log_event
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Identity, Role, Swarm
-from pyswarm.node import NodeMachine
+from pyswarm.node import FromExecutor, NodeRecord
 from pyswarm.node.formation import (
     Formation,
     FoundSwarm,
@@ -36,30 +46,37 @@ from pyswarm.node.formation import (
     Wait,
     check_member,
     explain_silence,
+    lacks_leader,
+    member_state,
+    peers_found,
     states_of,
 )
 from pyswarm.node.nodes import TOKEN_ERROR
+from pyswarm.node.voters import REPLICA_LABEL, ReplicaPolicy, has_stopped
 from pyswarm.runtime import bootstrap
 from pyswarm.runtime.bootstrap import Prepared, Settings
+from pyswarm.runtime.location import former_addresses
+from pyswarm.runtime.node_disk import Disk
 from pyswarm.runtime.peers import PeerList
 from pyswarm.runtime.recovery import Resuming, check_not_backup
 from pyswarm.runtime.tls import Credentials, NodeNetwork, TlsNetwork
 from pyswarm.runtime.tls.endpoint import TlsEndpoint
 from pyswarm.runtime.tls.forming import Admission, Responder, ask_peer
 from pyswarm.runtime.tls.network import open_listener
-from pyswarm.sdk.backends.local.admission import admit
+from pyswarm.sdk.backends.local.admission import admit, remove_former_selves
 from pyswarm.sdk.backends.local.member import Member
 from pyswarm.sdk.backends.local.readiness import wait_ready
 from pyswarm.storage import FileDirectory
 
 PAUSE_FIRST_S = 0.05
 PAUSE_MAX_S = 1.0  # between two surveys
+RUNNING_PAUSE_MAX_S = 5.0  # the same once the block has begun, when the need may last for hours
 POLL_S = 0.02
 REPORT_AFTER_S = 2.0  # replicas that start together are not worth a warning
 REPORT_EVERY_S = 30.0
-GATHER_S = 10.0
-"""How long a new member waits for the other managers. Without this, a founder would accept writes
-that only it has, or leave its block before the others have joined."""
+VOTE_S = 10.0
+"""How long a replica waits for a vacant vote before its block begins. A platform takes that
+beginning as the signal that it may stop the next replica."""
 
 TEMPORARY_EXPIRY_S = 24 * 3600.0  # callers do not verify the temporary certificate
 
@@ -76,22 +93,28 @@ class Replica:
         secret: str | Sequence[str],
         managers: int | None,
         timeout: float | None,
+        elastic: bool | None,
+        bootstrap_expect: int | None,
     ) -> None:
         """Check the arguments. Raises ``InvalidArgument``."""
         if not isinstance(settings.network, TlsNetwork):
             raise InvalidArgument(
                 "Cluster.form connects replicas over TLS, so its network must be a TlsNetwork"
             )
-        self._settings = settings
-        self._swarm = swarm
         self._how = how
         self._listen = addresses.listen_address(settings.listen_addr)
         self._peers = PeerList.parse(peers, managers, secret, self._listen)
+        self._policy = _checked_policy(self._peers, settings, elastic, bootstrap_expect)
+        self._labels = {**settings.labels, REPLICA_LABEL: self._policy.label}
+        self.settings: Settings = attrs.evolve(settings, labels=self._labels)
+        """The node's settings. Their labels follow the replica's policy."""
+        self._swarm = attrs.evolve(swarm, is_forming=self._policy.bootstrap_expect > 1)
         self._timeout = math.inf if timeout is None else checked_timeout(timeout)
         self._deadline = self._report_at = math.inf
         self._reason: SwarmError = PeerUnreachable("waiting for the peers to answer")
         self._own = PeerState("")
         self._is_new = False
+        self._awaits_promotion = False  # whether it is a worker that no current leader has admitted
         self._member: Member | None = None
         self._admitting = trio.Lock()
 
@@ -113,48 +136,56 @@ class Replica:
             machine = prepared.machine
             self._own = self._new_run(machine.config.addr, machine.identity)
             assert isinstance(prepared.network, NodeNetwork)
-            responder = Responder(self._peers.keys, partial(self._state, machine), self._admit)
+            responder = Responder(
+                self._peers.keys, partial(member_state, self._own, machine), self._admit
+            )
             prepared.network.on_formation = responder.receive
             return prepared
         raise self._reason
 
     async def wait(self, member: Member) -> None:
-        """Wait until the swarm has a leader and the node has its role."""
+        """Wait until the swarm has a leader and accepts writes, and the node has its role."""
         self._member = member
         with trio.move_on_at(self._deadline) as scope:
             async with beside(partial(self._explain_delay, member)):
-                await wait_ready(member.node, None)
-            if not member.is_manager:
                 await self._get_role(member)
+                while _is_forming(member):
+                    await _poll(member)
         if scope.cancelled_caught:
             raise self._reason
-        with trio.move_on_at(min(self._deadline, trio.current_time() + GATHER_S)):
-            while self._is_new and 0 < len(_voters(member)) < self._peers.managers:
-                member.check_alive()
-                await trio.sleep(POLL_S)
+        member.nursery.start_soon(self._keep_in_touch, member)
+        with trio.move_on_at(min(self._deadline, trio.current_time() + VOTE_S)):
+            if self._is_new and member.is_manager:
+                with suppress(SwarmError):  # at worst, a dead node stays listed
+                    await remove_former_selves(member.node, member.own_node)
+            while self._awaits_vote(member):
+                await _poll(member)
 
     # -- before the node runs
 
     async def _try_prepare(self) -> Prepared | None:
         """Reopen, found or join. Return None if the managers that answered could not be joined."""
-        state_dir, how = self._settings.state, self._how
+        state_dir, how = self.settings.state, self._how
         check_not_backup(state_dir)
         if isinstance(state_dir, str | os.PathLike) and not FileDirectory.is_locked(state_dir):
             how = Resuming()  # the key would lock a new directory
         disk, remembered = await bootstrap.reopen_disk(state_dir, how)
-        if remembered.record is not None and not remembered.is_unfounded:
+        record = None if remembered.is_unfounded else remembered.record
+        if record is not None:
             try:
-                await self._check_reopening(remembered.record.identity, remembered.record.addr)
+                settings = await self._reopening_settings(disk, record)
             except BaseException:
                 await disk.aclose()
                 raise
-            return await bootstrap.resume(self._settings, disk, remembered)
+            if settings is not None:
+                return await bootstrap.resume(settings, disk, remembered)
+            self._observe("form.removed", "warning", replica=record.identity.node_id)
         async with aclosing(disk):  # its lock keeps other processes out during the wait
-            if remembered.is_unfounded:
+            if remembered.record is not None:
                 await disk.forget()
             decision, addr = await self._decide()
         self._is_new = True
-        settings = attrs.evolve(self._settings, advertise_addr=addr)
+        settings = attrs.evolve(self.settings, advertise_addr=addr)
         if isinstance(decision, FoundSwarm):
             self._observe("form.founding", "info")
             return await bootstrap.init_swarm(settings, self._swarm)()
@@ -168,33 +199,78 @@ class Replica:
             self._note_waiting(error)
             return None
 
-    async def _check_reopening(self, identity: Identity, former_addr: str) -> None:
-        """Refuse to start beside another swarm, or from a copy of a running node's directory."""
+    async def _reopening_settings(self, disk: Disk, record: NodeRecord) -> Settings | None:
+        """Return the settings for a restart, or None if a user has removed the node.
+
+        Refuses to start beside another swarm, or from a copy of a running node's directory.
+        """
         addrs, unresolved = await self._peers.resolve()
-        survey = {**await self._peers.survey([*addrs, former_addr]), **unresolved}
-        foreign = check_member(self._new_run(self._given_addr(), identity), survey)
-        if foreign is not None:
+        own = self._new_run(self._given_addr(), record.identity)
+        survey = {**await self._peers.survey([*addrs, record.addr], own.node_id), **unresolved}
+        if (foreign := check_member(own, survey)) is not None:
             self._observe("form.foreign-peer", "warning", reason=foreign.message, **foreign.details)
+        members = [one for one in states_of(survey).values() if one.swarm_id == own.swarm_id]
+        if any(one.has_removed_caller for one in members):
+            return None
+        moved = None if own.addr else self._moved_addr(disk, record, addrs)
+        self._set_listed(self._is_listed(own.addr or moved or record.addr, addrs))
+        return attrs.evolve(self.settings, advertise_addr=moved or self.settings.advertise_addr)
+
+    def _moved_addr(self, disk: Disk, record: NodeRecord, listed: Sequence[str]) -> str | None:
+        """Return the address of a node that listens on all addresses, if its former one is gone."""
+        former = addresses.split(record.addr)
+        keeps_port = self.settings.listen_addr is None or former.port == self._listen.port
+        if keeps_port and addresses.is_here(record.addr):
+            return None
+        if len(own := {addr for addr in listed if self._peers.is_own(addr)}) == 1:
+            return own.pop()
+        if former_addresses(disk, record).advertise is not None:
+            return record.addr  # this host never had that address, so it is behind a NAT
+        host = self._peers.own_host(listed)  # DNS may not list the new address yet
+        host = host or addresses.split(addresses.moved_address(record.addr)).host
+        return str(addresses.Address(host, self._listen.port))
 
     async def _decide(self) -> tuple[FoundSwarm | Join, str | None]:
         """Survey the peers until there is a decision; return it with the address to advertise."""
-        formation = Formation(self._new_run(self._given_addr()), self._peers.managers)
+        formation = Formation(self._new_run(self._given_addr()), self._policy.bootstrap_expect)
         pause = PAUSE_FIRST_S
-        async with self._answering(lambda: formation.own):
+        async with self._answering(lambda _: formation.own):
             while True:
                 addrs, unresolved = await self._peers.resolve()
-                formation.add_peers(addrs)
+                formation.list_peers(addrs, trio.current_time())
                 survey = {**await self._peers.survey(formation.own.peers), **unresolved}
-                decision = formation.step(survey)
+                decision = formation.step(survey, is_first=await self._is_first(survey, formation))
                 if not isinstance(decision, Wait):
-                    listed = _find_run(survey, formation.own.run)
-                    return decision, formation.own.addr or listed
+                    found = _find_run(survey, formation.own.run)
+                    self._set_listed(
+                        found is not None or self._is_listed(formation.own.addr, addrs)
+                    )
+                    return decision, formation.own.addr or found
                 self._note_waiting(decision.reason)
                 await trio.sleep(pause)
                 pause = min(pause * 1.5, PAUSE_MAX_S)
 
+    async def _is_first(self, survey: Survey, formation: Formation) -> bool | None:
+        """Return whether this replica is the first entry of a list whose peers start one by one,
+        or None if they do not."""
+        peers = self._peers
+        if peers.is_one_name or self._policy.bootstrap_expect >= peers.managers:
+            return None
+        addrs, _ = await attrs.evolve(peers, entries=peers.entries[:1]).resolve()
+        return _find_run(survey, formation.own.run) in addrs or any(map(peers.is_own, addrs))
+
+    def _is_listed(self, addr: str, listed: Sequence[str]) -> bool:
+        """Return whether ``peers`` covers this replica, as far as is known without a survey."""
+        peers = self._peers
+        is_named = peers.has_host(self.settings.name or socket.gethostname())
+        return peers.is_one_name or is_named or addr in listed or any(map(peers.is_own, listed))
+
+    def _set_listed(self, is_listed: bool) -> None:
+        self._policy = attrs.evolve(self._policy, is_listed=is_listed)
+        self._labels[REPLICA_LABEL] = self._policy.label
+
     @asynccontextmanager
-    async def _answering(self, state: Callable[[], PeerState]) -> AsyncIterator[None]:
+    async def _answering(self, state: Callable[[str], PeerState]) -> AsyncIterator[None]:
         now = SystemClock().realtime()
         nobody = Identity("forming", Role.WORKER, "forming")
         credentials = Credentials.signed_by(RootCA.create(now), nobody, now, TEMPORARY_EXPIRY_S)
@@ -206,24 +282,15 @@ class Replica:
 
     def _given_addr(self) -> str:
         """Return the address to advertise, or "" if the arguments leave it open."""
-        if self._settings.advertise_addr is None and self._listen.is_any:
+        if self.settings.advertise_addr is None and self._listen.is_any:
             return ""
-        return str(addresses.advertise_address(self._settings.advertise_addr, self._listen))
+        return str(addresses.advertise_address(self.settings.advertise_addr, self._listen))
 
     def _new_run(self, addr: str, identity: Identity | None = None) -> PeerState:
         ids = () if identity is None else (identity.node_id, identity.swarm_id)
-        return PeerState(secrets.token_hex(16), addr, self._settings.name or "", *ids)
+        return PeerState(secrets.token_hex(16), addr, self.settings.name or "", *ids)
 
     # -- while the node runs
-
-    def _state(self, machine: NodeMachine) -> PeerState:
-        if machine.manager is None or not machine.store.has_swarm:
-            return self._own
-        return attrs.evolve(
-            self._own,
-            token=machine.store.swarm.root_ca.worker_token,
-            is_leader=machine.is_leader,
-        )
 
     async def _admit(self, admission: Admission) -> bool:
         if self._member is None:
@@ -232,58 +299,109 @@ class Replica:
             return await admit(self._member.node, admission)
 
     async def _survey(self, member: Member) -> tuple[Survey, Survey]:
-        """Return the answers of the peers, and those together with the known managers' answers."""
+        """Survey the peers and the known managers, and tell the node what was found.
+
+        Return the answers of the peers, and all answers.
+        """
         addrs, unresolved = await self._peers.resolve()
-        managers = [one.addr for one in member.node.machine.managers]
-        everyone = await self._peers.survey([*addrs, *managers])
-        return {**{addr: everyone[addr] for addr in addrs}, **unresolved}, everyone
+        machine = member.node.machine
+        managers = [one.addr for one in machine.managers]
+        everyone = await self._peers.survey([*addrs, *managers], member.node_id)
+        if lacks_leader(machine):
+            member.node.driver.post(peers_found(self._own, everyone))
+        peers = {addr: everyone[addr] for addr in addrs}
+        if not self._policy.is_listed and _find_run(peers, self._own.run) is not None:
+            self._set_listed(True)  # DNS was out of date at the start
+            known = machine.agent.description
+            labels = {**known.engine_labels, **self._labels}
+            described = attrs.evolve(known, engine_labels=labels)
+            member.node.driver.post(FromExecutor(DescriptionChanged(described)))
+        return {**peers, **unresolved}, everyone
 
     async def _explain_delay(self, member: Member) -> None:
-        """Keep reporting why the node is not ready."""
+        """Keep looking for the swarm, and reporting why the node is not ready."""
+        pause = 5 * PAUSE_FIRST_S
+        await trio.sleep(PAUSE_MAX_S if self._is_new else 0)  # a new node knows its managers
         while True:
             survey, _ = await self._survey(member)
             reason = member.node.machine.agent.reason or "too few managers are running"
+            awaited = f"a leader: {reason}"
+            if _is_forming(member) and not lacks_leader(member.node.machine):
+                awaited = f"{self._policy.bootstrap_expect} replicas to join the new swarm"
             self._note_waiting(
                 check_member(self._own, survey)
                 or explain_silence(survey)
-                or PeerUnreachable(f"waiting for a leader: {reason}")
+                or PeerUnreachable(f"waiting for {awaited}")
             )
-            await trio.sleep(PAUSE_MAX_S)
+            await trio.sleep(pause)
+            pause = min(pause * 1.5, PAUSE_MAX_S)
+
+    async def _keep_in_touch(self, member: Member) -> None:
+        """Survey the peers while the node has no leader, or lacks the role that it should have."""
+        pause, was_lost = PAUSE_MAX_S, False
+        while True:
+            await trio.sleep(pause)
+            is_lost = lacks_leader(member.node.machine)
+            if member.node.halted is not None:
+                return
+            # An ordinary election is over before the second look.
+            if (is_lost and was_lost) or self._awaits_promotion or not self._policy.is_listed:
+                with suppress(SwarmError):
+                    await (self._ask_leader if self._awaits_promotion else self._survey)(member)
+                pause = min(pause * 1.5, RUNNING_PAUSE_MAX_S)
+            else:
+                pause = PAUSE_MAX_S
+            was_lost = is_lost
 
     async def _get_role(self, member: Member) -> None:
-        """Ask the leader for admission, and wait for the vote if this node was promoted."""
-        while not await self._ask_leader(member):
-            member.check_alive()
-            await trio.sleep(5 * PAUSE_FIRST_S)
+        """Wait until the node is ready as a manager, or as a worker that cannot be promoted yet."""
+        while True:
+            was_manager = member.is_manager
+            with suppress(FailedPrecondition):  # it was removed meanwhile, and is joining again
+                await wait_ready(member.node, None)
+                if was_manager and member.is_manager:
+                    return
+            if member.own_node.wants_seat:
+                await _poll(member)
+            elif await self._ask_leader(member):
+                return
+            else:
+                await trio.sleep(5 * PAUSE_FIRST_S)
 
     async def _ask_leader(self, member: Member) -> bool:
-        """Return whether the node has its role."""
+        """Ask the leader to promote this worker. Return whether it stays a worker for now."""
+        self._awaits_promotion = True
         peers, everyone = await self._survey(member)
         check_member(self._own, peers)
         leader = next((addr for addr, one in states_of(everyone).items() if one.is_leader), None)
         if leader is None:
             self._note_waiting(explain_silence(everyone) or PeerUnreachable("waiting for a leader"))
             return not self._is_new  # a restart must not depend on the secret
-        is_listed = member.addr in peers or _find_run(peers, self._own.run) is not None
-        may_manage = is_listed or self._peers.is_one_name
-        admission = Admission(member.node_id, self._peers.managers if may_manage else 0)
+        managers = self._policy.managers if self._policy.is_listed else 0
         try:
-            answer = await ask_peer(leader, self._peers.keys, admission)
+            answer = await ask_peer(leader, self._peers.keys, Admission(member.node_id, managers))
         except SwarmError as error:
             self._note_waiting(Unavailable(f"waiting for the leader at {leader}: {error}"))
             return False
         if not isinstance(answer, PeerState):
             return False
-        if not answer.is_promoted:
-            return True
-        self._note_waiting(Unavailable("waiting for this manager to catch up with the leader"))
-        with trio.move_on_after(GATHER_S):  # then ask again, in case it was demoted meanwhile
-            while not _votes(member):
-                member.check_alive()
-                await trio.sleep(POLL_S)
-            await wait_ready(member.node, None)
-            return True
-        return False
+        self._awaits_promotion = not answer.is_promoted
+        return not answer.is_promoted
+
+    def _awaits_vote(self, member: Member) -> bool:
+        """Return whether a vote is vacant, and this replica may get it."""
+        manager = member.node.machine.manager
+        if manager is None or not self._policy.is_listed:
+            return False
+        voters = manager.replica.committed_configuration.voters
+        running = [
+            node.manager.member_id
+            for node in manager.store.nodes()
+            if node.manager is not None
+            and node.manager.member_id in voters
+            and not has_stopped(node)
+        ]
+        return manager.replica.id not in voters and len(running) < self._policy.managers
 
     # -- reporting
 
@@ -295,21 +413,37 @@ class Replica:
             self._observe("form.waiting", "warning", peers=peers, reason=reason.message)
 
     def _observe(self, event: str, level: str, **fields: object) -> None:
-        name = self._settings.name or str(self._listen)
+        name = self.settings.name or str(self._listen)
         log_event(name, event, level, fields)
-        if self._settings.observer is not None:
-            SafeObserver(self._settings.observer, name).event(event, fields)
+        if self.settings.observer is not None:
+            SafeObserver(self.settings.observer, name).event(event, fields)
 
 
 def _find_run(survey: Survey, run: str) -> str | None:
     return next((addr for addr, one in states_of(survey).items() if one.run == run), None)
 
 
-def _voters(member: Member) -> list[int]:
-    manager = member.node.machine.manager
-    return [] if manager is None else list(manager.replica.configuration.voters)
+def _checked_policy(
+    peers: PeerList, settings: Settings, elastic: bool | None, expect: int | None
+) -> ReplicaPolicy:
+    """Return the policy for these arguments of ``Cluster.form``. Raises ``InvalidArgument``."""
+    if not isinstance(elastic, bool | None):
+        raise InvalidArgument(f"elastic must be True, False or None, not {shown(elastic)}")
+    expect = peers.managers if expect is None else expect
+    if type(expect) is not int or expect < 1:
+        raise InvalidArgument(f"bootstrap_expect must be a positive integer, not {shown(expect)}")
+    if expect > len(peers.entries) and not peers.is_one_name:
+        raise InvalidArgument(
+            f"bootstrap_expect is {expect}, but there are only {len(peers.entries)} peers"
+        )
+    is_elastic = peers.is_one_name if elastic is None else elastic
+    return ReplicaPolicy(peers.managers, expect, is_elastic, availability=settings.availability)
 
 
-def _votes(member: Member) -> bool:
-    manager = member.node.machine.manager
-    return manager is not None and manager.replica.id in _voters(member)
+def _is_forming(member: Member) -> bool:
+    return member.is_manager and member.store.has_swarm and member.store.swarm.is_forming
+
+
+async def _poll(member: Member) -> None:
+    member.check_alive()
+    await trio.sleep(POLL_S)

@@ -1,0 +1,173 @@
+"""What a node does for its swarm when it stops cleanly, while its tasks end.
+
+1. It announces that it stops. The leader sets it *disconnected*, so that it gets no new tasks.
+2. A leader then transfers the leadership to a voter that is not stopping.
+3. A replica of ``Cluster.form`` waits until the leader has moved its vote, if it is going to
+   (:mod:`pyswarm.node.voters`). It keeps answering meanwhile, since that change may need its vote.
+
+The node waits only while a step can still succeed, and never beyond a deadline.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from math import inf
+
+from pyswarm.errors import SwarmError
+from pyswarm.model import Node, NodeState, Request
+from pyswarm.model.requests import SetNodeStates
+from pyswarm.model.session import ManagerAddress
+from pyswarm.node.calls import Done
+from pyswarm.node.manager import Manager
+from pyswarm.node.membership import holder
+from pyswarm.node.voters import (
+    HAND_OVER_VOTE_S,
+    REPLICAS_FORMAT,
+    has_stopped,
+    may_vote,
+    policy_in,
+    wanted_voters,
+)
+
+STOP_NOTICE_FORMAT = 4  # the format from which managers accept a worker's ``StopNotice``
+STOPPED = "the node was stopped"
+
+HAND_OVER_S = 1.0
+"""How long a node waits for the answer to its announcement, and a leader for its successor, once
+its tasks have ended."""
+
+RETRY_S = 0.05  # the pause before an announcement is repeated, as during an election
+
+Announce = Callable[[ManagerAddress | None, Done], None]
+"""Sends the announcement to a manager; None stands for this node's own manager role."""
+
+
+def stop_request(node_id: str) -> Request:
+    """Return the request that announces a node's stop. It needs no id, as it can be repeated."""
+    return Request("", SetNodeStates(((node_id, NodeState.DISCONNECTED, STOPPED),)))
+
+
+class Shutdown:
+    """The clean stop of one node. A worker asks the managers in ``rounds``, one after another."""
+
+    def __init__(self, announce: Announce, rounds: Sequence[Sequence[ManagerAddress]]) -> None:
+        self._announce = announce
+        self._rounds = list(rounds)
+        self._now = self._retry_at = -inf
+        self._unanswered = 0
+        self._is_announced = False
+        self._tasks_ended_at = inf
+        self._deadline = inf
+
+    def tasks_ended(self, now: float) -> None:
+        """Note that the node's tasks have ended, from which moment the deadline counts."""
+        self._tasks_ended_at = now
+
+    def work(self, manager: Manager | None, now: float) -> None:
+        """Take the next step, if one is due."""
+        self._now = now
+        if self._is_announced:
+            if manager is not None and (successor := _successor(manager)) is not None:
+                with suppress(SwarmError):
+                    manager.replica.transfer_leadership(successor)
+        elif not self._unanswered and now >= self._retry_at:
+            self._retry_at = inf
+            if manager is None:
+                self._ask(self._rounds.pop(0) if self._rounds else ())
+            elif not _is_only_member(manager):
+                self._ask((None,))
+
+    def _ask(self, managers: Sequence[ManagerAddress | None]) -> None:
+        self._unanswered = len(managers)
+        for manager in managers:
+            self._announce(manager, self._answered)
+
+    def _answered(self, _: object, error: SwarmError | None) -> None:
+        self._unanswered -= 1
+        self._is_announced |= error is None
+        if not self._is_announced and not self._unanswered:
+            self._retry_at = self._now + RETRY_S
+
+    def wake_at(self) -> float | None:
+        """Return the monotonic time of the next step or of the deadline, or None."""
+        at = self._deadline if self._is_announced else min(self._deadline, self._retry_at)
+        return None if at == inf else at
+
+    def is_over(self, manager: Manager | None, now: float) -> bool:
+        """Return whether the node may halt."""
+        if now < self._tasks_ended_at:
+            return False
+        hands_over_vote = manager is not None and _hands_over_vote(manager)
+        if hands_over_vote or self._deadline == inf:
+            limit = HAND_OVER_VOTE_S if hands_over_vote else HAND_OVER_S
+            self._deadline = self._tasks_ended_at + limit
+        if now >= self._deadline:
+            return True
+        if hands_over_vote:
+            return False
+        if manager is None:
+            return self._is_announced or not (self._unanswered or self._rounds)
+        if self._is_announced:
+            # Only a store that has the announcement is recent enough to tell about the vote.
+            own = manager.store.node(manager.config.identity.node_id)
+            return (own is None or has_stopped(own)) and manager.replica.transferee is None
+        if self._unanswered and policy_in(manager.config.description) is not None:
+            return False  # replicas that stop together wait for each other's announcements
+        return _is_only_member(manager) or not _has_quorum(manager)
+
+
+def _member_nodes(manager: Manager) -> dict[int, Node]:
+    """Return the nodes of the other Raft members, by member id."""
+    replica = manager.replica
+    return {
+        member.id: node
+        for member in replica.configuration.members
+        if member.id != replica.id and (node := manager.store.node(holder(member).node_id))
+    }
+
+
+def _is_only_member(manager: Manager) -> bool:
+    return len(manager.replica.configuration.members) <= 1
+
+
+def _has_quorum(manager: Manager) -> bool:
+    """Return whether enough voters seem to be running to commit the announcement."""
+    running = [
+        id
+        for id, node in _member_nodes(manager).items()
+        if not has_stopped(node) and (manager.leader is not None or manager.hears(id))
+    ]
+    return manager.replica.configuration.has_quorum([manager.replica.id, *running])
+
+
+def _successor(manager: Manager) -> int | None:
+    """Return the voter to which this member should transfer its leadership now, if any."""
+    replica = manager.replica
+    if manager.leadership is None or replica.transferee is not None:
+        return None
+    nodes, active = _member_nodes(manager), replica.active_members()
+    candidates = [
+        one
+        for one in replica.status().followers
+        if one.voter and one.heard_ticks_ago is not None and one.id in active
+        if one.id in nodes and nodes[one.id].state is not NodeState.DISCONNECTED
+    ]
+    return max(candidates, key=lambda one: (one.match, -one.id)).id if candidates else None
+
+
+def _hands_over_vote(manager: Manager) -> bool:
+    """Return whether this member has a vote that the leader is going to move or take away."""
+    policy, store, replica = policy_in(manager.config.description), manager.store, manager.replica
+    if policy is None or not store.has_swarm or store.swarm.format < REPLICAS_FORMAT:
+        return False
+    voters = replica.committed_configuration.voters
+    if replica.id not in voters and replica.id not in replica.configuration.voters:
+        return False
+    others = _member_nodes(manager)
+    wanted = wanted_voters(others.values())
+    if wanted is None:  # no other replica is running
+        return False
+    has_spare = any(may_vote(node) for id, node in others.items() if id not in voters)
+    has_heir = any(not has_stopped(node) for id, node in others.items() if id in voters)
+    return has_spare or (has_heir and (policy.is_elastic or len(voters) > wanted))

@@ -1,0 +1,253 @@
+"""Decides which replicas of ``Cluster.form`` vote, and which dead ones are removed.
+
+Every replica is a manager with a copy of the state. ``managers`` of them vote, and the others are
+*spares*: Raft learners that can take a vote at once. Each replica states its :class:`ReplicaPolicy`
+in an engine label. The leader applies these rules, one membership change at a time:
+
+1. A voter that has failed gives its vote to a spare. If it returns, it is a spare itself, so a
+   replica that keeps failing moves no further votes.
+2. A spare that has caught up is promoted while too few voters are there to stay.
+3. A voter that is stopping is demoted once a spare has been promoted in its place. If it is
+   elastic, it is also demoted without a spare, unless all voters are stopping.
+4. Surplus voters are demoted.
+5. An elastic replica that stays down is removed.
+
+No change is proposed unless the members that answer at this moment are a majority after it. A
+manager without the label, such as one that joined with a token, always keeps its vote.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
+
+import attrs
+
+from pyswarm.model import Availability, Node, NodeDescription, NodeState
+from pyswarm.model.session import OUTAGE_LABEL
+from pyswarm.raft import DemoteMember, PromoteMember, Replica
+
+REPLICA_LABEL = "pyswarm.replica"
+REPLICAS_FORMAT = 4  # the format from which a leader lets replicas stay without a vote
+
+REPLACE_AFTER_S = 5.0
+"""A voter that is silent for this long has failed. A restart or a pause is usually shorter."""
+
+REMOVE_AFTER_S = 300.0
+"""An elastic replica that has been down for this long is removed. A host can reboot meanwhile."""
+
+HAND_OVER_VOTE_S = 4.0
+"""How long a stopping replica waits to hand over its vote; platforms allow at least 10 s."""
+
+
+@attrs.frozen
+class ReplicaPolicy:
+    """The arguments of ``Cluster.form`` that the leader must know."""
+
+    managers: int
+    bootstrap_expect: int
+    is_elastic: bool = False
+    is_listed: bool = True
+    """Whether ``peers`` covers this replica. If not, it gets no vote: the listed replicas could
+    otherwise found a second swarm while this one keeps the first alive."""
+    availability: Availability = Availability.ACTIVE
+    """The availability with which the replica joins again after a removal."""
+    remove_after_s: float = REMOVE_AFTER_S
+
+    @property
+    def label(self) -> str:
+        """The value of :data:`REPLICA_LABEL`."""
+        return (
+            f"managers={self.managers},expect={self.bootstrap_expect},elastic={self.is_elastic:d},"
+            f"listed={self.is_listed:d},availability={self.availability},"
+            f"remove-after={self.remove_after_s:g}"
+        )
+
+
+def policy_in(description: NodeDescription | None) -> ReplicaPolicy | None:
+    """Return the policy that a node reports, or None if ``Cluster.form`` did not start it."""
+    label = description.engine_labels.get(REPLICA_LABEL) if description is not None else None
+    return _parse(label) if label else None
+
+
+@lru_cache(maxsize=16)  # the replicas of a swarm have the same few labels
+def _parse(label: str) -> ReplicaPolicy | None:
+    try:
+        fields = dict(part.split("=") for part in label.split(","))
+        return ReplicaPolicy(
+            max(1, int(fields["managers"])),
+            int(fields["expect"]),
+            fields["elastic"] == "1",
+            fields["listed"] == "1",
+            Availability[fields["availability"].upper()],
+            float(fields["remove-after"]),
+        )
+    except (KeyError, ValueError):
+        return None
+
+
+def is_replica(node: Node | None) -> bool:
+    """Return whether ``Cluster.form`` started a node."""
+    return node is not None and policy_in(node.description) is not None
+
+
+def has_stopped(node: Node) -> bool:
+    """Return whether a node has announced that it stops, or is down for lack of heartbeats. One
+    that is down only because its executor has failed still serves as a manager."""
+    if node.state is NodeState.DOWN:
+        return node.description is None or OUTAGE_LABEL not in node.description.engine_labels
+    return node.state is NodeState.DISCONNECTED
+
+
+def may_vote(node: Node) -> bool:
+    """Return whether a node is a running replica that may be given a vote."""
+    policy = policy_in(node.description)
+    return policy is not None and policy.is_listed and node.wants_seat and not has_stopped(node)
+
+
+def wanted_voters(nodes: Iterable[Node]) -> int | None:
+    """Return the number of voters to keep, or None if no replica is running.
+
+    The highest value counts, so the number changes only once during a rolling restart.
+    """
+    policies = (policy_in(node.description) for node in nodes if not has_stopped(node))
+    return max((policy.managers for policy in policies if policy is not None), default=None)
+
+
+@attrs.frozen
+class MemberState:
+    """What the leader knows of one Raft member."""
+
+    id: int
+    node: Node
+    is_voter: bool
+    is_leader: bool = False
+    is_active: bool = True
+    """It was heard within an election timeout."""
+    is_current: bool = True
+    """It answered the last heartbeat, and has stored the latest change of any member's node."""
+    is_caught_up: bool = True
+    silent_s: float = 0.0
+
+    @property
+    def policy(self) -> ReplicaPolicy | None:
+        return policy_in(self.node.description)
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether this is a replica that is not expected to answer soon."""
+        is_gone = has_stopped(self.node) or self.silent_s >= REPLACE_AFTER_S
+        return self.policy is not None and not self.is_active and is_gone
+
+    def is_leaving(self, now: float) -> bool:
+        """Return whether this is a replica that waits to hand over its vote. The state of one that
+        stopped long ago, and has just restarted, does not count."""
+        node = self.node
+        is_recent = (
+            node.state is NodeState.DISCONNECTED and now < node.updated_at + HAND_OVER_VOTE_S
+        )
+        return self.policy is not None and self.is_active and is_recent
+
+
+def member_states(
+    replica: Replica, nodes: Mapping[int, Node], *, led_s: float, tick_s: float
+) -> list[MemberState]:
+    """Return the states of the members whose ``nodes`` are given by member id, as seen by a leader
+    that has led for ``led_s`` seconds."""
+    status, active = replica.status(), replica.active_members()
+    followers = {one.id: one for one in status.followers}
+    latest = max((node.version for node in nodes.values()), default=0)
+    states = []
+    for id, node in nodes.items():
+        follower = followers.get(id)
+        if follower is None:
+            states.append(MemberState(id, node, id in status.configuration.voters, is_leader=True))
+            continue
+        ticks = follower.heard_ticks_ago
+        answers = ticks is not None and ticks <= replica.config.heartbeat_ticks + 1
+        states.append(
+            MemberState(
+                id,
+                node,
+                follower.voter,
+                is_active=id in active,
+                is_current=answers and follower.match >= latest,
+                is_caught_up=follower.caught_up,
+                silent_s=led_s if ticks is None else ticks * tick_s,
+            )
+        )
+    return states
+
+
+def vote_changes(
+    members: Sequence[MemberState], now: float
+) -> Iterator[PromoteMember | DemoteMember]:
+    """Yield the changes of votes that are needed and safe now, the most urgent first."""
+    voters = [one for one in members if one.is_voter]
+    for member in _to_change(members, now):
+        others = [one for one in voters if one is not member]
+        if member.is_voter and not member.is_leader and keeps_quorum(others):
+            yield DemoteMember(member.id)
+        elif not member.is_voter and member.is_current and keeps_quorum([*others, member]):
+            yield PromoteMember(member.id)
+
+
+def keeps_quorum(voters: Sequence[MemberState]) -> bool:
+    """Return whether these voters could commit now. Raft's own check would still count a member
+    that crashed a moment ago."""
+    return 2 * sum(one.is_current for one in voters) > len(voters)
+
+
+def _to_change(members: Sequence[MemberState], now: float) -> Iterator[MemberState]:
+    """Yield the members whose vote should change, by the rules in the module's docstring."""
+    wanted = wanted_voters(one.node for one in members)
+    if wanted is None:
+        return
+    voters = [one for one in members if one.is_voter]
+    spares = [one for one in members if not one.is_voter and _is_spare(one)]
+    failed = [one for one in voters if one.has_failed]
+    leaving = [one for one in voters if one.is_leaving(now)]
+    staying = [one for one in voters if not one.has_failed and not one.is_leaving(now)]
+    if len(voters) + len(spares) > wanted:
+        yield from failed
+    if len(staying) < wanted:
+        yield from spares
+    if len(voters) > wanted:
+        yield from leaving
+    elif not spares and any(one.is_active and not has_stopped(one.node) for one in staying):
+        elastic = [one for one in leaving if one.policy is not None and one.policy.is_elastic]
+        if elastic:
+            # A voter that does not answer goes first: it must not be left with half of the votes.
+            yield from (one for one in voters if one.policy is not None and not one.is_active)
+            yield from elastic
+    if len(staying) > wanted:
+        replicas = [one for one in staying if one.policy is not None]
+        yield from sorted(replicas, key=lambda one: (one.is_current, may_vote(one.node), -one.id))
+
+
+def _is_spare(member: MemberState) -> bool:
+    return member.is_active and member.is_caught_up and may_vote(member.node)
+
+
+def dead_replicas(members: Iterable[MemberState], now: float) -> list[Node]:
+    """Return the elastic replicas that have been down for too long."""
+    dead = []
+    for member in members:
+        node, policy = member.node, member.policy
+        if member.has_failed and policy is not None and policy.is_elastic:
+            # The store remembers the time across leaders, which may change with every deployment.
+            is_down = node.state is NodeState.DOWN and has_stopped(node)
+            if (now - node.down_at if is_down else member.silent_s) >= policy.remove_after_s:
+                dead.append(node)
+    return dead
+
+
+def has_gathered(members: Sequence[MemberState]) -> bool:
+    """Return whether as many replicas hold a new swarm as its leader expects."""
+    policy = next((one.policy for one in members if one.is_leader), None)
+    if policy is None:
+        return True
+    holders = [one for one in members if one.is_caught_up]
+    expected = policy.bootstrap_expect
+    voters = sum(one.is_voter for one in holders)
+    return len(holders) >= expected and voters >= min(expected, policy.managers)

@@ -1,0 +1,471 @@
+"""A hosting platform that runs the replicas of ``Cluster.form``.
+
+The platform starts the first replicas behind a DNS name whose answers may be out of date. Then it
+takes one step after another: a deployment that starts each new replica first, scaling, restarts at
+new addresses, a changed ``managers``, a lost disk, a long outage. Clients write throughout.
+
+Each replica runs the real :class:`~pyswarm.node.formation.Formation` and the real node. The usual
+faults come on top. They can keep a stopping replica from handing over its vote, and the platform
+then brings that replica back with its disk. Without such faults that is a violation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from math import inf
+from typing import Any
+
+import attrs
+
+from pyswarm.env import Rng
+from pyswarm.errors import SwarmError
+from pyswarm.invariants.state import Violation
+from pyswarm.machine import Effect
+from pyswarm.model import (
+    ConfigSpec,
+    ContainerSpec,
+    Identity,
+    NodeState,
+    Replicated,
+    Role,
+    Sealed,
+    ServiceSpec,
+    TaskSpec,
+)
+from pyswarm.model.requests import CreateConfig, CreateService, RemoveNode
+from pyswarm.node import Halted, Observed, Published
+from pyswarm.node.formation import (
+    Formation,
+    FoundSwarm,
+    Join,
+    NoAnswer,
+    PeerState,
+    Survey,
+    lacks_leader,
+    member_state,
+    peers_found,
+)
+from pyswarm.node.membership import holder
+from pyswarm.node.voters import REPLICA_LABEL, ReplicaPolicy
+from pyswarm.raft import Configuration
+from pyswarm.sim.faults import Faults
+from pyswarm.sim.workloads.services import Setting, Workload, changed_node, forced
+from pyswarm.sim.world import SimulatedHost, World
+from pyswarm.store import Commit, Store
+
+REPLICAS_MAX = 7
+POLL_S = 0.1  # the interval at which the platform looks at its replicas
+SURVEY_EVERY_S = 0.5
+JOIN_S = 2.0  # how long a replica waits for the answer to its join request
+DNS_LAG_MAX_S = 4.0
+REMOVE_AFTER_S = 5.0  # shorter than in production, so that histories reach it
+OUTAGE_S = 25.0  # long enough for a replica to be declared down, and then removed
+RESTART_S = 2.0  # a restart that must not cost a replica its vote
+UNREACHABLE = NoAnswer("unreachable", "simulated")
+
+Steps = Iterator[None]
+"""A part of the platform's work. It continues after each ``yield``, a moment later."""
+
+
+class ReplicaWorkload(Workload):
+    """The platform and its clients; see the module's docstring."""
+
+    starts_hosts = True
+
+    @classmethod
+    def setting(cls, rng: Rng) -> Setting:
+        """Half of the histories have no faults other than the platform's own steps."""
+        faults = Faults.none() if rng.chance(0.5) else attrs.evolve(Faults.drawn(rng), old=0.0)
+        return Setting(lasts_s=60.0, faults=faults)
+
+    def __init__(self, world: World, rng: Rng) -> None:
+        super().__init__(world, rng, every_s=0.4)
+        self._platform_rng = rng = rng.child("platform")
+        managers = rng.choice((3, 3, 5))
+        expect = rng.choice((managers, managers, 1))
+        is_elastic = rng.chance(0.75)
+        self._policy = ReplicaPolicy(managers, expect, is_elastic, remove_after_s=REMOVE_AFTER_S)
+        self._dns_lag_s = rng.choice((0.0, DNS_LAG_MAX_S))
+        self._dns: list[tuple[float, list[str]]] = [(0.0, [])]
+        self._hosts_added = self._addresses = 0
+        self._forming: dict[str, Formation] = {}  # by host name
+        self._stopped_at: dict[str, float] = {}
+        """The wall-clock time of each node's clean stop, by node id, until it starts again."""
+        self._protected = ""  # the id of a node that must keep its vote now
+        self._acknowledged: list[str] = []
+        self._step = "the first start"
+        self.steps_taken: list[str] = []
+        world.checks_node_ids = True
+        world.identified = _as_manager
+        world.observers.append(self._observe)
+
+    def start(self) -> None:
+        """Begin the platform's work and the clients' requests."""
+        super().start()
+        self._run(self._operate(), POLL_S)
+
+    def _run(self, steps: Steps, every_s: float) -> None:
+        for _ in steps:
+            self._world.at(every_s, partial(self._run, steps, every_s))
+            return
+
+    # -- the platform
+
+    def _operate(self) -> Steps:
+        yield from self._first_start()
+        while True:
+            yield from _until(self._is_healthy)
+            self._step = ""
+            yield from self._pause(self._platform_rng.uniform(0.0, 2.0))
+            if self._stopped:
+                return
+            rng = self._world.decisions.take("step")
+            if rng is not None and self._is_healthy():
+                step = rng.choice(self._possible_steps())
+                self._step = step.__name__.strip("_").replace("_", " ")
+                self.steps_taken.append(self._step)
+                yield from step(rng)
+
+    def _possible_steps(self) -> list[Callable[[Rng], Steps]]:
+        count, policy = len(self._world.hosts), self._policy
+        steps: list[Callable[[Rng], Steps]] = [self._surge, self._move_each, self._move_all]
+        if count < REPLICAS_MAX:
+            steps.append(self._scale_up)
+        if count > (1 if policy.is_elastic else policy.managers):
+            steps += [self._scale_down, self._scale_down]
+        if min(count, policy.managers) >= 3:  # then the swarm survives the loss of any replica
+            steps += [self._lose_disk, self._outage, self._restart]
+        return steps
+
+    def _first_start(self) -> Steps:
+        rng = self._platform_rng
+        if rng.chance(0.2):  # a replica is listed for a moment, but never starts
+            self._dns.append((self._world.now, [self._new_address()]))
+            self._add_replica(also_listed=self._dns[-1][1])
+            yield from self._pause(DNS_LAG_MAX_S + 1.0)
+            self._update_dns()
+        while len(self._world.hosts) < self._policy.managers:
+            host = self._add_replica()
+            if self._policy.bootstrap_expect == 1:
+                yield from _until(partial(_is_ready, host))
+
+    def _surge(self, rng: Rng) -> Steps:
+        """Replace replicas by new ones without disks, each of which starts first."""
+        for old in self._shuffled(rng)[:3]:
+            yield from _until(partial(_is_ready, self._add_replica()))
+            yield from self._terminate([old])
+
+    def _scale_up(self, rng: Rng) -> Steps:
+        for _ in range(1 + rng.below(REPLICAS_MAX - len(self._world.hosts))):
+            self._add_replica()
+        yield
+
+    def _scale_down(self, rng: Rng) -> Steps:
+        least = 1 if self._policy.is_elastic else self._policy.managers
+        hosts = self._shuffled(rng)
+        yield from self._terminate(hosts[least + rng.below(len(hosts) - least) :])
+
+    def _move_each(self, rng: Rng) -> Steps:
+        """Restart one replica after another at a new address, perhaps with another ``managers``."""
+        managers = rng.choice((1, 3, 3, 5))
+        if self._policy.is_elastic or managers <= len(self._world.hosts):
+            self._policy = attrs.evolve(self._policy, managers=managers)
+        for host in self._shuffled(rng):
+            yield from self._stop([host])
+            self._start_again([host], [self._new_address()])
+            yield from _until(partial(_is_ready, host))
+
+    def _move_all(self, rng: Rng) -> Steps:
+        """Stop all replicas at once, cleanly or not. They return at new addresses, or at each
+        other's."""
+        hosts = self._shuffled(rng)
+        if rng.chance(0.5):
+            yield from self._stop(hosts)
+        addrs = [host.addr for host in self._shuffled(rng)]
+        self._start_again(hosts, addrs if rng.chance(0.3) else [self._new_address() for _ in hosts])
+
+    def _lose_disk(self, rng: Rng) -> Steps:
+        """Kill a replica. Its successor has the same name, or another one."""
+        host = rng.choice(self._shuffled(rng))
+        if rng.chance(0.5):
+            self._world.wipe(host)
+            self._world.move(host, self._new_address())
+            self._update_dns()
+        else:
+            self._delete(host)
+            self._add_replica()
+        yield
+
+    def _outage(self, rng: Rng) -> Steps:
+        """Take a replica away until the swarm has given up on it. It may keep running meanwhile."""
+        host, world = rng.choice(self._shuffled(rng)), self._world
+        is_running = rng.chance(0.5)
+        if is_running:
+            world.network.partition([host.name], [one for one in world.hosts if one != host.name])
+        else:
+            world.crash(host)
+        yield from self._pause(OUTAGE_S)
+        if is_running:
+            world.network.heal()
+        else:
+            self._start_again([host], [self._new_address()])
+
+    def _restart(self, rng: Rng) -> Steps:
+        """Let a replica crash, and start it again soon."""
+        host = rng.choice(self._shuffled(rng))
+        self._protected = host.node_id
+        self._world.crash(host)
+        yield from self._pause(RESTART_S)
+        self._start_again([host], [host.addr])
+        yield from _until(partial(_is_ready, host))
+        self._protected = ""
+
+    # -- what the steps are made of
+
+    def _add_replica(self, also_listed: Sequence[str] = ()) -> SimulatedHost:
+        self._hosts_added += 1
+        host = self._world.add_host(f"replica-{self._hosts_added}")
+        host.labels = {REPLICA_LABEL: self._policy.label}
+        self._world.move(host, self._new_address())
+        self._update_dns(also_listed)
+        self._run(self._replica(host), SURVEY_EVERY_S)
+        return host
+
+    def _stop(self, hosts: Sequence[SimulatedHost]) -> Steps:
+        runs = [(host, host.life) for host in hosts if host.is_up]
+        for host, _ in runs:
+            self._world.stop(host)
+        yield from _until(lambda: all(host.life != life for host, life in runs))
+        for host, _ in runs:
+            record = host.disk.record
+            if self._is_calm and not (record and record.member_id and host.disk.last_index):
+                self._violate("a stopped replica keeps its state", host.name)
+
+    def _terminate(self, hosts: Sequence[SimulatedHost]) -> Steps:
+        """Stop replicas, and delete them with their disks."""
+        yield from self._stop(hosts)
+        end = self._world.now + RESTART_S
+        yield from _until(lambda: self._world.leader() is not None or self._world.now >= end)
+        for host in hosts:
+            if not self._may_vote(host):
+                self._delete(host)
+                continue
+            if self._is_calm:
+                self._violate("a clean stop hands over the vote", f"{host.name} in {self._step}")
+            self._start_again([host], [host.addr])
+
+    def _start_again(self, hosts: Sequence[SimulatedHost], addrs: Sequence[str]) -> None:
+        for host, addr in zip(hosts, addrs, strict=True):
+            self._world.crash(host)
+            self._world.move(host, addr)
+            host.labels = {REPLICA_LABEL: self._policy.label}
+        self._update_dns()
+        for host in hosts:
+            self._stopped_at.pop(host.node_id, None)
+            if host.disk.record is not None:
+                self._world.start(host)
+
+    def _delete(self, host: SimulatedHost) -> None:
+        self._world.remove_host(host)
+        self._update_dns()
+
+    def _new_address(self) -> str:
+        self._addresses += 1
+        return f"10.0.{self._addresses // 256}.{self._addresses % 256}:2377"
+
+    def _shuffled(self, rng: Rng) -> list[SimulatedHost]:
+        hosts = list(self._world.hosts.values())
+        rng.shuffle(hosts)
+        return hosts
+
+    def _pause(self, seconds: float) -> Steps:
+        end = self._world.now + seconds
+        yield from _until(lambda: self._world.now >= end)
+
+    def _update_dns(self, also_listed: Sequence[str] = ()) -> None:
+        listed = [host.addr for host in self._world.hosts.values()]
+        self._dns.append((self._world.now, [*listed, *also_listed]))
+
+    def _resolve(self) -> list[str]:
+        as_of = max(0.0, self._world.now - self._dns_lag_s * self._platform_rng.random())
+        return next(listed for since, listed in reversed(self._dns) if since <= as_of)
+
+    # -- one replica
+
+    def _replica(self, host: SimulatedHost) -> Steps:
+        """Do what ``Cluster.form`` does around the node, for as long as the host exists."""
+        while self._world.hosts.get(host.name) is host:
+            if host.disk.record is None and not host.is_up:
+                yield from self._form(host)
+            elif host.machine is not None and lacks_leader(host.machine):
+                survey = self._survey(host, self._resolve())
+                self._world.tell(host, peers_found(_own_state(host), survey))
+            yield
+
+    def _form(self, host: SimulatedHost) -> Steps:
+        world = self._world
+        own = PeerState(f"{host.name} at {world.now}", host.addr)
+        formation = self._forming[host.name] = Formation(own, self._policy.bootstrap_expect)
+        decision = None
+        while not isinstance(decision, FoundSwarm | Join):
+            yield
+            formation.list_peers(self._resolve(), world.now)
+            decision = formation.step(self._survey(host, formation.own.peers))
+        del self._forming[host.name]
+        if isinstance(decision, Join):
+            via = world.host_at(decision.managers[0])
+            assert via is not None
+            world.join(host, Role.MANAGER, via)
+            end = world.now + JOIN_S
+            yield from _until(lambda: host.is_up or world.now >= end)
+            world.cancel_join(host)
+            return
+        if any(one.disk.record is not None for one in world.hosts.values()):
+            self._violate("one swarm", f"{host.name} founds another")
+        world.found(host, is_forming=self._policy.bootstrap_expect > 1)
+
+    def _survey(self, host: SimulatedHost, addrs: Iterable[str]) -> Survey:
+        def answer(peer: SimulatedHost | None) -> PeerState | NoAnswer:
+            if peer is None or not self._world.network.connects(host.name, peer.name):
+                return UNREACHABLE
+            if peer.machine is not None:
+                return member_state(_own_state(peer), peer.machine)
+            formation = self._forming.get(peer.name)
+            return UNREACHABLE if formation is None else formation.own
+
+        return {addr: answer(self._world.host_at(addr)) for addr in addrs}
+
+    # -- the clients
+
+    def _body(self, host: SimulatedHost) -> Any:
+        assert host.machine is not None
+        service = host.machine.store.by_name("service", "web")
+        if service is None:
+            task = TaskSpec(container=ContainerSpec(image="web"))
+            return CreateService(ServiceSpec(name="web", task=task, mode=Replicated(3)))
+        if self._rng.chance(0.15):
+            return forced(service)
+        payload = Sealed(1, b"nonce", b"data", 4, b"digest")
+        return CreateConfig(ConfigSpec(name=f"config-{self.asked}"), payload)
+
+    def _answered(self, value: Any, error: SwarmError | None) -> None:
+        super()._answered(value, error)
+        if error is not None or value is None:
+            return
+        holders = sum(host.disk.last_index > 0 for host in self._world.hosts.values())
+        if not self._acknowledged and holders < self._policy.bootstrap_expect:
+            self._violate("the expected replicas hold a new swarm", f"only {holders} do")
+        self._acknowledged.append(value.spec.name)
+
+    # -- the checks
+
+    @property
+    def _is_calm(self) -> bool:
+        return self.faults == Faults.none()
+
+    def _violate(self, invariant: str, message: str) -> None:
+        self._lost.append(Violation(invariant, message))
+
+    def _observe(self, now: float, host: SimulatedHost, effect: Effect) -> None:
+        if type(effect) is Halted and effect.reason == "stopped":
+            self._stopped_at[host.node_id] = self._world.wall(host)
+        elif type(effect) is Halted and not self._acknowledged:  # it crashed while it founded
+            self._world.at(0.0, partial(self._world.wipe, host))
+        elif type(effect) is Halted:
+            self._violate("replicas keep running", f"{host.name} halts: {effect.reason}")
+        elif type(effect) is Observed and effect.event == "voter.added":
+            self._check_promotion(host, effect.fields["replica"])
+        elif type(effect) is Observed and effect.event == "voter.removed":
+            if self._is_calm and effect.fields["replica"] == self._protected:
+                self._violate("no flapping", "a short restart has cost a replica its vote")
+        elif type(effect) is Published and effect.commit is not None and self._is_calm:
+            self._check_assignments(effect.commit)
+
+    def _check_promotion(self, leader: SimulatedHost, node_id: str) -> None:
+        assert leader.machine is not None
+        node = leader.machine.store.node(node_id)
+        for host in self._world.hosts.values():
+            if host.node_id == node_id and node and host.disk.last_index < node.version:
+                self._violate("a voter has caught up", f"{host.name} has {host.disk.last_index}")
+
+    def _check_assignments(self, commit: Commit) -> None:
+        for change in commit.changes:
+            if change.kind != "task" or change.new is None or (change.old and change.old.node_id):
+                continue
+            if commit.stamp > self._stopped_at.get(change.new.node_id, inf):
+                self._violate("a stopped node gets no tasks", f"task {change.id}")
+
+    def _may_vote(self, host: SimulatedHost) -> bool:
+        """Return False if the leader knows that a replica has no vote."""
+        leader = self._world.leader()
+        if leader is None or leader.machine is None or leader.machine.manager is None:
+            return True
+        replica = leader.machine.manager.replica
+        configurations = replica.configuration, replica.committed_configuration
+        return any(host.node_id in _voters(one) for one in configurations)
+
+    def _is_healthy(self) -> bool:
+        """Return whether all replicas are ready, and the right number of them vote."""
+        leader, hosts = self._world.leader(), list(self._world.hosts.values())
+        if leader is None or leader.machine is None or leader.machine.manager is None:
+            return False
+        replica, store = leader.machine.manager.replica, leader.machine.store
+        voters = _voters(replica.configuration)
+        return (
+            all(map(_is_ready, hosts))
+            and not self._world.network.is_cut
+            and not store.swarm.is_forming
+            and replica.configuration is replica.committed_configuration
+            and len(voters) == min(self._policy.managers, len(hosts))
+            and sum(host.node_id in voters for host in hosts) == len(voters)
+        )
+
+    def unsettled(self, store: Store) -> list[str]:
+        """Return the step in progress, the lost writes, and the dead nodes that are still there."""
+        if not self._is_healthy() or self._step:
+            return [f"the voters do not return to their number after {self._step or 'a fault'}"]
+        names = [name for name in self._acknowledged if name != "web"]
+        found = [f"{name} was lost" for name in names if store.by_name("config", name) is None]
+        return found + super().unsettled(store)
+
+    def mend(self, host: SimulatedHost, store: Store) -> bool:
+        """Remove dead nodes as an operator would, unless the swarm is elastic."""
+        if self._policy.is_elastic or self._step:
+            return False
+        here = [one.node_id for one in self._world.hosts.values()]
+        dead = [node for node in store.nodes() if node.id not in here]
+        for node in dead:
+            demotion = changed_node(node, desired_role=Role.WORKER)
+            body = demotion if node.wants_seat else RemoveNode(node.id, True)
+            self._world.request(host, body, super()._answered)
+        return bool(dead)
+
+
+def _until(condition: Callable[[], bool]) -> Steps:
+    while not condition():
+        yield
+
+
+def _is_ready(host: SimulatedHost) -> bool:
+    """Return whether the block of ``Cluster.form`` would have begun."""
+    machine = host.machine
+    if machine is None or machine.manager is None or lacks_leader(machine):
+        return False
+    own = machine.store.node(host.node_id)
+    return own is not None and own.state is NodeState.READY and own.addr == host.addr
+
+
+def _voters(configuration: Configuration) -> list[str]:
+    return [holder(member).node_id for member in configuration.members if member.voter]
+
+
+def _own_state(host: SimulatedHost) -> PeerState:
+    assert host.identity is not None
+    run = f"{host.name} {host.life}"
+    return PeerState(run, host.addr, node_id=host.node_id, swarm_id=host.identity.swarm_id)
+
+
+def _as_manager(host: SimulatedHost) -> Identity | None:
+    """Return a replica's identity. Its certificate is a manager's, also outside the Raft group."""
+    return host.identity and attrs.evolve(host.identity, role=Role.MANAGER)
