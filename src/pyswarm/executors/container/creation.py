@@ -46,6 +46,9 @@ def task_labels(task: TaskContext) -> dict[str, str]:
     }
 
 
+WRITABLE_FILES = ("/etc/hostname", "/etc/hosts", "/etc/resolv.conf")  # as in any container
+
+
 def creation(
     task: TaskContext,
     image: str,
@@ -194,7 +197,7 @@ def _storage(
         else:
             found["Mounts"].append(_mount(mount))
     for target, source in files.items():
-        is_fixed = target not in ("/etc/hosts", "/etc/resolv.conf")  # which are the container's own
+        is_fixed = target not in WRITABLE_FILES
         if has_selinux and ":" not in source + target:
             found["Binds"].append(f"{source}:{target}:{'ro' if is_fixed else 'rw'},Z")
         else:

@@ -17,6 +17,7 @@ from contextlib import aclosing, suppress
 from functools import partial
 from types import MappingProxyType
 
+import attrs
 import trio
 
 from pyswarm.agent import (
@@ -46,7 +47,12 @@ from pyswarm.executors.container.healthchecks import health_of
 from pyswarm.executors.container.images import EngineImages
 from pyswarm.executors.container.leftovers import LATE_S, Leftovers
 from pyswarm.executors.container.mutations import create, delete, find, shield_request
-from pyswarm.executors.container.namespaces import TaskNamespaces, in_container, named_hosts_file
+from pyswarm.executors.container.namespaces import (
+    TaskNamespaces,
+    hostname_file,
+    in_container,
+    named_hosts_file,
+)
 from pyswarm.executors.container.networks import (
     Endpoints,
     LocalNetworks,
@@ -188,10 +194,14 @@ class ContainerExecutor:
             if task.attach is None:
                 await create_in("host" if task.wants_host_network else "", endpoints)
             else:
-                task = in_container(task)
+                task = given = in_container(task)
+                if not self.client.is_podman and (file := hostname_file(given)):
+                    task = attrs.evolve(task, files={**task.files, file.path: file})
                 address = await self._namespaces.join(task, labels, endpoints, create_in)
-                made[0].address = address
-                self._files.write(task.id, named_hosts_file(task, made[0].container_id))
+                made[0].address, container_id = address, made[0].container_id
+                self._files.write(task.id, named_hosts_file(task, container_id))
+                if task is not given and (file := hostname_file(given, container_id)):
+                    self._files.name_after_container(task.id, container_id, file)
         except BaseException:
             self._files.forget(task.id)
             with suppress(SwarmError), shield_request():

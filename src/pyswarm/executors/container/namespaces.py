@@ -257,6 +257,14 @@ def named_hosts_file(task: TaskContext, container_id: str) -> list[TaskFile]:
     return [_etc("hosts", hosts_file(attrs.evolve(task, container=container)))]
 
 
+def hostname_file(task: TaskContext, container_id: str = "") -> TaskFile | None:
+    """Return an ``/etc/hostname`` to replace the one that Docker would mount from the holder; None
+    if the service provides the file."""
+    file = _etc("hostname", f"{task.container.hostname or container_id[:NAME_LENGTH]}\n")
+    targets = (*task.files, *(one.target for one in task.container.mounts))
+    return None if file.path in targets else file
+
+
 def _etc(name: str, text: str) -> TaskFile:
     return TaskFile("config", name, f"/etc/{name}", text.encode(), "0", "0", 0o644)
 

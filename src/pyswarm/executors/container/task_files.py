@@ -46,11 +46,26 @@ class TaskFiles:
         found: dict[str, str] = {}
         for file in files:
             path = self._of(task_id) / f"{file.kind}s" / relative(file)
-            with _created(path) as out:
-                out.write(file.data)
-                self._give(out.fileno(), file, path)
+            self._write(path, file)
             found[file.path] = str(path)
         return found
+
+    def name_after_container(self, task_id: str, container_id: str, file: TaskFile) -> None:
+        """Replace a written file by a link to a path with the container's id, as Docker's own have.
+
+        Programs find their container by that path in ``/proc/self/mountinfo``. The id is known only
+        after the mounts are fixed, but a link is followed when the container starts.
+        """
+        link = self._of(task_id) / f"{file.kind}s" / relative(file)
+        path = self._of(task_id) / "docker" / "containers" / container_id / link.name
+        self._write(path, file)
+        link.unlink()
+        link.symlink_to(path)
+
+    def _write(self, path: Path, file: TaskFile) -> None:
+        with _created(path) as out:
+            out.write(file.data)
+            self._give(out.fileno(), file, path)
 
     def seccomp(self, task: TaskContext, *, is_path: bool) -> str:
         """Return the service's own profile, or the path of a file with it, which an engine reads

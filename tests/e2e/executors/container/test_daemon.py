@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -159,6 +160,20 @@ def test_without_networks_of_its_tasks_published_ports_lead_to_the_engine_s() ->
         daemon(f"service create --name own -p mode=host,target=80,published=81 {SERVE}")
         for port in (8080, 81):
             daemon.fetch(f"http://127.0.0.1:{port}/group", "guest")
+
+
+@pytest.mark.skipif(bool(missing()), reason=missing())
+@pytest.mark.long
+def test_a_task_on_a_network_finds_its_own_container_in_its_mounts(daemon: Daemon) -> None:
+    daemon("network create --driver overlay own")
+    daemon(f"service create --name finder --network own {SLEEP}")
+    [one] = daemon.running("finder", 1)
+    mounts = daemon(f"exec {one} cat /proc/self/mountinfo")
+    assert set(re.findall(r"containers/([0-9a-f]{64})", mounts)) == {one}
+    assert daemon(f"exec {one} cat /etc/hostname") == daemon(f"exec {one} hostname") == one[:12]
+    daemon(f"cp {one}:/bin/busybox {daemon.folder}/copy")
+    daemon.end("finder")
+    daemon("network rm own")
 
 
 def test_a_killed_engine_costs_nothing_for_good(daemon: Daemon) -> None:
