@@ -8,8 +8,8 @@ monitoring period begins: ``monitor`` seconds or, if ``delay`` is not shorter, `
 seconds.
 
 Containers take seconds to replace, so an update notices a version that crashes early before it has
-taken many slots. Processes take milliseconds. An update without a ``delay`` therefore puts the
-first new process on *trial*: it takes no more slots until one has run for a few seconds.
+taken many slots. Processes and functions take milliseconds. An update without a ``delay`` therefore
+puts the first new one on *trial*: it takes no more slots until one has run for a few seconds.
 
 A dirty slot whose task has no place (no node or no address) is UNPLACED. Nothing runs there, so it
 gets a task of the new spec at once, outside ``parallelism``, and the update does not wait for it.
@@ -125,8 +125,9 @@ def _trial_seconds(service: Service, config: UpdateConfig) -> float:
 
 
 def _is_process(task: Task) -> bool:
-    """Return whether a task that has started is a process without a container of its own."""
-    return bool(task.pid) and task.container_id == task.id
+    """Return whether a task that has started is a process or a function, which have no container
+    id of their own."""
+    return task.container_id == task.id
 
 
 class Rollout:
