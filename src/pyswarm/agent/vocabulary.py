@@ -226,7 +226,7 @@ class SessionMissing(Effect):
         if self.untrusted:
             return (
                 "check this host's clock; an expired certificate is renewed once the managers have "
-                "a leader; a worker that the swarm no longer trusts must leave and join again"
+                "a leader; a worker that is no longer trusted must join again with a new token"
             )
         return "check that a manager runs at one of these addresses and can be reached from here"
 

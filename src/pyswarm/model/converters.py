@@ -580,6 +580,13 @@ class _Union:
         hints = sorted(map(_unwrapped, get_args(self._hint)), key=_name_of)
         return [(get_origin(hint) or hint, _converter(hint, self._format)) for hint in hints]
 
+    @cached_property
+    def _keeps_integers(self) -> bool:
+        """Whether an integer stays one although the hint says float. Stored objects have always
+        been read that way, except for ``float | None``."""
+        classes = [cls for cls, _ in self._members if cls is not type(None)]
+        return float in classes and len(classes) > 1
+
     def write(self, value: Any) -> Any:
         errors = []
         for cls, member in sorted(self._members, key=lambda one: one[0] is not type(value)):
@@ -601,7 +608,7 @@ class _Union:
 
     def read(self, data: Any) -> Any:
         tag, plain = untag(data)
-        if not tag and type(plain) is int and any(cls is float for cls, _ in self._members):
+        if not tag and type(plain) is int and self._keeps_integers:
             return plain
         errors = []
         for cls, member in sorted(

@@ -42,6 +42,7 @@ from pyswarm.runtime.tls.credentials import blind_context
 from pyswarm.runtime.tls.exchange import (
     CertificateRequest,
     CertificateResponse,
+    ExpiredCertificateRequest,
     FormAnswer,
     FormChallenge,
     FormOpen,
@@ -65,6 +66,7 @@ ANYONE: list[Any] = [
     RootRequest(),
     RootResponse(b"root"),
     JoinRequest("id", "token", "x:1", DESCRIPTION, b"csr"),
+    ExpiredCertificateRequest(b"chain", b"csr", b"proof"),
     FormOpen(b"nonce"),
     FormChallenge(b"nonce"),
     FormQuestion(b"{}", b"proof"),
