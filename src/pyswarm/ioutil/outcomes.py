@@ -8,6 +8,8 @@ with :func:`note_write`, and an error that follows a write gets the outcome ``"u
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TypeVar
 
@@ -44,6 +46,18 @@ def note_write() -> None:
     """Record that the current call has changed the swarm, or may have."""
     if (writes := _current.get()) is not None:
         writes.has_written = True
+
+
+@contextmanager
+def write_attempt() -> Iterator[None]:
+    """Count the block as a write, unless it raises a refusal."""
+    try:
+        yield
+    except BaseException as error:
+        if not isinstance(error, SwarmError) or error.details.get("outcome") == "unknown":
+            note_write()
+        raise
+    note_write()
 
 
 def with_unknown_outcome(error: E) -> E:

@@ -130,10 +130,8 @@ class ObjectCursor:
 
 def _drain(watch: Watch) -> Iterator[Commit]:
     """Yield all commits that the watch has not taken yet. Raises ``Compacted``."""
-    reached = None
-    while reached != watch.version:
-        reached = watch.version
-        yield from watch.take()
+    while commits := watch.take():
+        yield from commits
 
 
 class ObjectMirror:

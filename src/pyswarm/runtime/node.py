@@ -325,11 +325,9 @@ class RunningNode:
         self._change_listeners[changes.set] = None
         try:
             while True:
-                reached = watch.version
-                for commit in watch.take():
-                    yield commit
-                if watch.version != reached:
-                    continue  # one batch may not have been all
+                while commits := watch.take():
+                    for commit in commits:
+                        yield commit
                 if self.halted is not None:
                     return
                 if self.machine.store is not store:

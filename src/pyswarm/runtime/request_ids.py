@@ -38,7 +38,8 @@ class RepeatableCall:
         self.id = id
         self.age = age
         self._requests: Counter[str] = Counter()
-        self._recorded: dict[str, None] | None = None  # the ids of the first execution's requests
+        self._searched = 0  # the version up to which the first execution's requests are known
+        self._sent: dict[str, None] = {}  # the ids of the requests of either execution
         self._unrepeated: dict[str, int] = {}  # those that were applied, with their versions
         self._past: Store | None = None
         self._knows_requests = False
@@ -52,14 +53,16 @@ class RepeatableCall:
         return hashlib.sha256(key.encode(errors="backslashreplace")).hexdigest()[:32]
 
     def recall(self, store: Store) -> None:
-        """Find the requests of the first execution in an up-to-date store, once."""
-        if self._recorded is not None:
-            return
-        if not keeps_records(store, self.age or 0.0):
+        """Find the requests of the first execution in an up-to-date store. The last one may have
+        been in flight when the repetition began."""
+        if not self._searched and not keeps_records(store, self.age or 0.0):
             raise forgotten_error()
-        records = [one for one in store.all("request") if one.call_id == self.id]
-        self._recorded = {one.id: None for one in records}
-        self._unrepeated = {one.id: one.version for one in records if one.error is None}
+        for record in store.requests_after(self._searched):
+            if record.call_id == self.id and record.id not in self._sent:
+                self._sent[record.id] = None
+                if record.error is None:
+                    self._unrepeated[record.id] = record.version
+        self._searched = store.version
         self._knows_requests = store.has_swarm and store.swarm.format >= CALLS_FORMAT
 
     def view(self, store: Store) -> Store:
@@ -76,13 +79,14 @@ class RepeatableCall:
     def repeat(self, request_id: str) -> None:
         """Note that a repetition sends a request. Raises ``Unavailable`` if the request is new and
         may only have been chosen because the call has seen its own effects."""
-        if self._is_history_lost and self._unrepeated and request_id not in (self._recorded or ()):
+        if self._is_history_lost and self._unrepeated and request_id not in self._sent:
             raise forgotten_error()
+        self._sent[request_id] = None
         self._unrepeated.pop(request_id, None)
 
     def is_final(self, error: SwarmError) -> bool:
         """Return whether an error of this repetition is also true of the first execution."""
-        if self._recorded is None:
+        if not self._searched:
             return isinstance(error, InvalidArgument)  # it does not depend on the swarm's state
         return self._knows_requests and not self._unrepeated and not isinstance(error, Unavailable)
 

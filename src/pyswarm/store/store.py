@@ -8,13 +8,14 @@ installs it (:meth:`Store.install`). Every other manager applies the same transa
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from itertools import takewhile
 from typing import Any
 
 import msgpack
 
 from pyswarm.errors import InvalidArgument, SwarmError
 from pyswarm.model.formats import FORMAT
-from pyswarm.model.objects import KINDS, Swarm
+from pyswarm.model.objects import KINDS, RequestRecord, Swarm
 from pyswarm.model.wire import decoder_of
 from pyswarm.store.change import Change, Commit
 from pyswarm.store.entry import check_header, decode_entry, encode_entry, has_changes
@@ -200,6 +201,11 @@ class Store(Reader):
                 if changed_kind == kind and old is not None and old.id == id:
                     return old if old.version == version else None
         return None
+
+    def requests_after(self, version: int) -> Iterator[RequestRecord]:
+        """Yield the records of the requests after ``version``, newest first."""
+        records = reversed(self._tables["request"].rows.values())
+        return takewhile(lambda record: record.version > version, records)
 
     def at_version(self, version: int) -> Store | None:
         """Return a copy of this store as it was at ``version``, without the request records, or

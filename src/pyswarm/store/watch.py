@@ -130,18 +130,24 @@ class Watch:
         self._ended = False
 
     def take(self, count: int = 1000) -> list[Commit]:
-        """Return the commits since the last call, at most ``count``, oldest first.
+        """Return the commits since the last call, at most ``count``, oldest first. The result
+        is empty only if none is left.
 
         With ``kinds``, other changes are left out, and so are commits without any of these. Raises
         :class:`~pyswarm.errors.Compacted`, and closes the watch, if it has fallen too far behind.
         """
-        commits = None if self._ended else self._history.since(self._cursor, count)
-        if commits is None:
-            self.close()
-            raise self._history.gone(self.version)
-        if not commits:
-            return []
-        self._cursor += len(commits)
+        while True:
+            commits = None if self._ended else self._history.since(self._cursor, count)
+            if commits is None:
+                self.close()
+                raise self._history.gone(self.version)
+            if not commits:
+                return []
+            self._cursor += len(commits)
+            if (taken := self._selected(commits)) or len(commits) < count:
+                return taken
+
+    def _selected(self, commits: list[Commit]) -> list[Commit]:
         if commits[0].version <= self.version:  # the watch began at a version in the future
             commits = [commit for commit in commits if commit.version > self.version]
             if not commits:

@@ -90,3 +90,26 @@ def test_a_watch_may_begin_ahead() -> None:
     for number in range(4):
         _commit(store, f"n{number}")
     assert [commit.version for commit in watch.take()] == [3, 4]
+
+
+def test_a_batch_without_a_match_does_not_hide_the_commits_after_it() -> None:
+    store = Store()
+    watch = store.watch(kinds=["node"])
+    for _ in range(5):
+        _commit(store)
+    _commit(store, "n1")
+    assert [commit.version for commit in watch.take(2)] == [6]
+
+
+def test_the_history_gives_earlier_states() -> None:
+    store = Store(history_changes_max=5)
+    _commit(store, "n1")
+    _commit(store, "n2")
+    first = store.node("n1")
+    tx = store.begin(3, 1.0)
+    tx.delete("node", "n1", WHY)
+    store.install(tx)
+    assert store.replaced("node", "n1", 1) is first
+    assert list(store.at_version(1).nodes()) == [first]
+    _commit(store, "n3")
+    assert store.at_version(0) is None

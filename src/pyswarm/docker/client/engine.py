@@ -22,6 +22,7 @@ from pyswarm.docker.client.addresses import EngineAddress
 from pyswarm.errors import NotFound, SwarmError, Unavailable
 from pyswarm.ioutil.errorgroups import beside
 from pyswarm.ioutil.httpclient import Reply, exchange
+from pyswarm.ioutil.outcomes import with_unknown_outcome
 
 VERSION = (1, 47)
 """The newest API version that this client uses. An older engine gets requests in its own
@@ -249,6 +250,10 @@ class EngineClient:
         try:
             reply = await self._exchange(stream, method, target, body, headers)
             yield reply
+        except Unavailable as error:
+            if method not in ("GET", "HEAD"):
+                with_unknown_outcome(error)  # the engine may have received the request
+            raise
         finally:
             if self._keeps and reply is not None and reply.is_over:
                 self._kept.append((trio.current_time(), stream))

@@ -18,9 +18,10 @@ import trio
 
 from pyswarm.ca import FingerprintMismatch, JoinToken, create_csr, create_key
 from pyswarm.env import system_entropy
-from pyswarm.errors import InvalidArgument, SwarmError, Unauthenticated, Unavailable
+from pyswarm.errors import InvalidArgument, Outcome, SwarmError, Unauthenticated, Unavailable
 from pyswarm.ioutil.addresses import split
 from pyswarm.ioutil.channel import Channel
+from pyswarm.ioutil.outcomes import TrackedWrites, write_attempt
 from pyswarm.node.manager import MANAGERS
 from pyswarm.node.messages import JoinReply, JoinRequest
 from pyswarm.runtime.tls import wire
@@ -54,7 +55,8 @@ class Contact:
             async for answer in self._answers:
                 if isinstance(answer, cls):
                     return answer
-        raise Unavailable("the manager does not answer")
+        outcome: Outcome = "unknown" if isinstance(question, JoinRequest) else "not_applied"
+        raise Unavailable("the manager does not answer", outcome=outcome)
 
     @property
     def local_host(self) -> str:
@@ -149,15 +151,16 @@ async def join(
     """Join the swarm. Raises the manager's refusal, or ``Unavailable`` if none answered."""
     last: SwarmError = Unavailable(f"no manager answers at {', '.join(remotes)}")
     context, began = trusting_context(root_pem), trio.current_time()
-    with trio.move_on_after(JOIN_TIMEOUT_S):
-        while MANAGERS not in last.details or trio.current_time() < began + NO_LEADER_S:
-            for remote in remotes:
-                try:
-                    return await _ask_one(remote, context, wanted, key_pem)
-                except Unavailable as problem:
-                    last = problem
-            await trio.sleep(PAUSE_S)
-    raise last
+    with TrackedWrites():
+        with trio.move_on_after(JOIN_TIMEOUT_S):
+            while MANAGERS not in last.details or trio.current_time() < began + NO_LEADER_S:
+                for remote in remotes:
+                    try:
+                        return await _ask_one(remote, context, wanted, key_pem)
+                    except Unavailable as problem:
+                        last = problem
+                await trio.sleep(PAUSE_S)
+        raise last
 
 
 async def _ask_one(
@@ -167,9 +170,10 @@ async def _ask_one(
         peer = manager.connection.identity
         if peer is None or not peer.is_manager:
             raise Unavailable(f"the node at {remote} is not a manager")
-        given = await manager.ask(wanted, JoinReply)
-        if given.error is not None:
-            raise given.error
+        with write_attempt():
+            given = await manager.ask(wanted, JoinReply)
+            if given.error is not None:
+                raise given.error
         credentials = Credentials(key_pem, given.chain, given.root, given.coming, given.as_of)
         check_given(credentials, given.node_id, peer.swarm_id)
         if given.swarm_id != peer.swarm_id or credentials.identity.role is not given.role:

@@ -21,6 +21,7 @@ from pyswarm.docker.client.addresses import EngineAddress
 from pyswarm.docker.client.engine import EngineClient, EngineRefusal
 from pyswarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
 from pyswarm.ioutil.collector import not_collecting
+from pyswarm.ioutil.outcomes import doubted
 from pyswarm.model.strings import trimmed
 
 OLDEST = (1, 24)  # the first API version with swarm services (Docker 1.12)
@@ -151,11 +152,11 @@ class SwarmEngine:
                     raise refusal(problem.status, problem.message) from None
                 with not_collecting():
                     return json.loads(text) if text.strip() else None
-            raise await self._silent(method)
+            error = await self._silent()
+            raise error if method == "GET" else doubted(error)
 
-    async def _silent(self, method: str) -> SwarmError:
+    async def _silent(self) -> SwarmError:
         """Return the error that says why there is no answer."""
-        outcome: Any = "not_applied" if method == "GET" else "unknown"
         try:
             await self.client.connect()
         except SwarmError as problem:
@@ -170,6 +171,5 @@ class SwarmEngine:
                 LEADERLESS.format(self.address),
                 hint=NO_LEADER,
                 details={LEADERLESS_MARK: True},
-                outcome=outcome,
             )
-        return Unavailable(f"the engine at {self.address} does not answer", outcome=outcome)
+        return Unavailable(f"the engine at {self.address} does not answer")
