@@ -209,7 +209,7 @@ def check_unique(own: PeerState, survey: Survey) -> None:
     """Raise ``DuplicateIdentity`` if another running replica claims this one's identity."""
     for addr, other in states_of(survey).items():
         for what, ours, theirs, hint in (
-            ("node id", own.node_id, other.node_id, "empty the state directory that is a copy"),
+            ("node id", own.node_id, other.node_id, "give the copy a new state directory"),
             ("address", own.addr, other.addr, "give each replica its own address"),
             ("name", own.name, other.name, "give each replica its own name"),
         ):
@@ -290,6 +290,7 @@ def _foreign(message: str, swarms: Mapping[str, str]) -> ForeignPeer:
     listed = ", ".join(f"{addr} is in swarm {swarm_id}" for addr, swarm_id in swarms.items())
     return ForeignPeer(
         f"{message}: {listed}",
-        hint="correct the peers, or empty the state directories that belong to the wrong swarm",
+        hint="correct the peers; or give the replicas of the wrong swarm new state directories, "
+        "and keep the old ones, which may hold the only copy of that swarm's data",
         details={"peers": list(swarms)},
     )

@@ -95,7 +95,7 @@ NOT_A_MANAGER = (
 )
 
 NEVER_FOUNDED = "This node stopped before its swarm was created."
-FOUND_AGAIN = "remove its state directory and initialise the swarm again"
+FOUND_AGAIN = "initialise the swarm again in a new state directory"
 
 _address_of = lru_cache(maxsize=4096)(ManagerAddress)  # one is needed for every message
 
