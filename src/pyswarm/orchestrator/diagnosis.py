@@ -104,6 +104,9 @@ def summarize(
         found = None
     last = latest(one for one in tasks if is_trouble(one)) if found is not None else None
     stopped = _stopped_because(service) or ("all of its nodes are down" if stranded else "")
+    is_unseen = any(_is_serving(one) and one.node_id in absent_nodes for one in live)
+    if is_unseen and not stopped and found is None:
+        stopped = "it has tasks on a node that is not ready"
     return ServiceSummary(
         running=running,
         wanted=wanted,

@@ -164,6 +164,7 @@ def test_an_engine_stops(swarm: Swarm) -> None:
     docker.process.wait()
     swarm.assert_down(5, "node n2 is unknown")
     assert docker.address in swarm.check().output
+    assert "web: 0 of 1 tasks run: it has tasks on a node that is not ready" in swarm.check().output
     assert swarm.check("n2").exit_code == 1
     docker.start()
     eventually(swarm.is_serving)  # although its container has exited with 0
