@@ -49,7 +49,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "backoff": set(),
     "notebook": set(),
     "version": set(),
-    "model": VOCABULARY | {"cattrs", "cronsim", "msgpack"},
+    "model": VOCABULARY | {"version", "cattrs", "cronsim", "msgpack"},
     "document": {"errors", "exports", "yaml"},  # the only reader of YAML: plan files, stack files
     "raft": VOCABULARY | {"msgpack"},
     "store": VOCABULARY | {"model", "msgpack", "typing_extensions"},

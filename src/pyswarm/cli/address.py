@@ -10,17 +10,19 @@ from __future__ import annotations
 import os
 import shlex
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
-from pyswarm.daemon.paths import CONTROL as SOCKET, LOCK, control_socket
-from pyswarm.errors import InvalidArgument, Unavailable
+from pyswarm.cli.waiting import WaitNotices, lacks_leader
+from pyswarm.daemon.paths import CONTROL as SOCKET, LOCK, api_socket, control_socket
+from pyswarm.errors import InvalidArgument, SwarmError, Unavailable
 
 if TYPE_CHECKING:
     from pyswarm.blocking import Cluster, Daemon
+    from pyswarm.docker.client.addresses import EngineAddress
 
 TYPED_ADDRESS = "pyswarm.on"
 """The key in ``Context.meta`` of the last ``--on`` so far."""
@@ -58,6 +60,12 @@ CONTROL = click.option(
 )
 """The option of a command, whose parameter ``control`` receives the chosen address."""
 
+STALE = click.option(
+    "--stale",
+    is_flag=True,
+    help="Use this manager's last known state, which needs no leader and may be outdated.",
+)
+
 
 def _is_state_dir(address: str) -> bool:
     """Return whether an address names a state directory, which may not exist yet."""
@@ -89,13 +97,38 @@ def connected(address: str, *, write: bool = False) -> Iterator[Cluster]:
 
     url = _socket_of(address) if _is_state_dir(address) else address
     with ExitStack() as stack:
+        notices = stack.enter_context(WaitNotices(f"an answer from {address}").running())
         try:
             cluster = stack.enter_context(Cluster.connect(url, write=write))
         except InvalidArgument as error:
             if "/" not in address and address != "docker":  # it was taken for a docker context
                 error.hint = f"{address} is not a daemon's state directory either; check --on"
             raise
-        yield cluster
+        notices.cluster = cluster
+        try:
+            yield cluster
+        except Unavailable as error:
+            _suggest_stale(cluster, error)
+            raise
+
+
+def _suggest_stale(cluster: Cluster, error: Unavailable) -> None:
+    """Point to ``--stale``, if the command has that option and the swarm has no leader."""
+    ctx = click.get_current_context(silent=True)
+    with suppress(SwarmError):
+        if ctx is not None and ctx.params.get("stale") is False and lacks_leader(cluster.status()):
+            advice = "add --stale to use this manager's last known state"
+            error.hint = "; ".join(filter(None, (error.hint, advice)))
+
+
+def engine_of(address: str) -> EngineAddress:
+    """Return the Engine API of the daemon or engine at ``address``."""
+    from pyswarm.docker.client.addresses import find_engine
+
+    if _is_state_dir(address):
+        return find_engine(f"unix://{api_socket(_socket_of(address).absolute())}")
+    beside = api_socket(Path(address.removeprefix("unix://") or ".").absolute())
+    return find_engine(f"unix://{beside}" if beside.is_socket() else address)
 
 
 @contextmanager
@@ -108,6 +141,7 @@ def connected_daemon(address: str) -> Iterator[Daemon]:
     is_socket = "://" in address or Path(address).is_socket()
     url = address if is_socket else _socket_of(address)
     with ExitStack() as stack:
+        stack.enter_context(WaitNotices(f"an answer from {address}").running())
         try:
             daemon = stack.enter_context(Daemon.connect(url))
         except Unavailable as error:

@@ -10,17 +10,19 @@ import shlex
 import signal
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from pyswarm.cli.address import ON, TYPED_ADDRESS, default_state_dir
+from pyswarm.cli.address import ON, STALE, TYPED_ADDRESS, connected, default_state_dir
 from pyswarm.cli.completion import completion
+from pyswarm.cli.containers import container, execute, inspect, volume
 from pyswarm.cli.events import events, objects
 from pyswarm.cli.locks import lock
+from pyswarm.cli.networks import network
 from pyswarm.cli.nodes import node
 from pyswarm.cli.output import AS_JSON, JSON, print_failure, print_json, print_line, print_report
 from pyswarm.cli.payloads import config, secret
@@ -78,6 +80,7 @@ def _reporting_errors(ctx: click.Context) -> Iterator[None]:
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     commands=[
         *(swarm, node, service, secret, config, stack, run, events, objects, lock),
+        *(network, volume, execute, inspect, container),
         *(status, ls, ps, logs, *QUERIES, simulate, completion),
     ],
     epilog="Every command has --help. For shell completion of commands and names, see "
@@ -237,6 +240,10 @@ def plan(file: str, as_json: bool) -> None:
         text = stream.read()
     name = "<stdin>" if file == "-" else file
     data = read_document(text, name)
+    if data is None:
+        raise InvalidArgument(
+            f"{name} is empty", hint="a plan file has the lists nodes and services"
+        )
     if isinstance(data, dict) and isinstance(data.get("services"), dict) and "nodes" not in data:
         raise InvalidArgument(
             f"{name} is a stack file, not a plan file with nodes",
@@ -255,15 +262,16 @@ def plan(file: str, as_json: bool) -> None:
 @pyswarm.command()
 @click.argument("source", metavar="STATE_DIR|SOCKET", type=click.Path(exists=True, path_type=Path))
 @click.argument("target", type=click.Path(path_type=Path))
+@STALE
 @JSON
-def backup(source: Path, target: Path, as_json: bool) -> None:
+def backup(source: Path, target: Path, stale: bool, as_json: bool) -> None:
     """Back up a manager into the new directory TARGET.
 
     STATE_DIR is the state directory of a stopped manager or a running daemon; SOCKET is a daemon's
     control socket. No key is needed, and encrypted data stays encrypted. To back up a manager that
     is embedded in a program, call `await cluster.backup(path)`.
     """
-    made = _backed_up(source, target)
+    made = _backed_up(source, target, stale)
     if as_json:
         form = {"path": str(made.path), "files": len(made.files), "bytes": made.size}
         print_json({**form, "locked": made.locked})
@@ -273,22 +281,22 @@ def backup(source: Path, target: Path, as_json: bool) -> None:
         print_line("It is locked: keep the swarm's unlock key too, in another place.")
 
 
-def _backed_up(source: Path, target: Path) -> Backup:
+def _backed_up(source: Path, target: Path, stale: bool) -> Backup:
     """Back up through the daemon that answers at ``source``, or else copy the files."""
     from pyswarm.daemon.paths import control_socket
     from pyswarm.runtime.backup import copy_stopped
 
     control = control_socket(source) if source.is_dir() else source
-    if control.is_socket():
-        from pyswarm.blocking import Cluster
-
+    if not control.is_socket():
+        return copy_stopped(source, target, time.time())
+    with ExitStack() as stack:
         try:
-            with Cluster.connect(control) as cluster:
-                made: Backup = cluster.backup(target)
-                return made
+            cluster = stack.enter_context(connected(f"unix://{control.absolute()}", write=True))
         except Unavailable:
             if not source.is_dir():
                 raise  # a socket in a directory may be left from a killed process
+        else:
+            return cluster.backup(target, stale=stale)
     return copy_stopped(source, target, time.time())
 
 

@@ -20,6 +20,7 @@ from pyswarm.cli.output import (
     print_objects,
     print_rows,
 )
+from pyswarm.cli.waiting import waiting_for
 
 if TYPE_CHECKING:
     from pyswarm import Event
@@ -50,6 +51,7 @@ def events(filters: tuple[str, ...], after: str | None, control: str, as_json: b
         wanted.setdefault(key, []).append(value)
     kinds = wanted.pop("type", None)
     with connected(control) as cluster, cluster.events(after, kinds=kinds) as stream:
+        waiting_for("")
         nodes = {node.id: node.name for node in cluster.nodes.list()}
         for event in stream:
             if event.kind == "node":

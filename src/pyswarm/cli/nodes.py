@@ -7,10 +7,15 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from pyswarm.cli.address import CONTROL, ON, connected
+from pyswarm.cli.address import CONTROL, ON, STALE, connected
 from pyswarm.cli.completion import NODES
-from pyswarm.cli.options import QUIET_LIST, WAITING, check_detach, pairs
-from pyswarm.cli.output import JSON, PRETTY, print_objects, print_result, print_rows
+from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
+from pyswarm.cli.options import QUIET_LIST, WAITING, AliasGroup, check_detach, pairs
+from pyswarm.cli.output import JSON, PRETTY, print_inspected, print_result, print_rows
+from pyswarm.cli.status import TASK_OPTIONS, list_tasks
+from pyswarm.errors import NotFound
+from pyswarm.model import Node
+from pyswarm.model.formats import version_of
 
 if TYPE_CHECKING:
     from pyswarm.blocking import Cluster, NodeHandle
@@ -19,10 +24,10 @@ NODE = click.argument("name", metavar="NODE", shell_complete=NODES)
 SEVERAL = click.argument("names", metavar="NODE...", nargs=-1, required=True, shell_complete=NODES)
 
 
-@click.group()
+@click.group(cls=AliasGroup)
 @ON
 def node() -> None:
-    """List, drain, label, promote and remove nodes.
+    """List, update, drain, promote and remove nodes.
 
     NODE is a host name, an id, or `self`.
     """
@@ -45,12 +50,14 @@ def _change(
 
 @node.command()
 @QUIET_LIST
+@FORMAT
+@STALE
 @CONTROL
 @JSON
-def ls(quiet: bool, control: str, as_json: bool) -> None:
+def ls(quiet: bool, stale: bool, control: str, as_json: bool) -> None:
     """List the nodes."""
     with connected(control) as cluster:
-        nodes = sorted(cluster.nodes.list(), key=lambda one: one.name)
+        nodes = sorted(cluster.nodes.list(stale=stale), key=lambda one: one.name)
         managers = cluster.status().managers
     leaders = {one.node_id for one in managers if one.is_leader}
     lost = {one.node_id for one in managers if one.reachability == "unreachable"}
@@ -63,6 +70,7 @@ def ls(quiet: bool, control: str, as_json: bool) -> None:
             "role": str(one.role),
             "leader": one.id in leaders,
             "unreachable": one.id in lost,
+            "version": version_of(one.description),
             "labels": dict(one.labels),
         }
         for one in nodes
@@ -71,18 +79,83 @@ def ls(quiet: bool, control: str, as_json: bool) -> None:
     def role(row: dict[str, Any]) -> str:
         return ", ".join([row["role"], *(key for key in ("leader", "unreachable") if row[key])])
 
-    print_rows(rows, "id", "hostname", "status", "availability", role, "labels", quiet=quiet)
+    def in_templates(row: dict[str, Any]) -> dict[str, object]:
+        state = "Leader" if row["leader"] else "Unreachable" if row["unreachable"] else "Reachable"
+        words = {key: row[key].title() for key in ("status", "availability")}
+        return {**words, "manager_status": state if row["role"] == "manager" else ""}
+
+    columns = ("id", "hostname", "status", "availability", role, "version", "labels")
+    print_rows(rows, *columns, quiet=quiet, in_templates=in_templates)
+
+
+@node.command()
+@click.argument("names", metavar="[NODE]...", nargs=-1, shell_complete=NODES)
+@TASK_OPTIONS
+def ps(names: tuple[str, ...], **options: Any) -> None:
+    """List the tasks of the named nodes, or of this one."""
+    list_tasks({"node": list(names or ["self"])}, **options)
 
 
 @node.command()
 @SEVERAL
 @PRETTY
+@INSPECT_FORMAT
 @CONTROL
 @JSON
 def inspect(names: tuple[str, ...], pretty: bool, control: str, as_json: bool) -> None:
     """Print everything about nodes, as JSON."""
     with connected(control) as cluster:
-        print_objects([_get(cluster, name).to_dict() for name in names], pretty=pretty)
+        nodes = [_get(cluster, name).value for name in names]
+        managers = {one.node_id: one for one in cluster.status().managers}
+
+    def as_in_docker(one: Node) -> dict[str, Any]:
+        from pyswarm.docker.api.convert.nodes import show_node
+
+        state = managers.get(one.id)
+        if state is None:
+            return show_node(one, False, "unknown")
+        return show_node(one, state.is_leader, state.reachability)
+
+    print_inspected(nodes, as_in_docker, pretty=pretty)
+
+
+@node.command()
+@NODE
+@click.option(
+    "--availability",
+    type=click.Choice(["active", "pause", "drain"]),
+    help="Whether the node takes tasks. Unlike `node drain`, this does not wait.",
+)
+@click.option("--role", type=click.Choice(["worker", "manager"]), help="The node's role.")
+@click.option("--label-add", multiple=True, metavar="KEY=VALUE", help="Set a label (repeatable).")
+@click.option("--label-rm", multiple=True, metavar="KEY", help="Remove a label (repeatable).")
+@CONTROL
+@JSON
+def update(
+    name: str,
+    availability: str | None,
+    role: str | None,
+    label_add: tuple[str, ...],
+    label_rm: tuple[str, ...],
+    control: str,
+    as_json: bool,
+) -> None:
+    """Change a node's availability, role or labels."""
+    given = {"availability": availability, "desired_role": role}
+    fields: dict[str, Any] = {key: value for key, value in given.items() if value}
+    labels = {**dict.fromkeys(label_rm), **pairs(label_add, "--label-add")}
+    if not fields and not labels:
+        raise click.UsageError("nothing would change: give --availability, --role or a label")
+
+    def change(one: NodeHandle) -> None:
+        if missing := [key for key in label_rm if key not in one.labels]:
+            raise NotFound(f"node {one.name} has no label {missing[0]}")
+        if fields:  # first, because the swarm may refuse a change of the role
+            one.update(**fields)
+        if labels:
+            one.label(**labels)
+
+    _change(control, (name,), "updated", change)
 
 
 @node.command()

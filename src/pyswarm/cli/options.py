@@ -22,6 +22,13 @@ DETACH = click.option(
 )
 
 
+class AliasGroup(click.Group):
+    """A group that also accepts Docker's longer names of its commands."""
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        return super().get_command(ctx, {"list": "ls", "remove": "rm"}.get(cmd_name, cmd_name))
+
+
 def with_options(*options: Callable[[F], F]) -> Callable[[F], F]:
     """Return several options as one decorator."""
 

@@ -10,12 +10,14 @@ import json
 import sys
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import zip_longest
 from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from pyswarm.cli.formatting import TABLE, chosen_template, expanded, table_cells, template_fields
 from pyswarm.model.strings import CONTROL_CHARACTERS, printable, printable_document, printable_lines
 
 if TYPE_CHECKING:
@@ -121,6 +123,24 @@ def print_objects(value: Any, *, pretty: bool) -> None:
         print_document(yaml_of(_without_empty(value)))
 
 
+def print_inspected(
+    objects: Sequence[Any], as_in_docker: Callable[[Any], object], *, pretty: bool
+) -> None:
+    """Print objects in full, or each one through the template of ``--format``."""
+    template = _template(is_contradicted=pretty)
+    if template is None:
+        print_objects([x if isinstance(x, dict) else x.to_dict() for x in objects], pretty=pretty)
+    else:
+        print_output("".join(f"{expanded(template, as_in_docker(one))}\n" for one in objects))
+
+
+def _template(*, is_contradicted: bool) -> str | None:
+    template = chosen_template()
+    if template is not None and (is_contradicted or wants_json()):
+        raise click.UsageError("--format cannot be combined with --json, --pretty or --quiet")
+    return template
+
+
 def yaml_of(data: object) -> str:
     """Return plain data as YAML. Strings that a parser could read as another type are quoted."""
     import yaml
@@ -153,16 +173,30 @@ def _without_empty(value: Any) -> Any:
     return {key: one for key, one in fields.items() if one not in (None, "", [], {})}
 
 
-def print_rows(rows: Sequence[dict[str, Any]], *columns: Column, quiet: bool = False) -> None:
-    """Print a list as JSON or as a table; with ``quiet``, only the ids."""
+def print_rows(
+    rows: Sequence[dict[str, Any]],
+    *columns: Column,
+    quiet: bool = False,
+    in_templates: Callable[[dict[str, Any]], Mapping[str, object]] = lambda row: {},
+) -> None:
+    """Print a list as a table, as JSON or through ``--format``; with ``quiet``, only the ids.
+
+    ``in_templates`` returns the fields of a row that Docker's templates have in addition.
+    """
 
     def cell(row: dict[str, Any], column: Column) -> str:
         value = row[column] if isinstance(column, str) else column(row)
         if isinstance(value, dict):
             return ", ".join(f"{key}={one}" for key, one in value.items())
-        return str(value)
+        return ", ".join(value) if isinstance(value, list) else str(value)
 
-    if quiet:
+    if (template := _template(is_contradicted=quiet)) is not None:
+        fields = [template_fields({**row, **in_templates(row)}) for row in rows]
+        if not template.startswith(TABLE):
+            print_output("".join(f"{expanded(template, one)}\n" for one in fields))
+        elif cells := table_cells(template, fields):
+            table(cells[0], cells[1:])
+    elif quiet:
         ids = [row["id"] for row in rows]
         print_result(ids, *ids)
     elif wants_json():
@@ -187,9 +221,9 @@ def write_files(folder: Path, files: Mapping[str, bytes]) -> None:
 def table(heads: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     """Print columns that are as wide as their content."""
     rows = [[printable(cell).replace("\t", " ") for cell in row] for row in rows]
-    widths = [max(map(len, column)) for column in zip(heads, *rows, strict=True)]
+    widths = [max(map(len, column)) for column in zip_longest(heads, *rows, fillvalue="")]
     for row in (heads, *rows):
-        cells = [cell.ljust(width) for cell, width in zip(row, widths, strict=True)]
+        cells = [cell.ljust(width) for cell, width in zip(row, widths, strict=False)]
         print_line("  ".join(cells).rstrip())
 
 
@@ -198,6 +232,8 @@ def print_tasks(
     nodes: Mapping[str, str],
     as_json: bool,
     failures: Mapping[str, str] = MappingProxyType({}),
+    *,
+    quiet: bool = False,
 ) -> None:
     """Print tasks, with the host names of ``nodes`` by id. Errors are in plain words, except in
     JSON.
@@ -228,8 +264,9 @@ def print_tasks(
         }
         for task in tasks
     ]
-    if as_json:
-        print_json(rows)
-        return
-    heads = ("id", "name", "image", "node", "desired", "state", "error")
-    table(tuple(map(str.upper, heads)), [tuple(row[head] for head in heads) for row in rows])
+
+    def in_templates(row: dict[str, Any]) -> dict[str, object]:
+        return {"desired_state": row["desired"].title(), "current_state": row["state"].title()}
+
+    columns = ("id", "name", "image", "node", "desired", "state", "error")
+    print_rows(rows, *columns, quiet=quiet, in_templates=in_templates)

@@ -6,17 +6,23 @@ from typing import Any
 
 import click
 
-from pyswarm.cli.address import CONTROL, ON, connected
+from pyswarm.cli.address import CONTROL, ON, STALE, connected
 from pyswarm.cli.completion import names_of
-from pyswarm.cli.options import QUIET_LIST, pairs
-from pyswarm.cli.output import JSON, format_time, print_result, print_rows
+from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
+from pyswarm.cli.options import QUIET_LIST, AliasGroup, pairs
+from pyswarm.cli.output import JSON, PRETTY, format_time, print_inspected, print_result, print_rows
+from pyswarm.cli.waiting import waiting_for
+from pyswarm.model.serializable import to_json
 
 
 def _group(kind: str, summary: str) -> click.Group:
     """Return the commands for ``cluster.secrets`` or ``cluster.configs``."""
     collection = f"{kind}s"
+    several = click.argument(
+        "names", metavar="NAME...", nargs=-1, required=True, shell_complete=names_of(collection)
+    )
 
-    @click.group(kind, help=summary)
+    @click.group(kind, cls=AliasGroup, help=summary)
     @ON
     def group() -> None: ...
 
@@ -43,26 +49,49 @@ def _group(kind: str, summary: str) -> click.Group:
     ) -> None:
         options = {"labels": pairs(label, "--label"), "templating": template_driver or ""}
         with click.open_file(file, "rb") as data, connected(control, write=True) as cluster:
+            if file == "-":
+                waiting_for(f"the content of the {kind} on standard input")
             made = getattr(cluster, collection).create(name, data, **options)
         print_result({"id": made.id, "name": made.name}, made.id)
 
     @group.command(help=f"List the {collection}.")
     @QUIET_LIST
+    @FORMAT
+    @STALE
     @CONTROL
     @JSON
-    def ls(quiet: bool, control: str, as_json: bool) -> None:
+    def ls(quiet: bool, stale: bool, control: str, as_json: bool) -> None:
         with connected(control) as cluster:
-            found = getattr(cluster, collection).list()
+            found = getattr(cluster, collection).list(stale=stale)
         rows = [
             {"id": x.id, "name": x.name, "created_at": x.created_at, "labels": dict(x.spec.labels)}
             for x in found
         ]
-        print_rows(rows, "id", "name", created, "labels", quiet=quiet)
+        print_rows(rows, "id", "name", created, "labels", quiet=quiet, in_templates=_times)
+
+    @group.command(help=f"Print {collection} as JSON. Only a config includes its content.")
+    @several
+    @PRETTY
+    @INSPECT_FORMAT
+    @CONTROL
+    @JSON
+    def inspect(names: tuple[str, ...], pretty: bool, control: str, as_json: bool) -> None:
+        from pyswarm.docker.api.convert.payloads import show_config, show_secret
+
+        rows, in_docker = [], {}
+        with connected(control) as cluster:
+            for one in [getattr(cluster, collection).get(name) for name in names]:
+                rows.append(one.to_dict())
+                if kind == "secret":
+                    in_docker[one.id] = show_secret(one.value)
+                    continue
+                data = b"" if one.spec.driver else one.data()
+                in_docker[one.id] = show_config(one.value, data)
+                rows[-1]["data"] = data.decode(errors="replace") if pretty else to_json(data)
+        print_inspected(rows, lambda row: in_docker[row["id"]], pretty=pretty)
 
     @group.command(help=f"Remove {collection} that no service uses.")
-    @click.argument(
-        "names", metavar="NAME...", nargs=-1, required=True, shell_complete=names_of(collection)
-    )
+    @several
     @CONTROL
     @JSON
     def rm(names: tuple[str, ...], control: str, as_json: bool) -> None:
@@ -74,10 +103,14 @@ def _group(kind: str, summary: str) -> click.Group:
     return group
 
 
+def _times(row: dict[str, Any]) -> dict[str, object]:
+    return {"created_at": created(row)}
+
+
 def created(row: dict[str, Any]) -> str:
     """Return the cell of the column CREATED."""
     return format_time(row["created_at"])
 
 
-secret: click.Group = _group("secret", "Create, list and remove secrets.")
-config: click.Group = _group("config", "Create, list and remove configs.")
+secret: click.Group = _group("secret", "Create, list, inspect and remove secrets.")
+config: click.Group = _group("config", "Create, list, inspect and remove configs.")

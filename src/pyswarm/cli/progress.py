@@ -21,10 +21,12 @@ import attrs
 from pyswarm import Blocked, Converged, Failed, Outcome
 from pyswarm.cli.output import print_line, print_warning, wants_json
 from pyswarm.cli.screen import bar
+from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
 from pyswarm.model import Replicated, Service, Task, TaskState
 from pyswarm.model.strings import printable
 from pyswarm.node.explain import service_note
+from pyswarm.orchestrator.approval import waits_for_person
 from pyswarm.orchestrator.diagnosis import is_trouble, latest, place_of, specific_reason, summarize
 from pyswarm.orchestrator.event_messages import (
     describe_error,
@@ -258,6 +260,7 @@ def _display() -> tuple[AbstractContextManager[object], Show]:
 @contextmanager
 def showing(progress: ServiceProgress, *, quiet: bool = False) -> Iterator[None]:
     """Show the progress during the block, and the final state after it."""
+    waiting_for("")
     if quiet:
         yield
         return
@@ -316,9 +319,25 @@ class Deadline:
             ) from None
 
 
+def requested_pause(outcome: Outcome) -> str:
+    """Return a sentence if an update has paused where its ``pause_after`` asked it to, or ""."""
+    name, update = outcome.service.spec.name, outcome.service.update_status
+    if (
+        not isinstance(outcome, Blocked)
+        or outcome.tasks
+        or not update
+        or not waits_for_person(update)
+    ):
+        return ""
+    return (
+        f"{name}: paused as requested; `pyswarm service resume {name}` continues the update, and "
+        "`rollback` undoes it"
+    )
+
+
 def check_outcomes(outcomes: Iterable[Outcome], prefix: str = "") -> None:
-    """Raise ``FailedPrecondition`` unless every service has converged."""
-    problems = [one for one in outcomes if not isinstance(one, Converged)]
+    """Raise ``FailedPrecondition`` unless every service has converged or paused as requested."""
+    problems = [x for x in outcomes if not isinstance(x, Converged) and not requested_pause(x)]
     if not problems:
         return
     first = problems[0]

@@ -12,18 +12,21 @@ import click
 
 from pyswarm.cli.address import CONTROL, ON, connected
 from pyswarm.cli.completion import SERVICES
-from pyswarm.cli.options import TIMEOUT, WAITING, check_detach, counts
+from pyswarm.cli.formatting import INSPECT_FORMAT
+from pyswarm.cli.options import TIMEOUT, WAITING, AliasGroup, check_detach, counts
 from pyswarm.cli.output import (
     JSON,
     PRETTY,
+    print_inspected,
     print_json,
     print_line,
-    print_objects,
     print_output,
     print_result,
     print_warning,
 )
 from pyswarm.cli.status import logs, ls, ps
+from pyswarm.cli.waiting import waiting_for
+from pyswarm.errors import FailedPrecondition
 
 if TYPE_CHECKING:
     from pyswarm.blocking import Cluster, ServiceHandle
@@ -61,7 +64,7 @@ class KeywordCommand(click.Command):
         return [*self._own, *flags(is_update=self._is_update, without=self._without)]
 
 
-@click.group(commands=[ls, ps, logs])
+@click.group(cls=AliasGroup, commands=[ls, ps, logs])
 @ON
 def service() -> None:
     """Create, scale, update, inspect and remove services.
@@ -81,19 +84,22 @@ def _finish(
     timeout: float | None,
 ) -> None:
     """Wait for the changed services, unless ``detach`` is set, and print the result."""
-    from pyswarm.cli.progress import Deadline, ServiceProgress, check_outcomes, showing
+    from pyswarm.cli import progress
 
+    pauses: dict[str, str] = {}
     for one in changed:
         for warning in one.warnings:
             print_warning(warning)
     if not detach:
-        deadline = Deadline(timeout)
-        with showing(ServiceProgress(cluster, changed, is_monitored=True), quiet=quiet):
+        deadline = progress.Deadline(timeout)
+        rows = progress.ServiceProgress(cluster, changed, is_monitored=True)
+        with progress.showing(rows, quiet=quiet):
             outcomes = [deadline.wait_converged(one) for one in changed]
-        check_outcomes(outcomes)
+        progress.check_outcomes(outcomes)
+        pauses = {one.service.id: progress.requested_pause(one) for one in outcomes}
     services = [{"id": one.id, "name": one.name} for one in changed]
-    result = {"services": services, "converged": None if detach else True}
-    print_result(result, *(f"{one.name}: {action}" for one in changed))
+    result = {"services": services, "converged": None if detach else not any(pauses.values())}
+    print_result(result, *(pauses.get(one.id) or f"{one.name}: {action}" for one in changed))
 
 
 def _waiting(values: dict[str, Any]) -> dict[str, Any]:
@@ -164,11 +170,19 @@ def scale(wanted: tuple[str, ...], control: str, **values: Any) -> None:
 @service.command(cls=KeywordCommand, is_update=True, without=("mode",))
 @SERVICE
 @click.option("--force", is_flag=True, default=None, help="Replace tasks even without a change.")
+@click.option(
+    "--rollback",
+    "to_previous",
+    is_flag=True,
+    help="Return to the previous spec, changed by any other options.",
+)
 @REGISTRY_AUTH
 @WAITING
 @CONTROL
 @JSON
-def update(name: str, with_registry_auth: bool, control: str, **values: Any) -> None:
+def update(
+    name: str, to_previous: bool, with_registry_auth: bool, control: str, **values: Any
+) -> None:
     """Change a service, and replace its tasks in a rolling update.
 
     \b
@@ -176,18 +190,27 @@ def update(name: str, with_registry_auth: bool, control: str, **values: Any) -> 
       pyswarm service update --image nginx:1.27 --update-parallelism 2 web
     """
     from pyswarm.cli.service_flags import changes_of
+    from pyswarm.model.change import changed
 
     waiting = _waiting(values)
-    if not changes_of(values) and not with_registry_auth:
+    if not changes_of(values) and not with_registry_auth and not to_previous:
         raise click.UsageError("nothing would change: give an option such as --image, or --force")
     with connected(control, write=True) as cluster:
         found = cluster.services.get(name)
-        container = found.spec.task.container
+        spec = found.previous_spec if to_previous else found.spec
+        if spec is None:
+            raise FailedPrecondition(f"service {found.name} has no previous spec to return to")
+        container = spec.task.container
         changes = changes_of(values, container)
         if with_registry_auth and container is not None:
             changes |= _registry_auth(changes.get("image", container.image))
-        found.update(**changes)
-        _finish(cluster, [found], "updated", **waiting)
+        if not to_previous:
+            found.update(**changes)
+        elif not changes:
+            found.rollback()
+        else:  # as in Docker, this is an ordinary update to the changed previous spec
+            found.update(changed(spec, changes, network_id=lambda x: cluster.networks.get(x).id))
+        _finish(cluster, [found], "rolled back" if to_previous else "updated", **waiting)
 
 
 @service.command()
@@ -221,12 +244,16 @@ def resume(name: str, control: str, **values: Any) -> None:
 @service.command()
 @SEVERAL
 @PRETTY
+@INSPECT_FORMAT
 @CONTROL
 @JSON
 def inspect(names: tuple[str, ...], pretty: bool, control: str, as_json: bool) -> None:
     """Print everything about services, as JSON."""
+    from pyswarm.docker.api.convert.services import show_service
+
     with connected(control) as cluster:
-        print_objects([cluster.services.get(name).to_dict() for name in names], pretty=pretty)
+        found = [cluster.services.get(name).value for name in names]
+    print_inspected(found, show_service, pretty=pretty)
 
 
 @service.command()
@@ -288,6 +315,7 @@ def run(
             raise click.UsageError("--with-registry-auth needs --image")
         options |= _registry_auth(options["image"])
     with connected(control, write=True) as cluster:
+        waiting_for("the command to run and end")
         done = cluster.run([program, *arguments], timeout=timeout, retries=retries or 0, **options)
     if as_json:
         print_json(done.to_dict())

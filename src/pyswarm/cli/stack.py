@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from pyswarm.cli.address import ON
+from pyswarm.cli.options import AliasGroup
 from pyswarm.cli.output import (
     JSON,
     print_document,
@@ -69,7 +70,7 @@ PROFILES = click.option(
 )
 
 
-@click.group()
+@click.group(cls=AliasGroup)
 @ON
 def stack() -> None:
     """Deploy, compare, roll back and remove the stacks of compose files."""

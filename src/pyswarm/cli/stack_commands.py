@@ -1,4 +1,4 @@
-"""The commands of ``pyswarm stack`` that need a swarm: diff, deploy, rollback, export, ls, ps, rm.
+"""The commands of ``pyswarm stack`` that need a swarm.
 
 Exit codes: 0 done, 1 refused or failed, 2 wrong usage, 3 (``diff``) something would change.
 """
@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from pyswarm.cli.address import CONTROL, connected
+from pyswarm.cli.address import CONTROL, STALE, connected
 from pyswarm.cli.completion import STACKS
-from pyswarm.cli.options import TIMEOUT, WAITING, check_detach, with_options
+from pyswarm.cli.formatting import FORMAT
+from pyswarm.cli.options import QUIET_LIST, TIMEOUT, WAITING, check_detach, with_options
 from pyswarm.cli.output import (
     JSON,
     print_document,
@@ -22,14 +23,16 @@ from pyswarm.cli.output import (
     print_line,
     print_report,
     print_result,
+    print_rows,
     print_tasks,
     print_warning,
-    table,
     wants_json,
     write_files,
     yaml_of,
 )
 from pyswarm.cli.stack import DIALECT, ENV_FILES, FILES, PROFILES, read_stack, stack as stack
+from pyswarm.cli.status import print_services
+from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import SwarmError
 from pyswarm.model.strings import printable
 
@@ -180,7 +183,8 @@ def _waited(
     cluster: Cluster, deployed: StackHandle, timeout: float | None, quiet: bool, *, monitored: bool
 ) -> tuple[str, StackOutcome | None]:
     """Wait for the stack. Return the problem, or "", and the outcome if there is one in time."""
-    from pyswarm.cli.progress import ServiceProgress, showing
+    from pyswarm import Converged
+    from pyswarm.cli.progress import ServiceProgress, requested_pause, showing
 
     try:
         progress = ServiceProgress(cluster, deployed.services(), is_monitored=monitored)
@@ -188,18 +192,23 @@ def _waited(
             outcome = deployed.wait_converged(timeout=timeout, monitored=monitored)
     except SwarmError as error:
         return printable(str(error)), None
-    return "" if outcome.is_converged else str(outcome), outcome
+    is_done = all(isinstance(one, Converged) or requested_pause(one) for one in outcome.outcomes)
+    return "" if is_done else str(outcome), outcome
 
 
 def _report(
     name: str, problem: str, outcome: StackOutcome | None, started: float, went_back: bool
 ) -> None:
     """Print how a deployment or rollback has ended, and exit if it has failed."""
+    from pyswarm.cli.progress import requested_pause
+
     took = round(time.monotonic() - started, 3)
-    form = {"stack": name, "converged": not problem, "problem": problem, "seconds": took}
+    pauses = [*filter(None, map(requested_pause, () if outcome is None else outcome.outcomes))]
+    is_converged = not problem and not pauses
+    form = {"stack": name, "converged": is_converged, "problem": problem, "seconds": took}
     print_result(
         {**form, "rolled_back": went_back, "services": _states(outcome)},
-        *(problem or f"{outcome} in {took:.1f} s").split("\n"),
+        *(problem or "\n".join(pauses) or f"{outcome} in {took:.1f} s").split("\n"),
     )
     if problem:
         raise click.exceptions.Exit(EXIT_FAILED)
@@ -251,28 +260,46 @@ def export(name: str, everything: bool, output: Path | None, control: str) -> No
 
 
 @stack.command()
+@FORMAT
+@STALE
 @CONTROL
 @JSON
-def ls(control: str, as_json: bool) -> None:
+def ls(stale: bool, control: str, as_json: bool) -> None:
     """List the stacks, including those that the docker CLI deployed."""
     with connected(control) as cluster:
-        found = {one.name: len(one.value.services) for one in cluster.stacks.list()}
-    if as_json:
-        print_json([{"name": name, "services": n} for name, n in found.items()])
-        return
-    table(("NAME", "SERVICES"), [(name, str(number)) for name, number in found.items()])
+        found = cluster.stacks.list(stale=stale)
+    rows = [{"name": one.name, "services": len(one.value.services)} for one in found]
+    print_rows(rows, "name", "services")
 
 
 @stack.command()
 @NAME
+@QUIET_LIST
+@FORMAT
+@STALE
 @CONTROL
 @JSON
-def ps(name: str, control: str, as_json: bool) -> None:
+def services(name: str, quiet: bool, stale: bool, control: str, as_json: bool) -> None:
+    """List the services of the stack NAME."""
+    with connected(control) as cluster:
+        ids = {one.id for one in cluster.stacks.get(name, stale=stale).value.services}
+        print_services(cluster, ids, quiet=quiet, stale=stale)
+
+
+@stack.command()
+@NAME
+@QUIET_LIST
+@FORMAT
+@STALE
+@CONTROL
+@JSON
+def ps(name: str, quiet: bool, stale: bool, control: str, as_json: bool) -> None:
     """List the tasks of the stack NAME."""
     with connected(control) as cluster:
-        nodes = {node.id: node.hostname for node in cluster.nodes.list()}
-        tasks = [one.value for one in cluster.stacks.get(name).tasks()]
-    print_tasks(tasks, nodes, as_json)
+        nodes = {node.id: node.hostname for node in cluster.nodes.list(stale=stale)}
+        ids = [one.id for one in cluster.stacks.get(name, stale=stale).value.services]
+        tasks = [one.value for one in cluster.tasks.list(service=ids, stale=stale)] if ids else []
+    print_tasks(tasks, nodes, as_json, quiet=quiet)
 
 
 @stack.command()
@@ -287,6 +314,7 @@ def rm(names: tuple[str, ...], control: str, as_json: bool, timeout: float | Non
     """
     with connected(control, write=True) as cluster:
         for name in names:
+            waiting_for(f"the tasks of {name} to stop")
             cluster.stacks.get(name).remove(timeout=timeout)
             if not as_json:
                 print_line(f"{name}: removed")

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from pyswarm.cli.address import CONTROL, connected
+from pyswarm.cli.address import CONTROL, STALE, connected
 from pyswarm.cli.completion import SERVICES
-from pyswarm.cli.options import QUIET_LIST
+from pyswarm.cli.formatting import FORMAT
+from pyswarm.cli.options import QUIET_LIST, with_options
 from pyswarm.cli.output import (
     JSON,
     format_time,
@@ -22,7 +23,8 @@ from pyswarm.cli.output import (
     print_rows,
     print_tasks,
 )
-from pyswarm.errors import NotFound
+from pyswarm.cli.waiting import waiting_for
+from pyswarm.errors import NotFound, Unavailable
 from pyswarm.model import Node, NodeState, Service, Task
 from pyswarm.model.specs import MODE_WORDS
 
@@ -102,7 +104,10 @@ def status(check: bool, control: str, as_json: bool) -> None:
     """Show the state of the swarm, and what is wrong with it."""
     with connected(control) as cluster:
         found = cluster.status()
-        problems = _swarm_status(cluster, found) if found.managers else _worker_status(found)
+        try:
+            problems = _swarm_status(cluster, found) if found.managers else _worker_status(found)
+        except Unavailable:  # the leader was lost after the status was read
+            problems = _swarm_status(cluster, cluster.status())
     if check and problems:
         raise click.exceptions.Exit(EXIT_BROKEN)
 
@@ -177,14 +182,26 @@ def _counts(found: Mapping[str, int]) -> str:
 
 @click.command()
 @QUIET_LIST
+@FORMAT
+@STALE
 @CONTROL
 @JSON
-def ls(quiet: bool, control: str, as_json: bool) -> None:
+def ls(quiet: bool, stale: bool, control: str, as_json: bool) -> None:
     """List the services, with their running and wanted tasks."""
+    with connected(control) as cluster:
+        print_services(cluster, quiet=quiet, stale=stale)
+
+
+def print_services(
+    cluster: Cluster, only: Collection[str] | None = None, *, quiet: bool, stale: bool
+) -> None:
+    """Print all services, or ``only`` those with these ids."""
     from pyswarm.orchestrator.event_messages import describe_error
 
-    with connected(control) as cluster:
-        rows = list(_service_rows(cluster, [one.value for one in cluster.nodes.list()]))
+    nodes = [one.value for one in cluster.nodes.list(stale=stale)]
+    rows = [
+        x for x in _service_rows(cluster, nodes, stale=stale) if only is None or x["id"] in only
+    ]
 
     def tasks(row: dict[str, Any]) -> str:
         if row["state"] in ("completed", "scheduled"):
@@ -199,30 +216,73 @@ def ls(quiet: bool, control: str, as_json: bool) -> None:
     def note(row: dict[str, Any]) -> str:
         return str(row["reason"] or row["problem"] or describe_error(row["note"]))
 
-    print_rows(rows, "name", "mode", tasks, "image", ports, note, quiet=quiet)
+    def in_templates(row: dict[str, Any]) -> dict[str, object]:
+        return {"replicas": f"{row['running']}/{row['wanted']}"}
+
+    columns = ("name", "mode", tasks, "image", ports, note)
+    print_rows(rows, *columns, quiet=quiet, in_templates=in_templates)
+
+
+TASK_FILTERS = ("desired-state", "id", "name", "node")
+TASK_OPTIONS: Callable[[Any], Any] = with_options(
+    click.option("-a", "--all", "ended", is_flag=True, help="Show tasks that have ended, too."),
+    click.option(
+        "-f",
+        "--filter",
+        "filters",
+        multiple=True,
+        metavar="KEY=VALUE",
+        help=f"Select by {', '.join(TASK_FILTERS)} (repeatable).",
+    ),
+    QUIET_LIST,
+    FORMAT,
+    STALE,
+    CONTROL,
+    JSON,
+)
+"""The options of the commands that list tasks, which are the keywords of :func:`list_tasks`."""
 
 
 @click.command()
-@click.argument("service", required=False, shell_complete=SERVICES)
-@click.option("-a", "--all", "ended", is_flag=True, help="Show tasks that have ended, too.")
-@CONTROL
-@JSON
-def ps(service: str | None, ended: bool, control: str, as_json: bool) -> None:
-    """List the tasks, of one SERVICE or of all."""
+@click.argument("services", metavar="[SERVICE]...", nargs=-1, shell_complete=SERVICES)
+@TASK_OPTIONS
+def ps(services: tuple[str, ...], **options: Any) -> None:
+    """List the tasks of the named services, or of all."""
+    list_tasks({"service": [name for name in services if name]}, **options)
+
+
+def list_tasks(
+    selection: dict[str, list[str]],
+    *,
+    ended: bool,
+    filters: tuple[str, ...],
+    quiet: bool,
+    stale: bool,
+    control: str,
+    as_json: bool,
+) -> None:
+    """Print the tasks that match both the command's ``selection`` and the user's ``filters``."""
     from pyswarm.model import TaskState
     from pyswarm.orchestrator.diagnosis import last_failures, place_of
 
+    wanted: dict[str, Any] = {}
+    for key, _, value in (one.partition("=") for one in filters):
+        if key not in TASK_FILTERS or not value or key in selection:
+            known = ", ".join(one for one in TASK_FILTERS if one not in selection)
+            raise click.UsageError(f"--filter takes KEY=VALUE, with a key among {known}")
+        wanted.setdefault(key.replace("-", "_"), []).append(value)
+    wanted |= {key: values for key, values in selection.items() if values}
     with connected(control) as cluster:
-        nodes = {node.id: node.hostname for node in cluster.nodes.list()}
-        found = cluster.tasks.list(service=service or None)
-        tasks = [one.value for one in found]
+        nodes = {node.id: node.hostname for node in cluster.nodes.list(stale=stale)}
+        tasks = [one.value for one in cluster.tasks.list(stale=stale, **wanted)]
+    ended = ended or "desired_state" in wanted
     live = [task for task in tasks if ended or task.desired_state <= TaskState.RUNNING]
     live.sort(key=lambda task: (task.service_name, task.slot))
     failures = last_failures(tasks)
     why = {
         task.id: failures.get(place_of(task), "") for task in live if task.state < TaskState.RUNNING
     }
-    print_tasks(live, nodes, as_json, why)
+    print_tasks(live, nodes, as_json, why, quiet=quiet)
 
 
 @click.command()
@@ -253,6 +313,7 @@ def logs(
         options |= {"tail": tail} if tail else {}
         options |= {"since": since} if since else {}
         with of.logs(**options) as lines:
+            waiting_for("" if follow else "the logs from the nodes")
             for line in lines:
                 if as_json:
                     form = {"task": line.task_name, "stream": line.stream, "time": line.time}

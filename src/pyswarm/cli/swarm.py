@@ -1,17 +1,19 @@
-"""``pyswarm swarm``: makes a daemon create, join, leave or unlock a swarm."""
+"""``pyswarm swarm``: a daemon's membership, and the swarm's settings, tokens and keys."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from pyswarm.cli.address import CONTROL, ON, connected, connected_daemon
-from pyswarm.cli.options import with_options
+from pyswarm.cli.options import WAITING, check_detach, with_options
 from pyswarm.cli.output import JSON, print_result
+from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 
 if TYPE_CHECKING:
@@ -45,7 +47,7 @@ QUIET = click.option("-q", "--quiet", is_flag=True, help="Print only the token o
 @click.group()
 @ON
 def swarm() -> None:
-    """Create, join, leave or unlock a swarm.
+    """Create, join, leave, unlock or configure a swarm.
 
     These commands act on a running `pyswarm daemon`.
     """
@@ -158,6 +160,7 @@ def join(
           --token TOKEN 127.0.0.1:2377
     """
     with connected_daemon(control) as daemon, _address_hints():
+        waiting_for(f"a manager at {', '.join(managers)} to admit this node")
         daemon.join(managers, token, **_given(options))
         state = daemon.state()
     role = "manager" if state.control_available else "worker"
@@ -185,6 +188,7 @@ def join_token(role: str, rotate: bool, quiet: bool, control: str, as_json: bool
 def leave(force: bool, control: str, as_json: bool) -> None:
     """Leave the swarm, and delete this node's state."""
     with connected_daemon(control) as daemon:
+        waiting_for("this node's tasks to stop")
         daemon.leave(force=force)
     print_result({"left": True}, "This node left the swarm.")
 
@@ -201,9 +205,12 @@ def unlock(control: str, as_json: bool) -> None:
         if daemon.state().state != "locked":
             key = ""  # the daemon says why it cannot be unlocked
         elif sys.stdin.isatty():
+            waiting_for("")
             key = click.prompt("Please enter unlock key", hide_input=True, err=True)
         else:
+            waiting_for("the unlock key on standard input")
             key = sys.stdin.buffer.readline().decode("utf-8-sig", "replace")
+        waiting_for("the manager to open its state")
         daemon.unlock(key.strip())
     print_result({"unlocked": True}, "This manager is unlocked.")
 
@@ -220,3 +227,114 @@ def unlock_key(rotate: bool, quiet: bool, control: str, as_json: bool) -> None:
     if not key:
         raise FailedPrecondition("the swarm has no unlock key, because autolock is off")
     print_result({"unlock_key": key}, *([key] if quiet else _unlock_instructions(key)))
+
+
+def _duration(ctx: click.Context, param: click.Parameter, value: str | None) -> float | None:
+    from pyswarm.model import parse_duration
+
+    return None if value is None else parse_duration(value)
+
+
+CERT_EXPIRY = click.option(
+    "--cert-expiry",
+    "node_cert_expiry",
+    metavar="DURATION",
+    callback=_duration,
+    help="How long node certificates are valid, such as 2160h.",
+)
+
+
+@swarm.command()
+@click.option(
+    "--autolock",
+    type=bool,
+    is_flag=False,
+    flag_value=True,
+    metavar="[true|false]",
+    help="Whether a manager needs an unlock key to restart.",
+)
+@CERT_EXPIRY
+@click.option(
+    "--dispatcher-heartbeat",
+    "heartbeat_period",
+    metavar="DURATION",
+    callback=_duration,
+    help="The time between a node's heartbeats, such as 5s.",
+)
+@click.option(
+    "--max-snapshots",
+    "keep_old_snapshots",
+    type=int,
+    metavar="N",
+    help="The number of older snapshots to keep.",
+)
+@click.option(
+    "--snapshot-interval", type=int, metavar="N", help="The log entries between two snapshots."
+)
+@click.option(
+    "--task-history-limit",
+    "task_history_retention_limit",
+    type=int,
+    metavar="N",
+    help="The number of tasks to keep for each slot.",
+)
+@CONTROL
+@JSON
+def update(control: str, as_json: bool, **options: Any) -> None:
+    """Change the swarm's settings."""
+    settings = _given(options)
+    if not settings:
+        raise click.UsageError("nothing would change: give an option such as --autolock=true")
+    with connected(control, write=True) as cluster:
+        cluster.update(**settings)
+        key = cluster.unlock_key() if settings.get("autolock") else ""
+    instructions = ["", *_unlock_instructions(key)] if key else []
+    print_result({"updated": True, "unlock_key": key}, "Swarm updated.", *instructions)
+
+
+PEM_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+
+
+@swarm.command()
+@click.option(
+    "--rotate", is_flag=True, help="Replace the root certificate, and all node certificates."
+)
+@click.option(
+    "--ca-cert", type=PEM_FILE, help="The new root certificate (default: a generated one)."
+)
+@click.option("--ca-key", type=PEM_FILE, help="The key of --ca-cert.")
+@CERT_EXPIRY
+@WAITING
+@CONTROL
+@JSON
+def ca(
+    rotate: bool,
+    ca_cert: Path | None,
+    ca_key: Path | None,
+    node_cert_expiry: float | None,
+    detach: bool,
+    quiet: bool,
+    timeout: float | None,
+    control: str,
+    as_json: bool,
+) -> None:
+    """Print the swarm's root certificate, or rotate it.
+
+    A rotation ends when every node has a new certificate. It also replaces the join tokens.
+    """
+    check_detach(detach, timeout)
+    if not rotate and (ca_cert or ca_key or node_cert_expiry is not None or detach or timeout):
+        raise click.UsageError("these options apply to a rotation, so they need --rotate")
+    with connected(control, write=rotate) as cluster:
+        if rotate:
+            cert, key = (path.read_bytes() if path else None for path in (ca_cert, ca_key))
+            rotation = cluster.rotate_ca(cert=cert, key=key)
+            if node_cert_expiry is not None:
+                cluster.update(node_cert_expiry=node_cert_expiry)
+            if not detach:
+                waiting_for("" if quiet else "all nodes to renew their certificates")
+                rotation.wait(timeout=timeout)
+            root = rotation.progress().cert.decode()
+        else:
+            root = cluster.swarm().root_ca.cert.decode()
+    print_result({"certificate": root}, *root.splitlines())

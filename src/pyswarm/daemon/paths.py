@@ -16,6 +16,11 @@ CONTROL_ADDRESS = "control-address"
 """The file in the state directory that holds the control socket's path, if that is elsewhere."""
 
 
+def api_socket(control: Path) -> Path:
+    """Return the path at which the daemon with this control socket always serves the Engine API."""
+    return control.with_name(f"{control.name.removesuffix('.sock')}.api")
+
+
 def control_socket(state_dir: Path) -> Path:
     """Return the path of the control socket of the daemon that uses ``state_dir``."""
     with suppress(OSError, ValueError):

@@ -21,7 +21,7 @@ import trio
 from pyswarm.control.server import MakeCluster
 from pyswarm.daemon.control import serving
 from pyswarm.daemon.host import Host, HostConfig, open_host
-from pyswarm.daemon.paths import CONTROL, CONTROL_ADDRESS
+from pyswarm.daemon.paths import CONTROL, CONTROL_ADDRESS, api_socket
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil import private_paths
 from pyswarm.ioutil.errorgroups import plain_errors
@@ -29,10 +29,6 @@ from pyswarm.ioutil.listener import parse_address
 from pyswarm.ioutil.observe import log_event
 from pyswarm.ioutil.tls_server import TlsFiles, verifying_context
 from pyswarm.storage.files import SystemFiles, replace_file
-
-TASKS_SOCKET_SUFFIX = ".api"
-"""A daemon with an engine needs a unix socket for containers that mount ``/var/run/docker.sock``.
-If it was given none, it uses the control socket's path with this suffix."""
 
 PAGE = "page-address"
 """The file in the state directory that holds the dashboard's address, if that contains a token."""
@@ -97,8 +93,7 @@ async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
             serving(host, control, make_cluster),
             trio.open_nursery() as nursery,
         ):
-            if config.addresses or config.read_only_addresses:
-                await nursery.start(_serve_engine, host, config, tls)
+            await nursery.start(_serve_engine, host, config, tls)
             startup.close()
             _record_control_socket(control, config.host.state_dir)
             page = await nursery.start(_serve_dashboard, host, config, make_cluster)
@@ -126,8 +121,8 @@ async def run_daemon(config: DaemonConfig, make_cluster: MakeCluster) -> None:
 
 
 def _checked_addresses(config: DaemonConfig, control: Path) -> Sequence[str]:
-    """Check all addresses of the Engine API, and return those that are not read-only, with a socket
-    for tasks if one is needed. Raises ``InvalidArgument``."""
+    """Check all addresses of the Engine API, and return those that are not read-only, with the one
+    for ``pyswarm exec`` and for tasks that mount Docker's socket. Raises ``InvalidArgument``."""
     tls = config.tls is not None
     places = [parse_address(one, tls=tls) for one in config.addresses]
     read_only_places = [parse_address(one, tls=tls) for one in config.read_only_addresses]
@@ -136,9 +131,7 @@ def _checked_addresses(config: DaemonConfig, control: Path) -> Sequence[str]:
             "TLS applies only to tcp:// addresses of the Engine API, but none was given",
             hint="add an address such as tcp://0.0.0.0:2376, or remove the TLS options",
         )
-    if config.beside and not any(place.path for place in places):
-        return (*config.addresses, f"unix://{control.with_suffix(TASKS_SOCKET_SUFFIX)}")
-    return config.addresses
+    return list(dict.fromkeys([*config.addresses, f"unix://{api_socket(control.absolute())}"]))
 
 
 async def _serve_engine(

@@ -27,21 +27,31 @@ from pyswarm.model.objects import NodeDescription
 from pyswarm.model.policies import POLICIES_FORMAT
 from pyswarm.model.probes import PROBES_FORMAT, has_probe
 from pyswarm.model.replace import replace
+from pyswarm.version import __version__
 
 T = TypeVar("T")
 
 FORMAT = 4  # the format of this version. Format 1 is that of the versions that report none.
 FORMAT_LABEL = "pyswarm.format"
+VERSION_LABEL = "pyswarm.version"
+UNNUMBERED = "0.1.0.dev0"  # what all releases before format 4 report as their version
 CALLS_FORMAT = 4  # the format in which request records name the call that made them
 SETTINGS_FORMAT = 2  # the format that introduced settings in service labels
 
 
 def introduced(description: NodeDescription) -> NodeDescription:
-    """Return ``description`` with the format of this node, unless it already has one."""
+    """Return ``description`` with this node's format and version, unless it has a format."""
     if FORMAT_LABEL in description.engine_labels:
         return description
-    labels = FrozenDict(sorted({FORMAT_LABEL: str(FORMAT), **description.engine_labels}.items()))
+    own = {FORMAT_LABEL: str(FORMAT), VERSION_LABEL: __version__}
+    labels = FrozenDict(sorted({**description.engine_labels, **own}.items()))
     return attrs.evolve(description, engine_labels=labels)
+
+
+def version_of(description: NodeDescription | None) -> str:
+    """Return the version of pyswarm that a node runs, or "" for a node that does not report it."""
+    labels = description.engine_labels if description is not None else {}
+    return labels.get(VERSION_LABEL, UNNUMBERED if FORMAT_LABEL in labels else "")
 
 
 def format_of(description: NodeDescription | None) -> int:

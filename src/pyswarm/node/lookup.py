@@ -17,6 +17,8 @@ from pyswarm.model.states import TaskState
 from pyswarm.store import Reader
 from pyswarm.store.indexes import NAMED_KINDS
 
+MATCHES_SHOWN = 10  # of the objects that an ambiguous reference may mean
+
 
 def find(reader: Reader, kind: str, reference: str, *, self_id: str = "") -> Any:
     """Return the one object meant by ``reference``.
@@ -37,7 +39,7 @@ def find(reader: Reader, kind: str, reference: str, *, self_id: str = "") -> Any
     if len(matches) > 1:
         raise InvalidArgument(
             f"{kind} {reference} is ambiguous ({len(matches)} matches found)",
-            hint="give more characters of the id",
+            hint=f"use one of these ids: {', '.join(one.id for one in matches[:MATCHES_SHOWN])}",
         )
     return matches[0]
 

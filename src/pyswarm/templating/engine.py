@@ -43,12 +43,18 @@ class Program:
     sites: Sequence[tuple[int, str]] = attrs.field(repr=False)
 
 
-def expand(text: str, data: object, *, functions: Mapping[str, Lookup] | None = None) -> str:
+def expand(
+    text: str,
+    data: object,
+    *,
+    functions: Mapping[str, Lookup] | None = None,
+    converters: Mapping[str, Callable[[object], str]] | None = None,
+) -> str:
     """Expand a template: replace what is between ``{{`` and ``}}``, as Go's text/template does.
 
     ``data`` is the value of ``.``: a mapping (of mappings, lists, strings, numbers, None) or a
-    :class:`Struct`. ``functions`` are additional functions that take one string. A missing key is
-    an error (``missingkey=error``).
+    :class:`Struct`. ``functions`` are additional functions that take one string, and
+    ``converters`` take one value of any type. A missing key is an error (``missingkey=error``).
 
     Raises:
         TemplateError: the template is malformed, refers to a missing key or field, or exceeds a
@@ -56,9 +62,14 @@ def expand(text: str, data: object, *, functions: Mapping[str, Lookup] | None = 
     """
     if "{{" not in text:
         return text
-    extra = functions or {}
+    extra = {name: _for_strings(one) for name, one in (functions or {}).items()}
+    extra.update(converters or {})
     read = _kept if len(text) <= CACHED_TEXT_MAX and not extra else _read
     return _Run(read(text, tuple(extra)), data, extra).output()
+
+
+def _for_strings(function: Lookup) -> Callable[[object], str]:
+    return lambda value: function(text_of(value))
 
 
 def check(text: str, *, functions: Sequence[str] = ()) -> None:
@@ -96,7 +107,9 @@ def _environment() -> Environment:
 class _Run:
     """One expansion. Its methods are all that the translated template can call."""
 
-    def __init__(self, program: Program, data: object, extra: Mapping[str, Lookup]) -> None:
+    def __init__(
+        self, program: Program, data: object, extra: Mapping[str, Callable[[object], str]]
+    ) -> None:
         self._program = program
         self._extra = extra
         self._cells: dict[int, object] = {0: data}
@@ -159,7 +172,7 @@ class _Run:
     def call(self, site: int, whole: int, *args: object) -> object:
         """Call the function that is named at ``site``; ``whole`` is the site of the command."""
         name = self._program.sites[site][1]
-        function, least, most = BUILTINS.get(name) or (self._lookup(name), 1, 1)
+        function, least, most = BUILTINS.get(name) or (self._extra[name], 1, 1)
         if not least <= len(args) <= most:
             want = f"at least {least}" if most == MANY else str(least)
             self.fail(site, f"wrong number of args for {name}: want {want} got {len(args)}")
@@ -170,9 +183,6 @@ class _Run:
             self.fail(whole, f"error calling {name}: {failure}")
         self._spend(len(value) if isinstance(value, str) else 0)
         return value
-
-    def _lookup(self, name: str) -> Callable[..., object]:
-        return lambda value: self._extra[name](text_of(value))
 
     def each(self, site: int, value: object, dot: int, *cells: int) -> Iterator[None]:
         """Iterate over a value, and set the dot and the variables before each iteration."""

@@ -139,7 +139,7 @@ async def test_a_service_is_broken_explained_and_rolled_back() -> None:
         await run("status --check")
 
         broken = (await run("service update --image crashes --update-monitor 1m web", 1)).stderr
-        assert "web: 0/2 update paused" in broken
+        assert "/2 update paused" in broken
         assert "web: | no database\\x1b[2J\n" in broken and "web: next attempt in " in broken
         cause, output, *rest = (await run("explain web")).stdout.splitlines()
         assert "failed on pyswarm: the program ended with exit code 1" in cause

@@ -36,9 +36,10 @@ def test_the_commands_that_exist_are_listed() -> None:
     listed = out.partition("Commands:")[2].partition("\n\n")[0].split("\n")
     assert code == 0
     assert [line.split()[0] for line in listed if line.strip()] == [
-        *("backup", "check", "completion", "config", "daemon", "demo", "events", "explain"),
-        *("export", "logs", "ls", "node", "objects", "plan", "ps", "rebalance", "restore", "run"),
-        *("secret", "service", "simulate", "stack", "status", "swarm", "whatif"),
+        *("backup", "check", "completion", "config", "daemon", "demo", "events", "exec", "explain"),
+        *("export", "inspect", "lock", "logs", "ls", "network", "node", "objects", "plan", "ps"),
+        *("rebalance", "restore", "run", "secret", "service", "simulate", "stack", "status"),
+        *("swarm", "volume", "whatif"),
     ]
     assert "shell completion" in out
 
@@ -179,3 +180,9 @@ def test_stack_config_names_each_mistake(tmp_path: Path) -> None:
     wrong, missing = err.splitlines()
     assert wrong == f"{file}:3: services.web.imge: unknown key, did you mean 'image'?"
     assert missing.startswith(f"{file}:4: services.db: 'image' is missing")
+
+
+@pytest.mark.parametrize("content", ["", "# nothing yet\n"])
+def test_an_empty_plan_file_is_called_empty(content: str) -> None:
+    result = CliRunner().invoke(commands.pyswarm, ["plan", "-"], input=content)
+    assert (result.exit_code, result.stderr.splitlines()[0]) == (1, "Error: <stdin> is empty")

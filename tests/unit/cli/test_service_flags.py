@@ -15,7 +15,16 @@ from pyswarm.model.build import KEYWORDS
 from pyswarm.model.change import LIST_OPTIONS, changed
 from pyswarm.sdk.jobs import Job
 
-OWN = ("name", "detach", "quiet", "timeout", "control", "as_json", "with_registry_auth")
+OWN = (
+    "to_previous",
+    "name",
+    "detach",
+    "quiet",
+    "timeout",
+    "control",
+    "as_json",
+    "with_registry_auth",
+)
 
 
 def values(command, line: str) -> dict:

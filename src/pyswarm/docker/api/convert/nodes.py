@@ -18,7 +18,7 @@ from pyswarm.docker.api.convert.parts import (
 from pyswarm.docker.api.convert.tasks import show_platform, show_resources
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Availability, Membership, Node, NodeDescription, NodeSpec, Role, TLSInfo
-from pyswarm.model.formats import FORMAT_LABEL
+from pyswarm.model.formats import FORMAT_LABEL, VERSION_LABEL
 from pyswarm.model.session import (
     NO_OVERLAY_LABEL,
     OUTAGE_LABEL,
@@ -31,6 +31,7 @@ E = TypeVar("E", bound=Enum)
 
 OWN_LABELS = (
     FORMAT_LABEL,
+    VERSION_LABEL,
     OVERLAY_LABEL,
     NO_OVERLAY_LABEL,
     TUNNEL_LABEL,

@@ -1,0 +1,258 @@
+"""The commands about one node's own tasks and volumes: ``exec``, ``inspect`` and ``volume``.
+
+They use the node's Engine API, as the docker CLI does. So they work on workers, without a quorum,
+and on a Docker engine.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager, nullcontext, suppress
+from typing import TYPE_CHECKING, Any, TypeVar
+from urllib.parse import quote
+
+import click
+
+from pyswarm.cli.address import CONTROL, ON, connected, engine_of
+from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
+from pyswarm.cli.options import AliasGroup
+from pyswarm.cli.output import JSON, print_inspected, print_result, print_rows
+from pyswarm.cli.waiting import WaitNotices, waiting_for
+from pyswarm.errors import InvalidArgument, NotFound, SwarmError
+
+if TYPE_CHECKING:
+    from pyswarm.docker.client.engine import EngineClient
+    from pyswarm.executors import Command, Execution
+
+T = TypeVar("T")
+
+LABEL = "com.docker.swarm."
+INPUT_BYTES = 64 * 1024
+
+
+def _with_engine(control: str, action: Callable[[EngineClient], Awaitable[T]]) -> T:
+    """Run ``action`` with a client of the node's Engine API."""
+    import trio
+
+    from pyswarm.docker.client.engine import EngineClient
+    from pyswarm.ioutil.errorgroups import plain_errors
+
+    client = EngineClient(engine_of(control))
+    with WaitNotices(f"an answer from {control}").running(), plain_errors():
+        return trio.run(action, client)
+
+
+async def _container_id(client: EngineClient, reference: str) -> str:
+    """Return the container of the running task on this node that ``reference`` names. For a service
+    with several tasks here, that is the first one by name."""
+    from pyswarm.docker.client.engine import fields, items
+
+    def is_named(labels: Mapping[str, str]) -> bool:
+        task = labels[f"{LABEL}task.name"]
+        return reference in (labels[f"{LABEL}service.name"], task, task.rpartition(".")[0])
+
+    def begins_id(container: Mapping[str, Any]) -> bool:
+        ids = (container["Id"], container["Labels"][f"{LABEL}task.id"])
+        return bool(reference) and any(one.startswith(reference) for one in ids)
+
+    listed = items(await client.ask("GET", "/containers/json"))
+    tasks = [one for one in listed if f"{LABEL}task.name" in fields(one, "Labels")]
+    tasks.sort(key=lambda one: one["Labels"][f"{LABEL}task.name"])
+    found = [one for one in tasks if is_named(one["Labels"])][:1] or [*filter(begins_id, tasks)]
+    if not found:
+        raise NotFound(f"no task of {reference} runs on this node")
+    if len(found) > 1:
+        names = ", ".join(one["Labels"][f"{LABEL}task.name"] for one in found)
+        raise InvalidArgument(f"{reference} is ambiguous", hint=f"choose one of {names}")
+    return str(found[0]["Id"])
+
+
+@contextmanager
+def _naming_other_nodes(control: str, reference: str) -> Iterator[None]:
+    """Add to a ``NotFound`` the nodes on which the service or task does run, if this node knows."""
+    try:
+        yield
+    except NotFound as error:
+        error.hint = "`pyswarm ps` on a manager shows where tasks run"
+        with suppress(SwarmError), connected(control) as cluster:
+            names = {one.id: one.name for one in cluster.nodes.list(stale=True)}
+            nodes = {
+                names.get(task.node_id, task.node_id)
+                for task in cluster.tasks.running(stale=True)
+                if reference in (task.id, task.name) or task.name.startswith(f"{reference}.")
+            }
+            if nodes:
+                error.hint = f"it runs on {', '.join(sorted(nodes))}; repeat the command there"
+        raise
+
+
+@click.command("exec", context_settings={"allow_interspersed_args": False})
+@click.argument("reference", metavar="SERVICE|TASK")
+@click.argument("argv", metavar="COMMAND [ARG]...", nargs=-1, required=True)
+@click.option("-i", "--interactive", is_flag=True, help="Pass standard input to the command.")
+@click.option("-t", "--tty", is_flag=True, help="Give the command a pseudo-terminal.")
+@click.option(
+    "-e", "--env", multiple=True, metavar="KEY=VALUE", help="Set a variable (repeatable)."
+)
+@click.option("-u", "--user", default="", metavar="USER[:GROUP]", help="Run it as this user.")
+@click.option("-w", "--workdir", default="", metavar="DIR", help="Run it in this directory.")
+@CONTROL
+def execute(
+    reference: str,
+    argv: tuple[str, ...],
+    interactive: bool,
+    tty: bool,
+    env: tuple[str, ...],
+    user: str,
+    workdir: str,
+    control: str,
+) -> None:
+    """Run a command inside a task on this node, and exit with its exit code.
+
+    The task is given by its service, its slot (web.2), its name or its id. Options go before it.
+    The command's output is passed on unchanged.
+
+    \b
+      pyswarm exec web cat /run/secrets/password
+      pyswarm exec -it web.2 sh
+    """
+    from pyswarm.cli.docker_syntax import variable
+    from pyswarm.executors.container import execs
+    from pyswarm.model.engine import Command
+
+    if tty and interactive and not sys.stdin.isatty():
+        raise click.UsageError("-it needs a terminal as standard input; for a pipe, use only -i")
+    variables = tuple(map(variable, env))
+    size = _terminal_size() if tty else (0, 0)
+    command = Command(
+        argv=argv,
+        env=variables,
+        user=user,
+        directory=workdir,
+        tty=tty,
+        size=size,
+        stdin=interactive,
+        stdout=True,
+        stderr=True,
+    )
+
+    async def run(client: EngineClient) -> int:
+        execution = await execs.execute(client, await _container_id(client, reference), command)
+        waiting_for("")
+        with _raw_terminal() if tty and interactive else nullcontext():
+            return await _relay(execution, command)
+
+    with _naming_other_nodes(control, reference):
+        sys.exit(_with_engine(control, run))
+
+
+def _terminal_size() -> tuple[int, int]:
+    with suppress(OSError):
+        size = os.get_terminal_size()
+        return size.lines, size.columns
+    return 0, 0
+
+
+@contextmanager
+def _raw_terminal() -> Iterator[None]:
+    """Pass every key, also Ctrl-C, to the command's terminal."""
+    import termios
+    import tty
+
+    before = termios.tcgetattr(sys.stdin)
+    try:
+        tty.setraw(sys.stdin)
+        yield
+    finally:
+        termios.tcsetattr(sys.stdin, termios.TCSADRAIN, before)
+
+
+async def _relay(execution: Execution, command: Command) -> int:
+    """Connect the command's streams to this process's, and return its exit code."""
+    import trio
+
+    async def pass_input() -> None:
+        data = None
+        while data != b"":
+            # Standard input may be a file, which cannot be polled.
+            data = await trio.to_thread.run_sync(os.read, 0, INPUT_BYTES, abandon_on_cancel=True)
+            await execution.feed(data)
+
+    async def pass_size() -> None:
+        with trio.open_signal_receiver(signal.SIGWINCH) as changes:
+            async for _ in changes:
+                execution.resize(*_terminal_size())
+
+    async with trio.open_nursery() as nursery:
+        if command.stdin:
+            nursery.start_soon(pass_input)
+        if command.tty:
+            nursery.start_soon(pass_size)
+        while (part := await execution.read()) is not None:
+            output = (sys.stderr if part[0] == "stderr" else sys.stdout).buffer
+            output.write(part[1])
+            output.flush()
+        nursery.cancel_scope.cancel()
+    execution.close()
+    return await execution.wait()
+
+
+@click.command()
+@click.argument("reference", metavar="SERVICE|TASK")
+@INSPECT_FORMAT
+@CONTROL
+@JSON
+def inspect(reference: str, control: str, as_json: bool) -> None:
+    """Print everything about the container or process of a task on this node, as JSON."""
+
+    async def read(client: EngineClient) -> Any:
+        return await client.ask("GET", f"/containers/{await _container_id(client, reference)}/json")
+
+    with _naming_other_nodes(control, reference):
+        print_inspected([_with_engine(control, read)], lambda one: one, pretty=False)
+
+
+container: click.Group = click.Group(
+    "container", [execute, inspect], help="Docker's longer names for exec and inspect.", hidden=True
+)
+
+
+@click.group(cls=AliasGroup)
+@ON
+def volume() -> None:
+    """List and remove the volumes of this node."""
+
+
+@volume.command()
+@click.option("-q", "--quiet", is_flag=True, help="Print only the names.")
+@FORMAT
+@CONTROL
+@JSON
+def ls(quiet: bool, control: str, as_json: bool) -> None:
+    """List the volumes."""
+    found = _with_engine(control, lambda client: client.ask("GET", "/volumes"))["Volumes"] or ()
+    rows = [
+        {"id": x["Name"], "name": x["Name"], "driver": x["Driver"], "mountpoint": x["Mountpoint"]}
+        for x in found
+    ]
+    print_rows(rows, "name", "driver", "mountpoint", quiet=quiet)
+
+
+@volume.command()
+@click.argument("names", metavar="VOLUME...", nargs=-1, required=True)
+@CONTROL
+@JSON
+def rm(names: tuple[str, ...], control: str, as_json: bool) -> None:
+    """Remove volumes that no task uses, with their data."""
+
+    async def remove(client: EngineClient) -> None:
+        paths = [f"/volumes/{quote(name, safe='')}" for name in names]
+        for method in ("GET", "DELETE"):  # a misspelt name removes none of them
+            for path in paths:
+                await client.ask(method, path)
+
+    _with_engine(control, remove)
+    print_result({"removed": names}, *(f"{name}: removed" for name in names))

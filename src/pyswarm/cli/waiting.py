@@ -1,0 +1,77 @@
+"""Says on standard error what a command is waiting for, once it has waited a few seconds.
+
+Every connection to a swarm has a :class:`WaitNotices`. By default the command waits for an answer.
+A command that waits for something else names it with :func:`waiting_for`.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING
+
+import click
+
+from pyswarm.cli.output import print_json, print_line, wants_json
+from pyswarm.errors import SwarmError
+
+if TYPE_CHECKING:
+    from pyswarm import Status
+    from pyswarm.blocking import Cluster
+
+NOTICE_S = 3.0
+NOTICES = "pyswarm.notices"
+"""The key in ``Context.meta`` of the command's notices."""
+
+
+def lacks_leader(status: Status) -> bool:
+    """Return whether this is the status of a manager that knows of no leader."""
+    return bool(status.managers) and not any(one.is_leader for one in status.managers)
+
+
+class WaitNotices:
+    """Prints each reason for waiting once, from a thread of its own."""
+
+    def __init__(self, subject: str) -> None:
+        self.subject = subject
+        """What the command waits for. It is empty while the command prints its own progress."""
+        self.cluster: Cluster | None = None
+        self._as_json = wants_json()
+        self._is_over = threading.Event()
+        self._printed: set[str] = set()
+
+    @contextmanager
+    def running(self) -> Iterator[WaitNotices]:
+        """Watch the command for the duration of the block."""
+        if (ctx := click.get_current_context(silent=True)) is not None:
+            ctx.meta[NOTICES] = self
+        threading.Thread(target=self._watch, daemon=True).start()
+        try:
+            yield self
+        finally:
+            self._is_over.set()
+
+    def _watch(self) -> None:
+        while not self._is_over.wait(NOTICE_S):
+            # This comes first, because a daemon that hangs does not answer the question below.
+            self._print(self.subject)
+            with suppress(SwarmError):
+                if self.cluster is not None and lacks_leader(self.cluster.status()):
+                    self._print("a leader: the swarm needs a majority of its managers")
+
+    def _print(self, subject: str) -> None:
+        if not subject or subject in self._printed or self._is_over.is_set():
+            return
+        self._printed.add(subject)
+        if self._as_json:
+            print_json({"warning": f"waiting for {subject}"}, err=True)
+        else:
+            print_line(f"Waiting for {subject}.", err=True)
+
+
+def waiting_for(subject: str) -> None:
+    """Name what the running command waits for from now on, or with "" that it says so itself."""
+    ctx = click.get_current_context(silent=True)
+    if ctx is not None and NOTICES in ctx.meta:
+        ctx.meta[NOTICES].subject = subject
