@@ -69,30 +69,38 @@ class Sealed:
 @value
 @attrs.frozen(weakref_slot=False)
 class NetworkAttachment:
-    """A network of a task, and the task's addresses in it, with the network's prefix length."""
+    """A network that a task is attached to."""
 
     network_id: str
+    """The network's id."""
     addresses: tuple[str, ...] = ()
+    """The task's addresses, with the network's prefix length."""
     aliases: tuple[str, ...] = ()
+    """Further DNS names on this network."""
 
 
 @value
 @attrs.frozen(weakref_slot=False)
 class VirtualIP:
-    """A service's address in a network, as CIDR; "" in a node-local network such as ``host``."""
+    """A service's address on a network."""
 
     network_id: str
+    """The network's id."""
     address: str
+    """The address in CIDR notation. It is empty on a node-local network such as ``host``."""
 
 
 @value
 @attrs.frozen(weakref_slot=False)
 class Endpoint:
-    """Allocated ports and virtual IPs, and the endpoint spec that they were allocated for."""
+    """The ports and virtual IPs that were allocated to a service."""
 
     spec: EndpointSpec = EndpointSpec()
+    """The endpoint spec that they were allocated for."""
     ports: tuple[PortConfig, ...] = ()
+    """The published ports, including those that the swarm chose."""
     virtual_ips: tuple[VirtualIP, ...] = ()
+    """One address for each of the service's networks."""
 
 
 @value
@@ -101,17 +109,29 @@ class Service(Serializable):
     """A service: its current spec, the previous one for a rollback, and the state of both."""
 
     id: str
+    """The unique id."""
     spec: ServiceSpec
+    """The desired state."""
     version: int = 0
+    """The index of the log entry that last changed the object."""
     created_at: float = 0.0
+    """When it was created, in seconds since the epoch."""
     updated_at: float = 0.0
+    """When it last changed, in seconds since the epoch."""
     spec_version: int = 0
+    """The version at which the spec last changed."""
     previous_spec: ServiceSpec | None = None
+    """The spec that a rollback returns to."""
     previous_spec_version: int = 0
+    """The ``spec_version`` of that spec."""
     endpoint: Endpoint | None = None
+    """The allocated ports and virtual IPs."""
     update_status: UpdateStatus | None = None
+    """The progress of the latest update or rollback."""
     job_status: JobStatus | None = None
+    """The latest run, if the service is a job."""
     pending_delete: bool = False
+    """Whether the service is being removed."""
     spec_written: int = 0
     """The version at which the current spec was written, by a user or a rollback. A caller that has
     read this version or a later one knows the spec."""
@@ -137,13 +157,21 @@ class TaskStatus(Serializable):
     """The observed state of a task."""
 
     state: TaskState
+    """The state that the task has reached."""
     message: str = ""
+    """The state in words."""
     err: str = ""
+    """Why the task failed or cannot proceed."""
     at: float = 0.0
+    """When it reached the state, in seconds since the epoch."""
     container_id: str = ""
+    """The id of its container, if it has one."""
     pid: int = 0
+    """The id of its main process, if it has one."""
     exit_code: int = 0
+    """The exit code, once the task has ended."""
     ports: tuple[PortConfig, ...] = ()
+    """The host ports that were opened for it."""
 
 
 @value
@@ -171,47 +199,75 @@ class KeptRoom:
 @trusted_value
 @attrs.frozen(weakref_slot=False)
 class Task(Serializable):
-    """One instance of a replica (a slot). The fields are flat because tasks are many and change
-    often.
+    """One attempt to run a replica of a service. A task that ends is replaced, never restarted.
 
-    ``slot`` counts from 1; it is 0 for a global service, whose slots are nodes. ``start_after`` is
-    the cluster time before which a READY task must not start (restart delay). ``replaces`` is the
-    task that must stop first. ``running_at`` is when the task was first observed running,
-    ``applied_at`` when a manager last recorded its status.
+    The fields are flat because there are many tasks and they change often.
     """
 
     id: str
+    """The unique id."""
     service_id: str
+    """The id of the task's service."""
     spec: TaskSpec
+    """The desired state."""
     version: int = 0
+    """The index of the log entry that last changed the object."""
     created_at: float = 0.0
+    """When it was created, in seconds since the epoch."""
     updated_at: float = 0.0
+    """When it last changed, in seconds since the epoch."""
     spec_version: int = 0
+    """The service's ``spec_version`` when the task was created."""
     slot: int = 0
+    """The replica's number, from 1. It is 0 in a global service, whose slots are nodes."""
     node_id: str = ""
+    """The node that the task is assigned to. It is empty until the task is placed."""
     desired_state: TaskState = TaskState.RUNNING
+    """The state that the task should reach."""
     state: TaskState = TaskState.NEW
+    """The state that the task has reached."""
     message: str = ""
+    """The state in words."""
     err: str = ""
+    """Why the task failed or cannot proceed."""
     status_at: float = 0.0
+    """When it reached the state, in seconds since the epoch."""
     applied_at: float = 0.0
+    """When a manager last recorded its status."""
     applied_by: str = ""
+    """The manager that recorded it."""
     container_id: str = ""
+    """The id of its container, if it has one."""
     pid: int = 0
+    """The id of its main process, if it has one."""
     exit_code: int = 0
+    """The exit code, once the task has ended."""
     port_status: tuple[PortConfig, ...] = ()
+    """The host ports that were opened for it."""
     running_at: float = 0.0
+    """When it was first observed running."""
     start_after: float = 0.0
+    """The cluster time at which its restart delay ends."""
     replaces: str = ""
+    """The id of the task that must stop before this one starts."""
     origin: TaskOrigin = TaskOrigin.CREATED
+    """Why the task was created."""
     service_name: str = ""
+    """The name of its service."""
     service_labels: Labels = no_labels
+    """The labels of its service."""
     networks: tuple[NetworkAttachment, ...] = ()
+    """Its networks, with its addresses."""
     endpoint: Endpoint | None = None
+    """The ports and virtual IPs of its service."""
     log_driver: LogDriver | None = None
+    """The log driver that applies to it."""
     assigned_generic: tuple[GenericResource, ...] = ()
+    """The units of generic resources that it was given."""
     job_iteration: int | None = None
+    """The run that it belongs to, if its service is a job."""
     volumes: tuple[str, ...] = ()
+    """The ids of its cluster volumes."""
     failures: tuple[Failure, ...] = attrs.field(default=(), metadata=since(2))
     """Recent failures in this slot, for the scheduler: the tasks themselves may be deleted."""
     failed_before: int = attrs.field(default=0, metadata=since(2))
@@ -292,14 +348,23 @@ class NodeDescription:
     """A node's report about itself."""
 
     hostname: str = ""
+    """The node's name in lists and constraints."""
     platform: Platform = Platform()
+    """Its operating system and architecture."""
     resources: Resources = Resources()
+    """What tasks can reserve on it."""
     engine_version: str = ""
+    """The version of its container engine, or of pyswarm."""
     engine_labels: Labels = no_labels
+    """Labels that constraints see as ``engine.labels.*``."""
     plugins: tuple[Plugin, ...] = ()
+    """Its volume, network and log drivers."""
     tls: TLSInfo | None = None
+    """The root certificate that it trusts, and its certificate's issuer."""
     fips: bool = False
+    """Whether it runs in FIPS mode."""
     csi: tuple[CSINode, ...] = ()
+    """Its CSI plug-ins."""
     data_path_addr: str = ""
     """The node's address for network traffic between tasks; "" for its advertised address."""
 
@@ -319,22 +384,36 @@ class ManagerStatus:
 @value
 @attrs.frozen(weakref_slot=False)
 class Node(Serializable):
-    """A node. ``role`` is the observed role, ``spec.desired_role`` the one that users want."""
+    """A member of the swarm."""
 
     id: str
+    """The unique id."""
     spec: NodeSpec = NodeSpec()
+    """The desired state."""
     version: int = 0
+    """The index of the log entry that last changed the object."""
     created_at: float = 0.0
+    """When it was created, in seconds since the epoch."""
     updated_at: float = 0.0
+    """When it last changed, in seconds since the epoch."""
     role: Role = Role.WORKER
+    """The role that the node has now. ``spec.desired_role`` is the one that it should have."""
     description: NodeDescription | None = None
+    """What the node reports about itself. It is None until its first session."""
     state: NodeState = NodeState.UNKNOWN
+    """Whether the leader receives its heartbeats."""
     message: str = ""
+    """The state in words."""
     addr: str = ""
+    """The address at which the node was last seen."""
     manager: ManagerStatus | None = None
+    """Its Raft membership, if it is a manager."""
     certificate: Certificate | None = None
+    """The state of its certificate's renewal, if one was requested."""
     attachments: tuple[NetworkAttachment, ...] = ()
+    """The node's own addresses on networks."""
     down_at: float = 0.0
+    """When it was marked down, in seconds since the epoch."""
     left_seat: bool = False
     """Whether this manager has left the swarm and the Raft group. As in Docker, it is listed as an
     unreachable manager until it is demoted."""
@@ -365,16 +444,24 @@ ENCRYPTED_OPTION = "encrypted"
 @value
 @attrs.frozen(weakref_slot=False)
 class Network(Serializable):
-    """A network: ``ipam`` was allocated, ``driver_state`` chosen by the driver (VXLAN id)."""
+    """A network, with what was allocated to it."""
 
     id: str
+    """The unique id."""
     spec: NetworkSpec
+    """The desired state."""
     version: int = 0
+    """The index of the log entry that last changed the object."""
     created_at: float = 0.0
+    """When it was created, in seconds since the epoch."""
     updated_at: float = 0.0
+    """When it last changed, in seconds since the epoch."""
     ipam: tuple[IPAMConfig, ...] = ()
+    """The allocated subnets and gateways."""
     driver_state: Labels = no_labels
+    """What the driver chose, such as the VXLAN id."""
     pending_delete: bool = False
+    """Whether the network is being removed."""
     owner: str = attrs.field(default="", metadata=since(3))
     """The id of the object whose controller created this one, and with which it is removed."""
     ipam_error: str = attrs.field(default="", metadata=since(3))
@@ -394,16 +481,24 @@ class Network(Serializable):
 @value
 @attrs.frozen(weakref_slot=False)
 class Secret(Serializable):
-    """A secret, with its sealed payload. ``version_of``: see the request ``CreateSecret``."""
+    """A secret. Only the tasks that use it can read its payload."""
 
     id: str
+    """The unique id."""
     spec: SecretSpec
+    """The desired state."""
     payload: Sealed | None = attrs.field(default=None, repr=False)
+    """The encrypted payload."""
     version: int = 0
+    """The index of the log entry that last changed the object."""
     created_at: float = 0.0
+    """When it was created, in seconds since the epoch."""
     updated_at: float = 0.0
+    """When it last changed, in seconds since the epoch."""
     internal: bool = False
+    """Docker's flag for a secret that the swarm created for itself."""
     version_of: str = attrs.field(default="", metadata=since(2))
+    """The name that stack files use for the secret, if another version of it has that name."""
     owner: str = attrs.field(default="", metadata=since(3))
     """The id of the object whose controller created this one, and with which it is removed."""
 
@@ -411,15 +506,22 @@ class Secret(Serializable):
 @value
 @attrs.frozen(weakref_slot=False)
 class Config(Serializable):
-    """A config, with its sealed payload, which is shown to all who may read configs."""
+    """A config. Whoever may read configs can read its payload."""
 
     id: str
+    """The unique id."""
     spec: ConfigSpec
+    """The desired state."""
     payload: Sealed | None = attrs.field(default=None, repr=False)
+    """The encrypted payload."""
     version: int = 0
+    """The index of the log entry that last changed the object."""
     created_at: float = 0.0
+    """When it was created, in seconds since the epoch."""
     updated_at: float = 0.0
+    """When it last changed, in seconds since the epoch."""
     version_of: str = attrs.field(default="", metadata=since(2))
+    """The name that stack files use for the config, if another version of it has that name."""
     owner: str = attrs.field(default="", metadata=since(3))
     """The id of the object whose controller created this one, and with which it is removed."""
 
@@ -439,21 +541,33 @@ class Swarm(Serializable):
     """The settings and state of the whole swarm; there is one such object."""
 
     id: str
+    """The unique id."""
     spec: SwarmSpec = SwarmSpec()
+    """The desired state."""
     version: int = 0
+    """The index of the log entry that last changed the object."""
     created_at: float = 0.0
+    """When it was created, in seconds since the epoch."""
     updated_at: float = 0.0
+    """When it last changed, in seconds since the epoch."""
     root_ca: RootCAState = RootCAState()
+    """The root certificate, the join tokens and any rotation in progress."""
     sealing_keys: tuple[SealingKey, ...] = attrs.field(default=(), repr=False)
     unlock_key: bytes = attrs.field(default=b"", repr=False)
     network_keys: tuple[bytes, ...] = attrs.field(default=(), repr=False)
     network_key_clock: int = 0
     revoked: tuple[RevokedCertificate, ...] = ()
+    """The removed nodes whose certificates have not expired yet."""
     default_addr_pools: tuple[str, ...] = ("10.0.0.0/8",)
+    """The ranges that networks get their subnets from."""
     subnet_size: int = 24
+    """The prefix length of those subnets."""
     data_path_port: int = 4789
+    """The UDP port of overlay networks."""
     fips: bool = False
+    """Whether all nodes must run in FIPS mode."""
     format: int = 1
+    """The newest storage format that all managers can read."""
     certificates_until: float = 0.0
     """The expiry of the last certificate issued before the validity was shortened."""
     reschedules: int = attrs.field(default=0, metadata=since(3))
@@ -537,20 +651,28 @@ class Resource(Serializable):
 @value
 @attrs.frozen(weakref_slot=False)
 class Lock(Serializable):
-    """A holder of the lock ``name``, or one of its waiters: process ``pid``, which asked through
-    the node ``node_id``. It is removed if it is not renewed for ``ttl`` seconds."""
+    """The holder of a lock, or one of its waiters."""
 
     id: str
+    """The unique id."""
     name: str
+    """The lock's name."""
     ttl: float
+    """The seconds after which the swarm removes it, unless it is renewed."""
     node_id: str = ""
+    """The node through which the lock was requested."""
     pid: int = 0
+    """The id of the process that requested it."""
     token: int = 0
     """The holder's fencing token; 0 for a waiter."""
     renewals: int = 0
+    """How often it has been renewed."""
     version: int = 0
+    """The index of the log entry that last changed the object."""
     created_at: float = 0.0
+    """When it was created, in seconds since the epoch."""
     updated_at: float = 0.0
+    """When it last changed, in seconds since the epoch."""
     limit: int = attrs.field(default=1, metadata=since(4))
     """The most holders, itself included, with which this caller shares the lock."""
 

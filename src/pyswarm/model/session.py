@@ -299,6 +299,8 @@ class Assignments:
 @value
 @attrs.frozen(weakref_slot=False)
 class StatusRecorded:
+    """The leader's acknowledgement of a report of task states."""
+
     session_id: str
     sequence: int
 

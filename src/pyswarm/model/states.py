@@ -110,7 +110,7 @@ class NodeState(Grade):
     READY = 2
     """Its heartbeats arrive."""
     DISCONNECTED = 3
-    """Docker defines this state. pyswarm does not use it."""
+    """The node has stopped cleanly, and takes no new tasks."""
 
 
 class Reachability(Grade):

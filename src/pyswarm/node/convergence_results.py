@@ -14,20 +14,25 @@ from pyswarm.model.value import since
 @exported_by("pyswarm")
 @attrs.frozen
 class Converged(Variant):
-    """Every slot has its running task, of the current spec; a job has its completions."""
+    """Every slot runs a task of the current spec, or a job has all its completions."""
 
     service: Service
+    """The service at that moment."""
     tasks: tuple[Task, ...]
+    """The running or completed tasks."""
 
 
 @exported_by("pyswarm")
 @attrs.frozen
 class Failed(Variant):
-    """The service cannot converge: ``reason`` says why, ``tasks`` names the failed ones."""
+    """The service cannot converge."""
 
     service: Service
+    """The service at that moment."""
     reason: str
+    """Why it cannot converge."""
     tasks: tuple[Task, ...] = ()
+    """The tasks that failed."""
     last_lines: tuple[str, ...] = attrs.field(default=(), metadata=since(3))
     """The last output of the first of ``tasks``, if its node can be asked."""
 
@@ -35,16 +40,17 @@ class Failed(Variant):
 @exported_by("pyswarm")
 @attrs.frozen
 class Blocked(Variant):
-    """Only a change can help the service, and ``reason`` says what it waits for.
-
-    ``tasks`` are those that find no node or address, with one of ``explanations`` for each distinct
-    cause. Both are empty if the service waits for something else, such as an update's approval.
-    """
+    """The service cannot converge until something changes."""
 
     service: Service
+    """The service at that moment."""
     reason: str
+    """What it waits for."""
     tasks: tuple[Task, ...]
+    """The tasks that find no node or address. It is empty if the service waits for something else,
+    such as the approval of an update."""
     explanations: tuple[pyswarm.Explanation, ...]
+    """One explanation for each distinct cause among those tasks."""
 
 
 Outcome = Converged | Failed | Blocked
@@ -53,11 +59,14 @@ Outcome = Converged | Failed | Blocked
 @exported_by("pyswarm")
 @attrs.frozen
 class Progress(Serializable):
-    """A service's progress: slots wanted, slots done, and why the others wait."""
+    """How far a service has converged."""
 
     wanted: int
+    """The number of slots."""
     done: int
+    """The number of slots that have converged."""
     waiting: tuple[str, ...] = ()
+    """Why the others have not."""
 
     def __str__(self) -> str:
         more = f": {'; '.join(self.waiting)}" if self.waiting else ""

@@ -80,10 +80,13 @@ class CompletedRun(Serializable):
     exit_code: int
     """As in a shell: 128 + n after signal n, and 127 if the program does not exist."""
     stdout: str
+    """What the program wrote to standard output."""
     stderr: str
+    """What it wrote to standard error."""
     node: str
     """The host name of the node that ran the job."""
     node_id: str
+    """The node that ran it."""
     error: str = ""
     """The swarm's description of a failure, such as why the program could not start."""
     stdout_truncated: bool = False
