@@ -7,9 +7,10 @@ chooses between two kinds of history:
   authority. Rotations are replaced or cancelled midway, while nodes crash, flap, change roles, join
   and leave, and occasionally all restart at once.
 - A *year* (400 days) is about renewals: nodes are off for hours, days, and sometimes for longer
-  than their certificate lasts. No peer accepts those, and they join again as the documentation
-  says. Occasionally a root is replaced; its rotation waits for absent nodes. Ticks last half an
-  hour or more, so that a year is not too long to simulate.
+  than their certificate lasts. No peer accepts those. The simulation leaves out the TLS exchange
+  that replaces an expired certificate, so they join again as new nodes.
+  Occasionally a root is replaced; its rotation waits for absent nodes. Ticks last half an hour or
+  more, so that a year is not too long to simulate.
 
 The rules of this workload: no root is dropped before all members have a certificate of the next, as
 they would no longer trust each other; every node that can renew its certificate does; and in the
