@@ -14,6 +14,10 @@ from pyswarm.scheduler.changelog import ChangeLog
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.shape import Needs
 
+LOG_FACTOR = 16
+"""The log of twins is this much longer than others. Most of its entries concern nodes that have
+changed again since, so reading a long log is still much cheaper than scoring all nodes again."""
+
 
 def _likeness(info: NodeInfo) -> Hashable:
     offer = info.offer
@@ -70,7 +74,7 @@ class Twins:
                     if units.largest_share:
                         self._with_free.setdefault(kind, {})[info.index] = info
                 self.changes.append(info.index)
-        self.changes.trim(len(self._likenesses))
+        self.changes.trim(LOG_FACTOR * len(self._likenesses))
 
     def _demote(self, index: int) -> None:
         if self.first.pop(index, None) is not None:
