@@ -38,7 +38,7 @@ def scheduler_maker(
 def check_policy(spec: ServiceSpec) -> None:
     """Raise ``InvalidArgument`` if a service's scheduling labels or shares are malformed."""
     check_shares(spec.task.resources.reservations.generic)
-    for text, _ in parse_policy(spec).affinities:
+    for text, _ in parse_policy(spec).affinities if spec.labels else ():
         Constraint.parse(text)
         if on_neighbours((text,)):
             raise InvalidArgument(

@@ -36,7 +36,7 @@ from pyswarm.scheduler.filters import check_interface
 from pyswarm.scheduler.group import TaskGroup
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.pools import SLACK
-from pyswarm.scheduler.shape import Shape
+from pyswarm.scheduler.shape import FITS, Shape
 from pyswarm.scheduler.twins import Twins
 
 Score = tuple[float, ...]
@@ -239,9 +239,17 @@ class ScoredPool:
             changed = range(len(self.nodes)) if candidates is None else candidates
         node_at = self.nodes.__getitem__ if candidates is None else candidates.get
         scores, heap, score_of = self.scores, self.heap, self.strategy.score
+        classes, cpus = shape.classes, needs.nano_cpus
         for index in changed:
             info = node_at(index)
-            if info is not None and shape.fits(info) and shape.admits(info):
+            if (
+                info is not None
+                # The first two tests repeat the last two, and reject most nodes without a call.
+                and classes.get(info.class_id, FITS) == FITS
+                and (cpus <= info.nano_cpus or not cpus)
+                and shape.fits(info)
+                and shape.admits(info)
+            ):
                 score = scores[index] = score_of(info, group)
                 heappush(heap, (score, index))
             elif index in scores:

@@ -8,6 +8,7 @@ rejects pass here.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 
 from pyswarm.scheduler.changelog import ChangeLog
@@ -55,12 +56,22 @@ class Verdicts:
             return False
         changed = altered.since(self.position)
         self.position = altered.end
+        if not self.by_node:
+            self._judge_all(nodes)
+            return True
         matters = changed is None
         for index in range(len(nodes)) if changed is None else changed:
             before = self.by_node.get(index)
             self._judge(index, nodes[index])
             matters = matters or before == PASSES or before != self.by_node.get(index)
         return matters
+
+    def _judge_all(self, nodes: Sequence[NodeInfo | None]) -> None:
+        shape = self.shape
+        self.by_node = {info.index: first_rejection(info, shape) for info in nodes if info}
+        for verdict, count in Counter(self.by_node.values()).items():
+            self.counts[verdict] = count
+        self.newly_fits = self.newly_fits or self.passing > 0
 
     def can_take(self, index: int) -> bool:
         """Return whether a node passes all filters but the limit of replicas."""
