@@ -1,8 +1,8 @@
 """A manager as a process of its own, run by whatever package ``PYTHONPATH`` names.
 
 ``python member.py STATE_DIR LISTEN_ADDR [REMOTE TOKEN]`` founds a swarm, joins one, or starts the
-node again that is in the directory. Each line on standard input is a command; each answer is a line
-of JSON.
+node again that is in the directory. With ``--form PEER...`` in place of the last two, it is a replica
+of ``Cluster.form``. Each line on standard input is a command; each answer is a line of JSON.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import trio
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from pyswarm import Cluster
-from released.stored import options
+from released.stored import FORM_SECRET, options
 
 
 async def obey(cluster: Cluster, command: str, argument: str) -> Any:
@@ -28,6 +28,8 @@ async def obey(cluster: Cluster, command: str, argument: str) -> Any:
             return (await cluster.services.create(argument, image="reader")).id
         case "services":
             return sorted(service.name for service in await cluster.services.list())
+        case "manages":
+            return cluster.is_manager
         case "leads":
             return cluster.is_leader
     raise AssertionError(command)
@@ -35,7 +37,9 @@ async def obey(cluster: Cluster, command: str, argument: str) -> Any:
 
 async def main(state_dir: str, addr: str, *join: str) -> None:
     given = {"state_dir": state_dir, **options(addr, Path(state_dir).name)}
-    if (Path(state_dir) / "state").exists():
+    if join[:1] == ("--form",):
+        entered = Cluster.form(peers=join[1:], managers=3, secret=FORM_SECRET, **given)
+    elif (Path(state_dir) / "state").exists():
         entered = Cluster.open(**given)
     elif join:
         entered = Cluster.join([join[0]], join[1], **given)

@@ -126,6 +126,68 @@ async def test_a_dns_name_and_a_restart_with_a_rotated_secret(
 
 
 @pytest.mark.long
+async def test_a_deployment_and_scaling_down_to_one_keep_the_swarm(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (port,) = free_ports(1)
+    listed = {0, 1, 2}
+    getaddrinfo = socket.getaddrinfo
+
+    def resolve(host: Any, *args: Any, **kwargs: Any) -> Any:
+        hosts = [f"127.0.0.{n + 1}" for n in listed] if host in ("app", b"app") else [host]
+        return [found for one in hosts for found in getaddrinfo(one, *args, **kwargs)]
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    options = {"peers": "app", "managers": 3}
+    async with replicas(tmp_path, [f"127.0.0.{n + 1}:{port}" for n in range(9)]) as group:
+        await group.start(0, 1, 2, **options)
+        await group.running[0].configs.create("setting", b"kept")
+        for old in range(3):
+            listed.add(old + 3)
+            await group.start(old + 3, **options)
+            await group.stop(old)
+            listed.remove(old)
+        new = {one.node_id for one in group.running.values()}
+        assert await until_voters(group.running[3], 3) == new
+
+        await group.stop(3, 4, 5)  # all return with their disks, at new addresses
+        for number in (3, 4, 5):
+            (tmp_path / str(number)).rename(tmp_path / str(number + 3))
+        listed ^= {3, 4, 5, 6, 7, 8}
+        await group.start(6, 7, 8, **options)
+        assert await until_voters(group.running[6], 3) == new
+
+        await group.stop(7, 8)
+        await group.running[6].configs.create("alone", b"written")
+        await group.stop(6)
+        async with Cluster.open(tmp_path / "8", force_new_cluster=True) as recovered:
+            await recovered.wait_ready()  # a replica that gave up its vote has kept its copy
+            assert (await recovered.configs.get("setting")).name == "setting"
+
+
+async def test_listed_replicas_can_start_one_by_one_and_a_removed_one_joins_again(
+    tmp_path: Path,
+) -> None:
+    async with replicas(tmp_path, 2) as group:
+        await group.start(0, bootstrap_expect=1, elastic=True)
+        first = group.running[0]
+        await first.configs.create("setting", b"kept")
+        await group.start(1, bootstrap_expect=1, elastic=True)
+        removed = group.running[1].node_id
+        await until_voters(first, 2)
+        await group.stop(1)
+
+        await (await first.nodes.get(removed)).demote()
+        with trio.fail_after(WAIT_S):
+            while (await first.nodes.get(removed)).manager is not None:  # noqa: ASYNC110
+                await trio.sleep(0.02)
+        await (await first.nodes.get(removed)).remove()
+        await group.start(1, bootstrap_expect=1, elastic=True)
+        assert group.running[1].node_id != removed
+        assert (await group.running[1].configs.get("setting")).name == "setting"
+
+
+@pytest.mark.long
 async def test_a_majority_without_state_waits_for_the_last_peer(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
