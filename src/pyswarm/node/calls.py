@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any
 
@@ -17,6 +18,8 @@ from pyswarm.node.messages import AttachmentRequest, ForwardReply, ForwardReques
 from pyswarm.node.outbox import Outbox
 
 Done = Callable[[Any, SwarmError | None], None]  # called exactly once, with the value or the error
+
+SERVED_MAX = 4096  # forwarded requests that are remembered, to recognize a duplicated message
 
 
 @attrs.frozen
@@ -52,6 +55,7 @@ class Calls:
         self._out = out
         self._next = rng.getrandbits(32)
         self.forwarded: dict[int, _Forwarded] = {}
+        self._served: OrderedDict[tuple[str, int], None] = OrderedDict()
 
     def forward(
         self,
@@ -91,6 +95,16 @@ class Calls:
             limit = min(limit, deadline)
         self.forwarded[self._next] = _Forwarded(leader.node_id, leader.addr, done, limit)
         self._out.send(leader.node_id, leader.addr, message(self._next))
+
+    def is_duplicate(self, node_id: str, number: int) -> bool:
+        """Note another node's request, and return whether the network has delivered it before. A
+        refusal of the copy could overtake the answer to the original, which may be applied."""
+        if (node_id, number) in self._served:
+            return True
+        self._served[node_id, number] = None
+        if len(self._served) > SERVED_MAX:
+            self._served.popitem(last=False)
+        return False
 
     def replier(self, node_id: str, addr: str, number: int) -> Done:
         """Return the function that answers the request ``number`` of another node."""

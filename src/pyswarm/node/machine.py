@@ -435,6 +435,8 @@ class NodeMachine:
         leadership = self.manager.leadership if self.manager is not None else None
         if identity.role is not Role.MANAGER:
             self._out.observe("peer.refused", "warning", addr=addr, node=identity.node_id)
+        elif self._calls.is_duplicate(identity.node_id, number):
+            return
         elif leadership is None:
             answer(None, Unavailable("raft: this manager is not the leader"))
         elif not leadership.knows_manager(identity.node_id):

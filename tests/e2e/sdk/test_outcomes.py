@@ -288,3 +288,21 @@ async def test_a_lease_ends_when_the_system_resumes_after_its_ttl(monkeypatch):
                 suspended_s = 600
                 await trio.sleep_forever()
         assert not lease.is_held
+
+
+async def test_a_duplicated_forward_is_answered_once():
+    async with managers() as swarm:
+        _, follower = await roles(swarm)
+        deliver, replies = swarm.network.deliver, []
+
+        def duplicating(sender, addr, message):
+            if isinstance(message, ForwardRequest):
+                deliver(sender, addr, message)
+            elif isinstance(message, ForwardReply):
+                replies.append(message)
+            return deliver(sender, addr, message)
+
+        swarm.network.deliver = duplicating
+        await follower.configs.create("a", b"1")
+        await swarm.advance(1)
+        assert len(replies) == 1
