@@ -43,6 +43,7 @@ from pyswarm.ioutil.clock import LagMonitor, SystemClock, simulated_clock
 from pyswarm.ioutil.concurrency import ConcurrencyHint
 from pyswarm.ioutil.observe import Counters, Observer, SafeObserver, log_event
 from pyswarm.ioutil.outcomes import doubted, note_write, with_unknown_outcome
+from pyswarm.ioutil.temporary import has_temporary_directory
 from pyswarm.ioutil.waiter import RepeatingEvent, Waiter
 from pyswarm.machine import Effect
 from pyswarm.model import Request, Sealed
@@ -530,6 +531,9 @@ class RunningNode:
     async def run(self, executor: Any, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
         """Drive the machine until it halts. This is shielded: a cancellation around the node makes
         it stop cleanly, with the executor still at work; only :meth:`end` ends it at once."""
+        path = self._disk.path
+        if path and isinstance(executor, RestoresTasks) and not has_temporary_directory():
+            executor.use_state_dir(str(path / "tasks"))  # nothing else may be writable
         try:
             with self._run_scope:
                 async with (
