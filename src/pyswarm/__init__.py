@@ -144,7 +144,7 @@ if TYPE_CHECKING:
     from pyswarm.orchestrator.autoscale import Load as Load, by_cpu as by_cpu
     from pyswarm.raft import RaftConfig as RaftConfig
     from pyswarm.raftnode.statemachine import StateMachine as StateMachine
-    from pyswarm.runtime.backup import Backup as Backup
+    from pyswarm.runtime.backup_info import Backup as Backup
     from pyswarm.runtime.codec import (
         decode_message as decode_message,
         encode_message as encode_message,
@@ -154,18 +154,17 @@ if TYPE_CHECKING:
         Transport as Transport,
         TransportEndpoint as TransportEndpoint,
     )
-    from pyswarm.runtime.node_options import JoinOptions as JoinOptions, NodeOptions as NodeOptions
     from pyswarm.runtime.secret_drivers import (
         DriverFunction as DriverFunction,
         DriverRequest as DriverRequest,
     )
+    from pyswarm.runtime.task_usage import TaskUsage as TaskUsage
     from pyswarm.runtime.tls.external import (
         SigningFunction as SigningFunction,
         SigningRequest as SigningRequest,
     )
     from pyswarm.runtime.tls.forming import new_secret as new_secret
     from pyswarm.runtime.tls.network import TlsNetwork as TlsNetwork
-    from pyswarm.runtime.usage import TaskUsage as TaskUsage
     from pyswarm.scheduler import (
         BinPack as BinPack,
         Explanation as Explanation,
@@ -185,6 +184,7 @@ if TYPE_CHECKING:
     from pyswarm.sdk.locks import Lease as Lease, Locks as Locks
     from pyswarm.sdk.logs import LogOptions as LogOptions, TaskLine as TaskLine
     from pyswarm.sdk.networks import NetworkHandle as NetworkHandle, Networks as Networks
+    from pyswarm.sdk.node_options import JoinOptions as JoinOptions, NodeOptions as NodeOptions
     from pyswarm.sdk.nodes import NodeHandle as NodeHandle, Nodes as Nodes
     from pyswarm.sdk.objects import (
         ObjectChange as ObjectChange,
@@ -270,15 +270,15 @@ _NAMES_BY_MODULE = {
     "pyswarm.orchestrator.autoscale": "Load by_cpu",
     "pyswarm.raft": "RaftConfig",
     "pyswarm.raftnode.statemachine": "StateMachine",
-    "pyswarm.runtime.backup": "Backup",
+    "pyswarm.runtime.backup_info": "Backup",
     "pyswarm.runtime.codec": "decode_message encode_message",
     "pyswarm.runtime.network": "MemoryNetwork Transport TransportEndpoint",
-    "pyswarm.runtime.node_options": "JoinOptions NodeOptions",
+    "pyswarm.sdk.node_options": "JoinOptions NodeOptions",
     "pyswarm.runtime.secret_drivers": "DriverFunction DriverRequest",
     "pyswarm.runtime.tls.external": "SigningFunction SigningRequest",
     "pyswarm.runtime.tls.forming": "new_secret",
     "pyswarm.runtime.tls.network": "TlsNetwork",
-    "pyswarm.runtime.usage": "TaskUsage",
+    "pyswarm.runtime.task_usage": "TaskUsage",
     "pyswarm.scheduler": "BinPack Explanation Filter Plan Spread Strategy plan",
     "pyswarm.sdk.authority": "Rotation RotationProgress",
     "pyswarm.sdk.controllers": "Requeue",

@@ -72,13 +72,11 @@ from pyswarm.node.whatif import WhatIf
 from pyswarm.orchestrator.autoscale import Load
 from pyswarm.orchestrator.autoscale import Rule
 from pyswarm.raft.config import RaftConfig
-from pyswarm.runtime.backup import Backup
+from pyswarm.runtime.backup_info import Backup
+from pyswarm.runtime.bootstrap import StateDir
 from pyswarm.runtime.network import Network
-from pyswarm.runtime.node_options import JoinOptions
-from pyswarm.runtime.node_options import NodeOptions
-from pyswarm.runtime.node_options import StateDir
 from pyswarm.runtime.secret_drivers import DriverFunction
-from pyswarm.runtime.usage import TaskUsage
+from pyswarm.runtime.task_usage import TaskUsage
 from pyswarm.scheduler.explain import Explanation
 from pyswarm.scheduler.filters import Filter
 from pyswarm.scheduler.filters import FilterFunction
@@ -97,6 +95,8 @@ from pyswarm.sdk.jobs import P
 from pyswarm.sdk.jobs import T
 from pyswarm.sdk.logs import LogOptions
 from pyswarm.sdk.logs import TaskLine
+from pyswarm.sdk.node_options import JoinOptions
+from pyswarm.sdk.node_options import NodeOptions
 from pyswarm.sdk.objects import S
 from pyswarm.sdk.options import ListFilters
 from pyswarm.sdk.options import NetworkFilters
@@ -406,6 +406,7 @@ class Cluster(Block[Cluster]):
         name: str | None = None,
         labels: Mapping[str, str] | None = None,
         own_thread: bool = False,
+        own_process: bool = False,
         tune_gc: bool = False,
         observer: Observer | None = None,
         raft: RaftConfig | None = None,
@@ -424,6 +425,8 @@ class Cluster(Block[Cluster]):
         the swarm's unlock key encrypts this node's state from the start. ``root_cert`` and
         ``root_key`` (PEM) are used as the certificate authority instead of a new one; without the
         key, the network's ``external_ca`` signs. :class:`NodeOptions` describes the other keywords.
+        With ``own_process``, the node runs in a child process, which checks the options when the
+        block is entered, and keeps its state in a temporary directory by default.
 
         Raises ``InvalidArgument`` at once, and ``FailedPrecondition`` if the directory has a node.
         """
@@ -476,7 +479,8 @@ class Cluster(Block[Cluster]):
         """Restart the node of the directory, or create a swarm if the directory holds none.
 
         With ``shared``, several processes may do this at once: one runs the node, the others
-        connect to it, and one of them takes over when it exits (see docs/replicas.md).
+        connect to it, and one of them takes over when it exits. With ``own_process`` as well, the
+        node belongs to none of them, and ends with the last one. See docs/replicas.md.
         """
     @classmethod
     def form(

@@ -119,6 +119,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         name: str | None = None,
         labels: Mapping[str, str] | None = None,
         own_thread: bool = False,
+        own_process: bool = False,
         tune_gc: bool = False,
         observer: sdk.Observer | None = None,
         raft: sdk.RaftConfig | None = None,
@@ -137,18 +138,12 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         the swarm's unlock key encrypts this node's state from the start. ``root_cert`` and
         ``root_key`` (PEM) are used as the certificate authority instead of a new one; without the
         key, the network's ``external_ca`` signs. :class:`NodeOptions` describes the other keywords.
+        With ``own_process``, the node runs in a child process, which checks the options when the
+        block is entered, and keeps its state in a temporary directory by default.
 
         Raises ``InvalidArgument`` at once, and ``FailedPrecondition`` if the directory has a node.
         """
-        given = locals()
-        settings = sdk.settings({key: given[key] for key in sdk.OPTIONS})
-        swarm = sdk.new_swarm(
-            default_addr_pools=default_addr_pools,
-            subnet_size=subnet_size,
-            autolock=autolock,
-            root_ca=sdk.authority.given_root(root_cert, root_key, settings.network),
-        )
-        return _start_node(cls, settings, sdk.init_swarm(settings, swarm), sdk.until_ready)
+        return _start_node("init", locals())
 
     @classmethod
     @checks_keywords
@@ -162,9 +157,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         manager, has become a Raft voter. Raises ``InvalidArgument`` (a wrong token),
         ``Unavailable`` (no manager answers), ``FailedPrecondition``.
         """
-        settings = sdk.settings(options)
-        prepare = sdk.join(settings, sdk.remotes(remote_addrs, options), sdk.checked_token(token))
-        return _start_node(cls, settings, prepare, sdk.until_joined)
+        return _start_node("join", locals())
 
     @classmethod
     @checks_keywords
@@ -187,9 +180,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         swarm has a leader again. Raises ``Locked``, and ``FailedPrecondition`` if the directory has
         no node or an unusable state (a subclass gives the reason, and nothing is changed).
         """
-        settings = sdk.settings({**options, "state_dir": state_dir})
-        how = sdk.resuming(unlock_key, force_new_cluster)
-        return _start_node(cls, settings, sdk.reopen(settings, how), sdk.at_once)
+        return _start_node("open", locals())
 
     @classmethod
     @checks_keywords
@@ -207,17 +198,10 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """Restart the node of the directory, or create a swarm if the directory holds none.
 
         With ``shared``, several processes may do this at once: one runs the node, the others
-        connect to it, and one of them takes over when it exits (see docs/replicas.md).
+        connect to it, and one of them takes over when it exits. With ``own_process`` as well, the
+        node belongs to none of them, and ends with the last one. See docs/replicas.md.
         """
-        settings = sdk.settings({**options, "state_dir": state_dir})
-        swarm = sdk.new_swarm(
-            default_addr_pools=default_addr_pools, subnet_size=subnet_size, autolock=autolock
-        )
-        how = sdk.resuming(unlock_key)
-        prepare = sdk.reopen_or_found(settings, swarm, how)
-        if shared:
-            return _share_node(cls, settings, (prepare, sdk.at_once), (prepare, sdk.at_once))
-        return _start_node(cls, settings, prepare, sdk.at_once)
+        return _start_node("open_or_init", locals())
 
     @classmethod
     @checks_keywords
@@ -253,20 +237,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         The block begins when the swarm has a leader. Raises ``WrongSecret``, ``ForeignPeer``,
         ``DuplicateIdentity``, and ``PeerUnreachable`` after ``timeout`` seconds.
         """
-        network = options.get("network") or sdk.TlsNetwork()
-        settings = sdk.settings({**options, "state_dir": state_dir, "network": network})
-        swarm = sdk.new_swarm(default_addr_pools=default_addr_pools, subnet_size=subnet_size)
-        how = sdk.resuming(unlock_key)
-        replica = sdk.Replica(
-            settings, swarm, how, peers, secret, managers, timeout, elastic, bootstrap_expect
-        )
-        if shared:
-            later = replica.without_timeout()
-            takeover = later.prepare, later.wait
-            return _share_node(
-                cls, replica.settings, (replica.prepare, replica.wait), takeover, timeout
-            )
-        return _start_node(cls, replica.settings, replica.prepare, replica.wait)
+        return _start_node("form", locals())
 
     @classmethod
     @checks_keywords
@@ -580,7 +551,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         from pyswarm.web.metrics import collector
 
-        return collector(self._backend)
+        return collector(self._backend, self.status)
 
     @reads
     async def plan(
@@ -707,26 +678,25 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         return f"<Cluster {self._backend.describe()}>"
 
 
-def _start_node(
-    cls: type[Cluster], settings: sdk.Settings, prepare: sdk.Prepare, wait: sdk.Wait
-) -> Startable[Cluster]:
-    """Return a block that runs a node."""
-    block = sdk.running(settings, prepare, wait)
-    return Startable("Cluster", _as_cluster(cls, block), own_thread=settings.own_thread)
+def _start_node(constructor: str, parameters: Mapping[str, Any]) -> Startable[Cluster]:
+    """Return the block for a call of a constructor, given the values of all its parameters."""
+    arguments = {**parameters, **parameters.get("options", {})}
+    arguments.pop("options", None)
+    cls, shared = arguments.pop("cls"), arguments.pop("shared", False)
+    block: AbstractAsyncContextManager[Backend]
+    if arguments.pop("own_process", False):
+        block = sdk.NodeProcess(constructor, arguments, shared=shared).connected()
+    else:
+        plan = sdk.constructors.plan(constructor, arguments)
+        if shared:
+            from pyswarm.daemon.shared import SharedNode
 
-
-def _share_node(
-    cls: type[Cluster],
-    settings: sdk.Settings,
-    first: tuple[sdk.Prepare, sdk.Wait],
-    takeover: tuple[sdk.Prepare, sdk.Wait],
-    timeout: float | None = None,
-) -> Startable[Cluster]:
-    """Return a block that uses a node which this or another process runs; see ``SharedNode``."""
-    from pyswarm.daemon.shared import SharedNode
-
-    block = SharedNode(settings, first, takeover, cls).connected(timeout)
-    return Startable("Cluster", _as_cluster(cls, block), own_thread=settings.own_thread)
+            node = SharedNode(plan.settings, plan.first, plan.takeover, cls)
+            block = node.connected(arguments.get("timeout"))
+        else:
+            block = sdk.running(plan.settings, *plan.first)
+    own_thread = bool(arguments.get("own_thread"))
+    return Startable("Cluster", _as_cluster(cls, block), own_thread=own_thread)
 
 
 @asynccontextmanager

@@ -70,10 +70,14 @@ def on_first_use(module: str, names_by_module: Mapping[str, str]) -> Callable[[s
     def lookup(name: str) -> object:
         if (home := homes.get(name)) is None:
             return released_names(module)(name)
+        try:
+            source = import_module(home)
+        except AttributeError as error:  # Python would report it as the lack of this name
+            raise ImportError(f"importing {home} failed: {error}") from error
         # As in an import statement, a name that the package lacks is one of its submodules.
-        if home == module or not hasattr(import_module(home), name):
+        if home == module or not hasattr(source, name):
             import_module(f"{home}.{name}")
-        value = vars(import_module(module))[name] = getattr(import_module(home), name)
+        value = vars(import_module(module))[name] = getattr(source, name)
         return value
 
     return lookup

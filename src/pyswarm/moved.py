@@ -174,6 +174,7 @@ MODULES = {
     "runtime.mesh.datagrams": "dataplane.mesh.udp_proxy",
     "runtime.mesh.doorways": "dataplane.mesh.loopback_proxy",
     "runtime.mesh.gate": "dataplane.mesh.tcp_proxy",
+    "runtime.node_options": "sdk.node_options",
     "runtime.observe": "ioutil.observe",
     "runtime.openfiles": "ioutil.open_files",
     "runtime.overlay": "dataplane.overlay",

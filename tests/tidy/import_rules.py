@@ -80,6 +80,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     # The SDK knows the backends only by their protocols. Its table of names is the exception.
     "sdk": IO | {"runner", "runtime", "dataplane", "docker.registry"},
     "sdk.backends.local": FACADE | {"dataplane", "storage", "docker.registry", "opentelemetry"},
+    "sdk.backends.child": VOCABULARY | {"control", "ioutil", "sdk", "sdk.backends.remote", "trio"},
     "sdk.backends.remote": VOCABULARY | {"control", "ioutil", "model", "sdk"},
     "control": FACADE | {"storage"},
     "sdk.backends.docker": FACADE | {"docker.client", "docker.registry"},
@@ -89,6 +90,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "daemon": FACADE
     | {
         "control",
+        "sdk.backends.child",
         "sdk.backends.local",
         "sdk.backends.remote",
         "docker.registry",

@@ -51,13 +51,16 @@ class Import:
     node: ast.AST
 
 
+BACKENDS = ("local", "remote", "child", "docker")
+
+
 def unit_of(name: str) -> str:
     """Return the row of the import table for a dotted name.
 
     Each part of ``docker`` and each backend of the SDK has its own row.
     """
     parts = name.split(".")[1:] or ["__init__"]
-    if parts[:2] == ["sdk", "backends"] and parts[2:3] in (["local"], ["remote"], ["docker"]):
+    if parts[:2] == ["sdk", "backends"] and parts[2:3] in ([name] for name in BACKENDS):
         return ".".join(parts[:3])
     return ".".join(parts[:2]) if parts[0] == "docker" else parts[0]
 

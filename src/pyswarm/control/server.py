@@ -65,7 +65,7 @@ class NodeSource(Protocol):
 
 
 class ControlServer:
-    """Serves the connections to one node. ``host_methods`` are those of a daemon, if it is one."""
+    """Serves the connections to one node. ``host_methods`` are those of the node's owner."""
 
     def __init__(
         self, host: NodeSource, make_cluster: MakeCluster, host_methods: ApiObject | None = None
@@ -264,17 +264,18 @@ class _Client:
     ) -> tuple[Any, Callable[..., Any]]:
         """Return the object that a method is called on, and the method. Raises ``InvalidArgument``
         if either is unknown, and the reason if this node cannot answer for the swarm."""
-        if (target, name) == ("cluster", "leave") and self._host_methods is not None:
+        host_target = None if self._host_methods is None else self._host_methods._target
+        if (target, name, host_target) == ("cluster", "leave", "daemon"):
             target = "daemon"  # the host leaves, as it also wipes the disk
-        if target == "daemon" and self._host_methods is None:
-            raise InvalidArgument("this socket belongs to an application's node, not a daemon")
+        if target in ("daemon", "process") and target != host_target:
+            raise InvalidArgument(f"this socket belongs to an application's node, not a {target}")
         cls: Any = target_class(target)
         if cls is None:
             raise InvalidArgument(f"there is no {target!r} here", hint=OTHER_VERSION)
         operation = remote_methods(cls).get(name)
         if operation is None:
             raise InvalidArgument(f"{target} has no method {name!r} here", hint=OTHER_VERSION)
-        if target == "daemon":
+        if target == host_target:
             thing: Any = self._host_methods
         elif has_state(cls):
             thing = self._wire.with_handles(partial(self._handle, scope=scope)).decode(own)

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import AsyncIterator, Iterator
-from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import ExitStack, asynccontextmanager, closing, suppress
 from functools import partial
 from pathlib import Path
 
@@ -23,10 +23,10 @@ import trio
 
 from pyswarm import sdk
 from pyswarm.backoff import backoffs
+from pyswarm.control import meeting
 from pyswarm.control.client import Connection
 from pyswarm.control.server import ControlServer, MakeCluster
-from pyswarm.errors import AlreadyExists, InvalidArgument, Unavailable
-from pyswarm.ioutil import fork
+from pyswarm.errors import AlreadyExists, Unavailable
 from pyswarm.ioutil.errorgroups import beside, plain_errors
 from pyswarm.ioutil.listener import Address, accept_all, listening
 from pyswarm.ioutil.loops import is_unattended
@@ -39,17 +39,8 @@ from pyswarm.storage.directory import hold, release
 from pyswarm.storage.errors import DirectoryInUse, disk_errors
 from pyswarm.storage.files import SystemFiles
 
-SOCKET = "control.sock"
-LOCK = "shared.lock"
-RETRY_S = 0.05
 PROCESSES_MAX = 1024  # connections that are served at once; a server runs a few workers per core
-TAKEOVER_S = 60.0
-"""How long calls wait for another process to start the node."""
-
-RESTART_FIRST_S, RESTART_MAX_S = 0.5, 10.0  # the pauses after takeovers that have failed
-
 RELEASE_S = 2.0  # a dying process does not release its locks and ports all at once
-SOCKET_PATH_BYTES_MAX = 103  # of macOS; Linux allows 107
 
 
 @attrs.frozen
@@ -66,11 +57,7 @@ class SharedNode:
 
     @directory.default
     def _directory(self) -> Path:
-        if not isinstance(self.settings.state_dir, str | os.PathLike):
-            raise InvalidArgument(
-                "shared=True needs a state directory on disk, in which the processes meet"
-            )
-        return Path(self.settings.state_dir)
+        return meeting.directory_of(self.settings.state_dir)
 
     @asynccontextmanager
     async def connected(self, timeout: float | None = None) -> AsyncIterator[RemoteBackend]:
@@ -82,7 +69,7 @@ class SharedNode:
         with disk_errors(f"the state directory {self.directory}"):
             SystemFiles().make_directory(self.directory)
         connection = Connection(repeats_calls=True)
-        with _socket_path(self.directory) as path:
+        with meeting.socket_path(self.directory) as path:
             async with beside(partial(self._keep_connected, connection, path, timeout)):
                 await connection.established.wait()
                 yield RemoteBackend(connection)
@@ -92,7 +79,7 @@ class SharedNode:
     ) -> None:
         deadline = math.inf if timeout is None else trio.current_time() + timeout
         owning = trio.Semaphore(1)  # taken while this process runs the node
-        pauses = backoffs(RESTART_FIRST_S, RESTART_MAX_S)
+        pauses = backoffs(meeting.RESTART_FIRST_S, meeting.RESTART_MAX_S)
 
         async def own(lock: ExitStack, is_takeover: bool) -> None:
             try:
@@ -115,17 +102,13 @@ class SharedNode:
                         nursery.start_soon(own, lock, connection.established.is_set())
                     with suppress(Unavailable):
                         await connection.run_at(path)
-                        deadline = trio.current_time() + TAKEOVER_S
+                        deadline = trio.current_time() + meeting.TAKEOVER_S
                     if trio.current_time() >= deadline:
                         if connection.established.is_set():
                             connection.fail_calls()
                         elif owning.value:
-                            raise Unavailable(
-                                f"the process that runs the node of {self.directory} has not "
-                                f"started it within {timeout:g} s",
-                                hint="its log shows what it is waiting for",
-                            )
-                    await trio.sleep(RETRY_S)
+                            raise meeting.not_started(self.directory, timeout or 0.0)
+                    await trio.sleep(meeting.RETRY_S)
 
     @property
     def _name(self) -> str:
@@ -136,29 +119,42 @@ class SharedNode:
         with ExitStack() as stack:
             try:
                 with disk_errors(f"the state directory {self.directory}"):
-                    stack.callback(release, hold(self.directory / LOCK))
+                    stack.callback(release, hold(self.directory / meeting.LOCK))
             except DirectoryInUse:
                 return None
-            stack.enter_context(private(self.directory / LOCK))
+            stack.enter_context(private(self.directory / meeting.LOCK))
             return stack.pop_all()
 
     async def _serve(self, path: str, is_takeover: bool) -> None:
-        """Run the node. The socket comes first, since only what exists can be hidden from tasks."""
         fields = {"pid": os.getpid(), "takeover": is_takeover}
         log_event(self._name, "shared.serving", "info", fields)
-        prepare, wait = self.takeover if is_takeover else self.first
-        async with (
-            listening([Address(path=path)]) as (sock,),
-            sdk.running(self.settings, partial(_prepare, prepare), sdk.at_once) as member,
-        ):
-            await wait_replayed(member.node)
-            control = ControlServer(_Running(member), self.make_cluster)
-            control.accepts_new_clients = False
-            limiter = trio.CapacityLimiter(PROCESSES_MAX)
-            async with beside(partial(accept_all, sock, control.serve, limiter)):
-                await wait(member)
-                control.accepts_new_clients = True
-                await trio.sleep_forever()
+        steps = self.takeover if is_takeover else self.first
+        await serve_node(path, self.settings, steps, self.make_cluster)
+
+
+async def serve_node(
+    path: str,
+    settings: sdk.Settings,
+    steps: tuple[sdk.Prepare, sdk.Wait],
+    make_cluster: MakeCluster,
+    on_running: Callable[[sdk.Member], object] = lambda _: None,
+) -> None:
+    """Run a node, and serve it on the socket at ``path``, until cancelled."""
+    prepare, wait = steps
+    # The socket comes first, since only what exists can be hidden from tasks.
+    async with (
+        listening([Address(path=path)]) as (sock,),
+        sdk.running(settings, partial(_prepare, prepare), sdk.at_once) as member,
+    ):
+        await wait_replayed(member.node)
+        on_running(member)
+        control = ControlServer(_Running(member), make_cluster)
+        control.accepts_new_clients = False
+        limiter = trio.CapacityLimiter(PROCESSES_MAX)
+        async with beside(partial(accept_all, sock, control.serve, limiter)):
+            await wait(member)
+            control.accepts_new_clients = True
+            await trio.sleep_forever()
 
 
 async def _prepare(prepare: sdk.Prepare) -> Prepared:
@@ -167,7 +163,7 @@ async def _prepare(prepare: sdk.Prepare) -> Prepared:
     while trio.current_time() < deadline:
         with suppress(DirectoryInUse, AlreadyExists):
             return await prepare()
-        await trio.sleep(RETRY_S)
+        await trio.sleep(meeting.RETRY_S)
     return await prepare()
 
 
@@ -182,17 +178,3 @@ class _Running:
 
     def member(self) -> sdk.Member:
         return self._member
-
-
-@contextmanager
-def _socket_path(directory: Path) -> Iterator[str]:
-    """Return the socket's path. On Linux, a long one is shortened by way of a descriptor."""
-    path = os.fspath(directory / SOCKET)
-    if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX or not os.path.isdir("/proc/self/fd"):
-        yield path
-        return
-    descriptor = fork.close_on_fork(os.open(directory, os.O_RDONLY | os.O_DIRECTORY))
-    try:
-        yield f"/proc/self/fd/{descriptor}/{SOCKET}"
-    finally:
-        fork.close(descriptor)

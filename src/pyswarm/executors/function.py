@@ -29,6 +29,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import takewhile
+from typing import Any
 
 import attrs
 import trio
@@ -62,6 +63,7 @@ from pyswarm.ioutil.loops import (
     trio_loop,
     user_loop,
 )
+from pyswarm.ioutil.recreatable import Recreatable
 from pyswarm.model.engine import Image
 from pyswarm.model.limits import kept_output_bytes
 from pyswarm.model.objects import NodeDescription, Plugin
@@ -158,7 +160,7 @@ class _Run:
 
 
 @exported_by("pyswarm.executors")
-class CallableExecutor:
+class CallableExecutor(Recreatable):
     """Runs the functions of ``images`` (image name → function). It belongs to one node.
 
     :meth:`register` adds more of them later. ``cpus`` and ``memory_bytes`` are what the node offers
@@ -186,6 +188,12 @@ class CallableExecutor:
         self._runs: dict[str, _Run] = {}
         self._runner: _Runner | None = None
         self._closed = False
+
+    def _constructor_arguments(self) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        if type(self).__init__ is not CallableExecutor.__init__:
+            return super()._constructor_arguments()
+        _, keywords = super()._constructor_arguments()
+        return (), {**keywords, "images": self._images, "checks": self._checks}  # with later ones
 
     def register(self, image: str, function: TaskFunction) -> None:
         """Add a function, or replace one for later tasks."""

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 # Linux's CLOCK_MONOTONIC stands still during a suspend. That of macOS does not, but
 # ``time.monotonic`` reads another clock there.
-_BOOT_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+_BOOT_CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
 
 _wall_offsets: WeakKeyDictionary[Any, float] = WeakKeyDictionary()
 """For each ``MockClock``, the Unix time at which it showed 0."""
@@ -50,7 +50,7 @@ def loop_entropy(size: int) -> bytes:
 
 def boot_time() -> float:
     """Return monotonic seconds that include the time in which the system was suspended."""
-    return time.clock_gettime(_BOOT_CLOCK)
+    return time.monotonic() if _BOOT_CLOCK is None else time.clock_gettime(_BOOT_CLOCK)
 
 
 def lease_clock() -> Callable[[], float]:
@@ -88,8 +88,8 @@ heartbeats would end it anyway. One late wake may only mean that the computer sl
 
 
 BUSY = (
-    "other work is delaying the node: move it to another process, or, if the node shares your "
-    "trio loop, use own_thread=True"
+    "other work in this process is delaying the node: with Cluster, pass own_process=True, or, if "
+    "that work only blocks your trio loop, own_thread=True"
 )
 
 

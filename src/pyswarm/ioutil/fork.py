@@ -102,7 +102,8 @@ def _release_in_child() -> None:
                 os.close(placeholder)
 
 
-os.register_at_fork(after_in_child=_release_in_child)
-os.register_at_fork(
-    before=no_fork.acquire, after_in_parent=no_fork.release, after_in_child=no_fork.release
-)
+if hasattr(os, "register_at_fork"):  # Windows has no fork
+    os.register_at_fork(after_in_child=_release_in_child)
+    os.register_at_fork(
+        before=no_fork.acquire, after_in_parent=no_fork.release, after_in_child=no_fork.release
+    )

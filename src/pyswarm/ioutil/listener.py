@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import errno
 import os
-import pwd
 import select
 import socket
 import ssl
@@ -128,6 +127,8 @@ class SocketStream:
 
     def caller(self, via: Literal["control-socket", "engine-api"]) -> Caller:
         """Return the peer as a caller. Linux reports the user of a Unix socket's peer."""
+        import pwd  # Unix only
+
         option = getattr(socket, "SO_PEERCRED", None)
         if self._socket.family != socket.AF_UNIX or option is None:
             return Caller(via=via)

@@ -26,7 +26,7 @@ from typing import Any, TypeVar, cast
 import trio
 
 from pyswarm.errors import Cancelled, SwarmError, Unavailable
-from pyswarm.ioutil import fork
+from pyswarm.ioutil import fork, greenlets
 from pyswarm.ioutil.calls import STOPPED as STOPPED, Call, Workers, nothing
 from pyswarm.ioutil.clock import simulated_clock
 from pyswarm.ioutil.errorgroups import is_exit
@@ -333,6 +333,7 @@ class LoopThread(TrioLoop):
 
     def start(self) -> None:
         """Start the thread, and return as soon as it accepts calls."""
+        greenlets.adapt_trio()
         self._thread.start()
         self._started.wait()
         if self._token is None:

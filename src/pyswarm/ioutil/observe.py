@@ -110,6 +110,8 @@ class JsonFormatter(logging.Formatter):
             entry["message"] = record.getMessage()
         if record.exc_info:
             entry["exception"] = self.formatException(record.exc_info)
+        elif record.exc_text:  # the record comes from the node's own process
+            entry["exception"] = record.exc_text
         return printable_document(json.dumps(entry, default=str, ensure_ascii=False))
 
 

@@ -9,12 +9,13 @@ does the host program when its last such node has stopped.
 from __future__ import annotations
 
 import os
-import resource
 import sys
 import threading
 from contextlib import suppress
 
-LIMIT = resource.RLIMIT_NOFILE
+if sys.platform != "win32":
+    import resource
+
 OPEN_MAX = 10_240  # macOS allows this many where its hard limit is "unlimited", see setrlimit(2)
 
 
@@ -29,9 +30,9 @@ class _Raise:
 
     def undo(self) -> None:
         """Restore the original limit, unless the host program has set another one since."""
-        if self.original is not None and resource.getrlimit(LIMIT) == self.raised:
+        if self.original is not None and resource.getrlimit(resource.RLIMIT_NOFILE) == self.raised:
             with suppress(OSError, ValueError):
-                resource.setrlimit(LIMIT, self.original)
+                resource.setrlimit(resource.RLIMIT_NOFILE, self.original)
         self.original = self.raised = None
 
 
@@ -41,15 +42,17 @@ _state = _Raise()
 def raise_limit() -> int:
     """Raise the soft limit to the hard one, if the system allows it, until :func:`release_limit`.
     Return the limit that is now in force."""
+    if sys.platform == "win32":  # which has no such limit
+        return sys.maxsize
     with _state.lock:
         _state.users += 1
-        soft, hard = resource.getrlimit(LIMIT)
+        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         wanted = max(soft, min(hard, OPEN_MAX)) if sys.platform == "darwin" else hard
         if soft != wanted:
             with suppress(OSError, ValueError):
-                resource.setrlimit(LIMIT, (wanted, hard))
+                resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
                 _state.original, _state.raised = (soft, hard), (wanted, hard)
-    soft = resource.getrlimit(LIMIT)[0]
+    soft = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     return sys.maxsize if soft == resource.RLIM_INFINITY else soft
 
 
@@ -66,7 +69,7 @@ def restore_limit(pid: int) -> None:
     original = _state.original
     if original is not None and hasattr(resource, "prlimit"):
         with suppress(OSError):
-            resource.prlimit(pid, LIMIT, original)
+            resource.prlimit(pid, resource.RLIMIT_NOFILE, original)
 
 
 def _restore_in_child() -> None:
@@ -75,4 +78,5 @@ def _restore_in_child() -> None:
     _state = _Raise()  # another thread may have held the lock
 
 
-os.register_at_fork(after_in_child=_restore_in_child)
+if hasattr(os, "register_at_fork"):  # Windows has no fork
+    os.register_at_fork(after_in_child=_restore_in_child)

@@ -50,4 +50,5 @@ def registered() -> list[str]:
     return list(_paths)
 
 
-os.register_at_fork(after_in_child=_expected.clear)
+if hasattr(os, "register_at_fork"):  # Windows has no fork
+    os.register_at_fork(after_in_child=_expected.clear)

@@ -11,8 +11,6 @@ from ipaddress import IPv4Address, IPv6Address
 from pyswarm.agent.executor import Usage
 from pyswarm.ioutil.socket_table import listeners_at
 
-_TICKS = os.sysconf("SC_CLK_TCK")
-_PAGE = os.sysconf("SC_PAGE_SIZE")
 _LISTENS = {"tcp": " 0A ", "udp": " 07 "}  # the state of a socket that listens, in ``/proc/net``
 _ENDED = (b"Z", b"X")  # the states of a zombie
 
@@ -76,7 +74,9 @@ def host_cpu_seconds() -> float:
     """Return the time of all processors of this host since its start, idle time included."""
     with open("/proc/stat", encoding="ascii") as file:
         words = file.readline().split()
-    return sum(map(int, words[1:9])) / _TICKS  # guests' time is part of the others
+    return sum(map(int, words[1:9])) / os.sysconf(
+        "SC_CLK_TCK"
+    )  # guests' time is part of the others
 
 
 def usage_below(pid: int) -> Usage:
@@ -87,7 +87,7 @@ def usage_below(pid: int) -> Usage:
             ticks += sum(map(int, words[11:15]))
             pages += int(words[21])
             count += 1
-    return Usage(ticks / _TICKS, pages * _PAGE, count)
+    return Usage(ticks / os.sysconf("SC_CLK_TCK"), pages * os.sysconf("SC_PAGE_SIZE"), count)
 
 
 def listening(

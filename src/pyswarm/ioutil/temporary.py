@@ -11,11 +11,11 @@ tasks' supervisors hold too. It is removed only when none of them is left.
 
 from __future__ import annotations
 
-import fcntl
 import itertools
 import os
 import shutil
 import stat
+import sys
 import tempfile
 import threading
 from contextlib import ExitStack, suppress
@@ -24,9 +24,13 @@ from pathlib import Path
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.paths import make_directory
 
+if sys.platform != "win32":
+    import fcntl
+
+    _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
+
 PREFIX = "pyswarm-tasks-"
 MEMORY_PLACE = Path("/dev/shm")
-_DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 
 
 class Lock:

@@ -22,12 +22,11 @@ from typing import Any
 import attrs
 
 from pyswarm.errors import FailedPrecondition
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.paths import checked_path
-from pyswarm.model.serializable import Serializable
 from pyswarm.node import NodeRecord
 from pyswarm.node.record import RECORD
 from pyswarm.raft import Entry, HardState, Snapshot
+from pyswarm.runtime.backup_info import Backup as Backup
 from pyswarm.runtime.tls.keyfiles import files_of
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage import Batch, FileDirectory, Identity, NewerFormat
@@ -48,33 +47,6 @@ class NotABackup(FailedPrecondition):
 
 class DamagedBackup(FailedPrecondition):
     """A file of the backup is missing, or its size or checksum is wrong."""
-
-
-@exported_by("pyswarm")
-@attrs.frozen(kw_only=True)
-class Backup(Serializable):
-    """The description of a backup."""
-
-    path: Path
-    """The backup's directory."""
-    version: int
-    """The index of the last entry that is certainly in the backup; 0 for a copy of a stopped
-    manager's directory, which has all that the manager had."""
-    taken_at: float
-    """Seconds since the epoch."""
-    node_id: str
-    """The manager that wrote it."""
-    swarm_id: str
-    """The id of its swarm."""
-    locked: bool
-    """Whether opening the backup needs the unlock key that was valid when it was taken."""
-    files: Mapping[str, tuple[int, str]] = attrs.field(repr=False)
-    """Size and SHA-256 of each file, by its name within the directory."""
-
-    @property
-    def size(self) -> int:
-        """Bytes in all files."""
-        return sum(size for size, _ in self.files.values())
 
 
 @attrs.frozen

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeAlias
 
 import attrs
 import trio
@@ -60,13 +60,15 @@ from pyswarm.runtime.location import (
 )
 from pyswarm.runtime.network import DefaultNetwork, Network
 from pyswarm.runtime.node_disk import Disk, RecoveredState, open_disk
-from pyswarm.runtime.node_options import JoinOptions, StateDir as StateDir
 from pyswarm.runtime.recovery import Resuming, check_not_backup, make_new_cluster
 from pyswarm.runtime.tls import TlsNetwork
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.secretstore import UnlockKey, new_sealing_key
 from pyswarm.storage import FileDirectory, MemoryDirectory, Storage
+
+StateDir: TypeAlias = str | os.PathLike[str] | MemoryDirectory
+"""Where a node's state is kept: a directory, or one in memory that outlives the node."""
 
 SEED_BYTES = 16
 
@@ -136,10 +138,6 @@ class Settings:
                     f"not an executor: {self.executor!r}", hint="see pyswarm.Executor"
                 )
             check_free(self.executor)
-
-
-OPTIONS: tuple[str, ...] = tuple(JoinOptions.__annotations__)
-"""The keyword arguments that all ways to start a node have in common."""
 
 
 def settings(options: Mapping[str, Any]) -> Settings:

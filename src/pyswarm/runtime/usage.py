@@ -14,33 +14,16 @@ import attrs
 import trio
 
 from pyswarm.errors import SwarmError
-from pyswarm.exports import exported_by
 from pyswarm.ioutil.errorgroups import first_error
 from pyswarm.model import NodeState, Task
 from pyswarm.model.formats import format_of
-from pyswarm.model.serializable import Serializable
 from pyswarm.model.value import value
 from pyswarm.runtime.log_broker import Broker
 from pyswarm.runtime.node import RunningNode
+from pyswarm.runtime.task_usage import TaskUsage as TaskUsage
 
 ANSWER_S = 3.0  # how long a node is waited for: it reads a few files, or asks its engine
 KNOWN_SINCE = 2  # the format of the first version that answers
-
-
-@exported_by("pyswarm")
-@value
-@attrs.frozen(weakref_slot=False)
-class TaskUsage(Serializable):
-    """The resources that a task uses."""
-
-    task_id: str
-    """The task's id."""
-    cpu_seconds: float = 0.0
-    """Its CPU time since it started."""
-    memory_bytes: int = 0
-    """Its resident memory."""
-    processes: int = 0
-    """The number of its processes."""
 
 
 @value

@@ -48,9 +48,8 @@ if TYPE_CHECKING:
     )
     from pyswarm.orchestrator.autoscale import Rule as Rule
     from pyswarm.raft import RaftConfig as RaftConfig
-    from pyswarm.runtime.backup import Backup as Backup
+    from pyswarm.runtime.backup_info import Backup as Backup
     from pyswarm.runtime.bootstrap import (
-        OPTIONS as OPTIONS,
         Prepare as Prepare,
         Settings as Settings,
         StateDir as StateDir,
@@ -64,7 +63,6 @@ if TYPE_CHECKING:
         settings as settings,
     )
     from pyswarm.runtime.network import Network as Network
-    from pyswarm.runtime.node_options import JoinOptions as JoinOptions, NodeOptions as NodeOptions
     from pyswarm.runtime.recovery import resuming as resuming
     from pyswarm.runtime.tls import TlsNetwork as TlsNetwork
     from pyswarm.scheduler import (
@@ -89,6 +87,8 @@ if TYPE_CHECKING:
         rotate_unlock_key as rotate_unlock_key,
         unlock_key as unlock_key,
     )
+    from pyswarm.sdk.backends.child.supervisor import NodeProcess as NodeProcess
+    from pyswarm.sdk.backends.local import constructors as constructors
     from pyswarm.sdk.backends.local.forming import Replica as Replica
     from pyswarm.sdk.backends.local.member import Member as Member
     from pyswarm.sdk.backends.local.startup import (
@@ -110,6 +110,11 @@ if TYPE_CHECKING:
     from pyswarm.sdk.locks import Lease as Lease, Locks as Locks
     from pyswarm.sdk.logs import TaskLine as TaskLine
     from pyswarm.sdk.networks import NetworkHandle as NetworkHandle, Networks as Networks
+    from pyswarm.sdk.node_options import (
+        OPTIONS as OPTIONS,
+        JoinOptions as JoinOptions,
+        NodeOptions as NodeOptions,
+    )
     from pyswarm.sdk.nodes import NodeHandle as NodeHandle, Nodes as Nodes
     from pyswarm.sdk.object_requests import ObjectRequests as ObjectRequests
     from pyswarm.sdk.objects import ObjectHandle as ObjectHandle, Objects as Objects
@@ -164,13 +169,12 @@ else:
             """,
             "pyswarm.orchestrator.autoscale": "Rule",
             "pyswarm.raft": "RaftConfig",
-            "pyswarm.runtime.backup": "Backup",
+            "pyswarm.runtime.backup_info": "Backup",
             "pyswarm.runtime.bootstrap": """
-                OPTIONS Prepare Settings StateDir checked_token init_swarm join new_swarm remotes
-                reopen reopen_or_found settings
+                Prepare Settings StateDir checked_token init_swarm join new_swarm remotes reopen
+                reopen_or_found settings
             """,
             "pyswarm.runtime.network": "Network",
-            "pyswarm.runtime.node_options": "JoinOptions NodeOptions",
             "pyswarm.runtime.recovery": "resuming",
             "pyswarm.runtime.tls": "TlsNetwork",
             "pyswarm.scheduler": "Explanation Filter FilterFunction Strategy",
@@ -179,6 +183,8 @@ else:
             """,
             "pyswarm.sdk.addresses": "address",
             "pyswarm.sdk.autolock": "rotate_unlock_key unlock_key",
+            "pyswarm.sdk.backends.child.supervisor": "NodeProcess",
+            "pyswarm.sdk.backends.local": "constructors",
             "pyswarm.sdk.backends.local.forming": "Replica",
             "pyswarm.sdk.backends.local.member": "Member",
             "pyswarm.sdk.backends.local.startup": """
@@ -190,6 +196,7 @@ else:
             "pyswarm.sdk.locks": "Lease Locks",
             "pyswarm.sdk.logs": "TaskLine",
             "pyswarm.sdk.networks": "NetworkHandle Networks",
+            "pyswarm.sdk.node_options": "JoinOptions NodeOptions OPTIONS",
             "pyswarm.sdk.nodes": "NodeHandle Nodes",
             "pyswarm.sdk.object_requests": "ObjectRequests",
             "pyswarm.sdk.objects": "ObjectHandle Objects",

@@ -31,7 +31,9 @@ if TYPE_CHECKING:
     )
     from pyswarm.document import Place as Place
     from pyswarm.invariants.state import check_view as check_view
-    from pyswarm.model import Node as Node
+    from pyswarm.ioutil.observe import Observer as Observer
+    from pyswarm.ipam import IpamDriver as IpamDriver
+    from pyswarm.model import Availability as Availability, Node as Node
     from pyswarm.model.strings import trimmed as trimmed
     from pyswarm.network import (
         Asker as Asker,
@@ -41,7 +43,10 @@ if TYPE_CHECKING:
     )
     from pyswarm.network.answers import TASKS as TASKS
     from pyswarm.node import stack_rules as stack_rules
-    from pyswarm.node.admission import Admission as Admission
+    from pyswarm.node.admission import (
+        Admission as Admission,
+        AdmissionFunction as AdmissionFunction,
+    )
     from pyswarm.node.convergence import (
         Watcher as Watcher,
         keeps_failing as keeps_failing,
@@ -127,20 +132,29 @@ if TYPE_CHECKING:
         waits_for_successor as waits_for_successor,
     )
     from pyswarm.orchestrator.work_queue import WorkQueue as WorkQueue
+    from pyswarm.raft import RaftConfig as RaftConfig
     from pyswarm.runner import calls as calls, values as values
-    from pyswarm.runtime.backup import Backup as Backup
+    from pyswarm.runtime.backup_info import Backup as Backup
+    from pyswarm.runtime.bootstrap import StateDir as StateDir
     from pyswarm.runtime.log_broker import (
         Lines as Lines,
         LogQuery as LogQuery,
         LogSource as LogSource,
     )
-    from pyswarm.runtime.network import Network as Network
+    from pyswarm.runtime.network import Network as Network, Transport as Transport
     from pyswarm.runtime.node import REQUEST_TIMEOUT_S as REQUEST_TIMEOUT_S
     from pyswarm.runtime.secret_drivers import DriverFunction as DriverFunction, Drivers as Drivers
+    from pyswarm.runtime.task_usage import TaskUsage as TaskUsage
     from pyswarm.runtime.tls import ExternalCA as ExternalCA, TlsNetwork as TlsNetwork
     from pyswarm.runtime.tls.external import probe as probe
-    from pyswarm.runtime.usage import TaskUsage as TaskUsage, UsageBroker as UsageBroker
-    from pyswarm.scheduler import Plan as Plan, Scheduler as Scheduler
+    from pyswarm.runtime.usage import UsageBroker as UsageBroker
+    from pyswarm.scheduler import (
+        Filter as Filter,
+        FilterFunction as FilterFunction,
+        Plan as Plan,
+        Scheduler as Scheduler,
+        Strategy as Strategy,
+    )
     from pyswarm.scheduler.explain import (
         Explanation as Explanation,
         Explanations as Explanations,
@@ -156,6 +170,7 @@ if TYPE_CHECKING:
         version_of as version_of,
     )
     from pyswarm.secretstore.rules import DATA_BYTES_LIMIT as DATA_BYTES_LIMIT
+    from pyswarm.storage import Storage as Storage
     from pyswarm.store import Change as Change, Watch as Watch
     from pyswarm.templating import check_payload as check_payload
 else:
@@ -173,12 +188,14 @@ else:
             "pyswarm.docker.registry.resolver": "ImageResolver keep_pinned pin",
             "pyswarm.document": "Place",
             "pyswarm.invariants.state": "check_view",
-            "pyswarm.model": "Node",
+            "pyswarm.ioutil.observe": "Observer",
+            "pyswarm.ipam": "IpamDriver",
+            "pyswarm.model": "Availability Node",
             "pyswarm.model.strings": "trimmed",
             "pyswarm.network": "Asker Names NetworksView answer",
             "pyswarm.network.answers": "TASKS",
             "pyswarm.node": "stack_rules",
-            "pyswarm.node.admission": "Admission",
+            "pyswarm.node.admission": "Admission AdmissionFunction",
             "pyswarm.node.convergence": "Watcher keeps_failing monitor_left starts_after",
             "pyswarm.node.convergence_results": "Blocked Converged Failed Outcome Progress",
             "pyswarm.node.explain": "explain_service explain_task",
@@ -208,21 +225,25 @@ else:
                 waits_for_successor
             """,
             "pyswarm.orchestrator.work_queue": "WorkQueue",
+            "pyswarm.raft": "RaftConfig",
             "pyswarm.runner": "calls values",
-            "pyswarm.runtime.backup": "Backup",
+            "pyswarm.runtime.backup_info": "Backup",
+            "pyswarm.runtime.bootstrap": "StateDir",
             "pyswarm.runtime.log_broker": "Lines LogQuery LogSource",
-            "pyswarm.runtime.network": "Network",
+            "pyswarm.runtime.network": "Network Transport",
             "pyswarm.runtime.node": "REQUEST_TIMEOUT_S",
             "pyswarm.runtime.secret_drivers": "DriverFunction Drivers",
+            "pyswarm.runtime.task_usage": "TaskUsage",
             "pyswarm.runtime.tls": "ExternalCA TlsNetwork",
             "pyswarm.runtime.tls.external": "probe",
-            "pyswarm.runtime.usage": "TaskUsage UsageBroker",
-            "pyswarm.scheduler": "Plan Scheduler",
+            "pyswarm.runtime.usage": "UsageBroker",
+            "pyswarm.scheduler": "Filter FilterFunction Plan Scheduler Strategy",
             "pyswarm.scheduler.explain": "Explanation Explanations show_rejections",
             "pyswarm.scheduler.policy": "MakeScheduler",
             "pyswarm.scheduler.rebalance": "Move",
             "pyswarm.secretstore": "Kind UnlockKey check_name check_payload_size version_of",
             "pyswarm.secretstore.rules": "DATA_BYTES_LIMIT",
+            "pyswarm.storage": "Storage",
             "pyswarm.store": "Change Watch",
             "pyswarm.templating": "check_payload",
         },

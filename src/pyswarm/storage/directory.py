@@ -13,7 +13,6 @@ A copy of the directory of a stopped node is a backup of it.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import logging
 import os
 import stat
@@ -307,6 +306,8 @@ def hold(path: Path) -> int:
     Raises ``DirectoryInUse``. The lock belongs to the open file, so a second node of this process
     is refused like one of another process.
     """
+    import fcntl  # Unix only
+
     fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -324,6 +325,8 @@ def hold(path: Path) -> int:
 def release(lock: int) -> None:
     """Release a lock that :func:`hold` returned."""
     # Closing is not enough while a child that was forked a moment ago still has the descriptor.
+    import fcntl  # Unix only
+
     with contextlib.suppress(OSError):
         fcntl.flock(lock, fcntl.LOCK_UN)
     fork.close(lock)

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import os
 import re
 import shutil
@@ -71,6 +70,8 @@ def check_free(path: Path) -> None:
 
 def remove_stale(target: Path) -> None:
     """Remove the parts of ``target`` whose processes have ended; what cannot be removed stays."""
+    import fcntl  # Unix only
+
     is_part = re.compile(re.escape(target.name) + r"\.[^./]+" + re.escape(SUFFIX)).fullmatch
     for name in filter(is_part, os.listdir(target.parent)):
         path = target.parent / name
@@ -107,6 +108,8 @@ def _begun(target: Path) -> tuple[Path, int]:
 
 
 def _is_held(lock: int) -> bool:
+    import fcntl  # Unix only
+
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:

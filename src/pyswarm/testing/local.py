@@ -42,8 +42,8 @@ from pyswarm.keywords import check_keywords, checks_keywords
 from pyswarm.model.parse import parse_duration
 from pyswarm.runtime import MemoryNetwork
 from pyswarm.runtime.network import Transport
-from pyswarm.runtime.node_options import SharedOptions
 from pyswarm.sdk.backends.protocols import Backend
+from pyswarm.sdk.node_options import SharedOptions
 from pyswarm.sdk.operations import ApiObject, InProcess, local
 from pyswarm.storage import MemoryDirectory
 

@@ -6,7 +6,8 @@ existing dashboards work. The others begin with ``pyswarm_``.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from prometheus_client import CollectorRegistry, generate_latest
@@ -19,9 +20,10 @@ from prometheus_client.metrics_core import (
 from prometheus_client.registry import Collector
 
 from pyswarm.durations import Histogram
+from pyswarm.ioutil.loops import ASK_TIMEOUT_S
 from pyswarm.model import Node, NodeState, Role, Service, Task, TaskState
 from pyswarm.orchestrator.diagnosis import BEHIND, node_problem, service_state, summarize
-from pyswarm.sdk.backends.protocols import Backend, require_node
+from pyswarm.sdk.backends.protocols import Backend, has_node, require, with_timeout
 from pyswarm.sdk.raft_status import LogStatus
 from pyswarm.sdk.status import Status
 
@@ -56,19 +58,16 @@ class StatusCollector(Collector):
         return metrics_of(self._look(), self._read())
 
 
-def collector(backend: Backend) -> StatusCollector:
-    """See ``cluster.collector``."""
-    member = require_node(backend, "collector")
+def collector(backend: Backend, status: Callable[[], Awaitable[Status]]) -> StatusCollector:
+    """See ``cluster.collector``. ``status`` asks a node that runs in another process."""
+    require(backend, "collector")
+    if has_node(backend):
+        return StatusCollector(partial(backend.loop.ask, backend.current_status))
 
-    def read() -> Contents | None:
-        if not member.is_manager:
-            return None
-        store, now = member.store, member.now()
-        return Contents(list(store.nodes()), list(store.services()), list(store.tasks()), now)
+    async def ask() -> Status:
+        return await with_timeout(status, ASK_TIMEOUT_S)
 
-    return StatusCollector(
-        lambda: member.loop.ask(member.current_status), lambda: member.loop.ask(read)
-    )
+    return StatusCollector(partial(backend.loop.call, ask))
 
 
 def exposition(status: Status, contents: Contents | None = None) -> bytes:

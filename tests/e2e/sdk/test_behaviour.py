@@ -1,5 +1,5 @@
 """One suite for every way of calling the API: trio, asyncio, uvloop and blocking code, each with a
-node of its own and through ``Cluster.connect``.
+node in its own process, in a child process, and through ``Cluster.connect``.
 
 A behaviour is written once, as a coroutine. ``done(x)`` awaits ``x`` if the API made it awaitable.
 """
@@ -31,8 +31,12 @@ def greeter(task) -> None:
     task.wait_stop(None)
 
 
+def echo(task) -> None:
+    task.log(task.command[0])
+
+
 def executor() -> CallableExecutor:
-    return CallableExecutor({"echo": lambda task: task.log(task.command[0]), "greeter": greeter})
+    return CallableExecutor({"echo": echo, "greeter": greeter})
 
 
 @asynccontextmanager
@@ -98,7 +102,14 @@ class Caller:
         *("trio", "asyncio", "blocking", "asyncio-connect"),
         *(
             pytest.param(one, marks=pytest.mark.long)
-            for one in ("uvloop", "trio-connect", "blocking-connect", "trio-thread")
+            for one in (
+                "uvloop",
+                "trio-connect",
+                "blocking-connect",
+                "trio-thread",
+                "asyncio-process",
+                "blocking-process",
+            )
         ),
     ]
 )
@@ -109,6 +120,8 @@ def caller(request: pytest.FixtureRequest, tmp_path: Path):
         if place == "connect":
             stack.enter_context(blocking.Block(daemon(tmp_path)))
             yield Caller(style, lambda: cls.connect(tmp_path / "control.sock"))
+        elif place == "process":
+            yield Caller(style, lambda: cls.init(executor=executor(), own_process=True))
         else:
             yield Caller(style, lambda: cls.init(executor=executor(), own_thread=bool(place)))
 

@@ -10,9 +10,9 @@ import pytest
 from first_mistakes import MISTAKES, check_first_mistakes, message
 from pyswarm import Cluster, InvalidArgument, LocalSwarm, NetworkSpec, NodeSpec, blocking
 from pyswarm.errors import UnknownKeyword
-from pyswarm.runtime.node_options import JoinOptions
 from pyswarm.scheduler import planfile
 from pyswarm.sdk import options
+from pyswarm.sdk.node_options import JoinOptions
 from pyswarm.testing import placement
 
 

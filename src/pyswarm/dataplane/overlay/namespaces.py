@@ -7,7 +7,6 @@ removed after a node was killed.
 from __future__ import annotations
 
 import ctypes
-import fcntl
 import os
 import stat
 from collections.abc import Iterator
@@ -74,6 +73,8 @@ def new() -> int:
 def close_sockets_on_fork(namespace: int) -> None:
     """Keep the current sockets of ``namespace`` out of forked children, including those that
     libraries opened. A single one would keep the namespace, its links and their ports alive."""
+    import fcntl  # Unix only
+
     wanted = os.fstat(namespace)
     for descriptor in map(int, os.listdir("/proc/self/fd")):
         with suppress(OSError):  # another thread may close it

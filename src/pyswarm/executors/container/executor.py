@@ -69,6 +69,7 @@ from pyswarm.executors.container.watch import EngineWatch
 from pyswarm.executors.field_support import Support
 from pyswarm.executors.images import command_line
 from pyswarm.exports import exported_by
+from pyswarm.ioutil.recreatable import Recreatable
 from pyswarm.ioutil.signals import stop_signal
 from pyswarm.model.engine import Command, Image, Volume
 from pyswarm.model.objects import NodeDescription
@@ -78,7 +79,7 @@ logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
 
 @exported_by("pyswarm.executors")
-class ContainerExecutor:
+class ContainerExecutor(Recreatable):
     """Runs each task as a container of the engine at ``engine``: an address (``unix:///…``,
     ``tcp://…``), or by default the one that the docker CLI would use.
 

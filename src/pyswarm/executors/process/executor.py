@@ -66,6 +66,7 @@ from pyswarm.ioutil import private_paths
 from pyswarm.ioutil.capabilities import can_make_namespaces
 from pyswarm.ioutil.paths import absolute_path, checked_path
 from pyswarm.ioutil.process_table import below, usage_below
+from pyswarm.ioutil.recreatable import Recreatable
 from pyswarm.ioutil.signals import stop_signal
 from pyswarm.ioutil.thread import OwnThread
 from pyswarm.model.engine import Command, Image, Volume
@@ -92,7 +93,7 @@ PLUGINS = (
 
 
 @exported_by("pyswarm.executors")
-class ProcessExecutor:
+class ProcessExecutor(Recreatable):
     """Runs each task as a process of this host. One executor belongs to one node.
 
     ``state_dir`` keeps volumes and the tasks' logs over a restart; without it they are in a

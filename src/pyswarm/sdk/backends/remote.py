@@ -127,6 +127,12 @@ class RemoteBackend(ForwardingBackend):
         return target._target, operation.name, own, encode([*bound.args[1:]]), encode(bound.kwargs)
 
 
+def forget_leadership(connection: Connection) -> None:
+    """Stop reporting the connection's node as the leader, because its process has ended."""
+    if connection.about is not None:
+        connection.about = [*connection.about[:3], False, *connection.about[4:]]
+
+
 @asynccontextmanager
 async def open_connection(
     url: str | os.PathLike[str], *, write: bool = True

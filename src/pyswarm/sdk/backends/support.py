@@ -77,6 +77,18 @@ REMOTE: Unsupported = {
     "node": None,
 }
 
+_IN_THE_NODE = "this function must run in the node: start it without own_process=True"
+
+CHILD: Unsupported = {
+    "driver_functions": Refusal(
+        "a driver function cannot be sent to the node's process", _IN_THE_NODE, FailedPrecondition
+    ),
+    "image_resolver": Refusal(
+        "an image resolver cannot be sent to the node's process", _IN_THE_NODE, FailedPrecondition
+    ),
+    "node": None,
+}
+
 DOCKER: Unsupported = {
     "backup": _not_on_docker(
         "backup()",

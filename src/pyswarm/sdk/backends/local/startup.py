@@ -19,6 +19,7 @@ from pyswarm.errors import InvalidArgument, SwarmError
 from pyswarm.ioutil.clock import loop_entropy, simulated_clock, virtual_clock
 from pyswarm.ioutil.collector import keep_frozen
 from pyswarm.ioutil.errorgroups import plain_errors
+from pyswarm.ioutil.greenlets import check_node_can_run
 from pyswarm.ioutil.loops import trio_loop
 from pyswarm.ioutil.startable import Startable
 from pyswarm.model import NodeDescription
@@ -76,6 +77,7 @@ async def running(settings: Settings, prepare: Prepare, wait: Wait) -> AsyncIter
 async def _member(settings: Settings, prepare: Prepare) -> AsyncIterator[Member]:
     callers.client.set(callers.THIS_PROGRAM)  # a daemon may start a node for one of its clients
     _check_clock(settings)
+    check_node_can_run()
     prepared: Prepared = await prepare()
     try:
         restore_commit_hint(prepared.machine, prepared.disk)

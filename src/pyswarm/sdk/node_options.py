@@ -2,23 +2,11 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping, Sequence
-from typing import TypeAlias, TypedDict
+from typing import TypedDict
 
-from pyswarm.agent import Executor
 from pyswarm.exports import exported_by
-from pyswarm.ioutil.observe import Observer
-from pyswarm.ipam import IpamDriver
-from pyswarm.model import Availability
-from pyswarm.node.admission import AdmissionFunction
-from pyswarm.raft import RaftConfig
-from pyswarm.runtime.network import Transport
-from pyswarm.scheduler import Filter, FilterFunction, Strategy
-from pyswarm.storage import MemoryDirectory, Storage
-
-StateDir: TypeAlias = str | os.PathLike[str] | MemoryDirectory
-"""Where a node's state is kept: a directory, or one in memory that outlives the node."""
+from pyswarm.sdk import core
 
 
 class SharedOptions(TypedDict, total=False):
@@ -28,24 +16,24 @@ class SharedOptions(TypedDict, total=False):
     """The address that a ``TlsNetwork`` listens on. The default is 0.0.0.0:2377."""
     data_path_addr: str | None
     """The address for the traffic of overlay networks, if it is not the advertised one."""
-    availability: Availability | str | None
+    availability: core.Availability | str | None
     """Whether a new node takes tasks: ``"active"`` (the default), ``"pause"`` or ``"drain"``."""
     own_thread: bool
     """Run the node in a thread of its own under trio too. Under asyncio it always has one."""
     tune_gc: bool
     """Freeze long-lived objects, which shortens the garbage collector's pauses in large swarms."""
-    observer: Observer | None
+    observer: core.Observer | None
     """Receives the node's log events and measurements."""
-    raft: RaftConfig | None
+    raft: core.RaftConfig | None
     """Overrides the timing of Raft."""
-    strategy: Strategy | str | None
+    strategy: core.Strategy | str | None
     """Ranks nodes for a task while this node leads: ``"spread"``, ``"binpack"``,
     ``"least-fragmentation"`` or an object."""
-    filters: Sequence[Filter | FilterFunction] | None
+    filters: Sequence[core.Filter | core.FilterFunction] | None
     """Custom filters that exclude nodes for a task while this node leads."""
-    admission: Sequence[AdmissionFunction] | None
+    admission: Sequence[core.AdmissionFunction] | None
     """Functions that validate or change each service spec, in order, while this node leads."""
-    ipam: Mapping[str, IpamDriver] | None
+    ipam: Mapping[str, core.IpamDriver] | None
     """Custom IPAM drivers, by the name that networks use for them."""
 
 
@@ -56,12 +44,15 @@ class NodeOptions(SharedOptions, total=False):
     None always selects the default.
     """
 
-    network: Transport | None
+    own_process: bool
+    """Run the node in a child process, so that a busy application cannot delay it. The node gets
+    a copy of each other option, so functions and classes in them must be importable."""
+    network: core.Transport | None
     """Connects the nodes: a ``MemoryNetwork`` within one process, or a ``TlsNetwork`` between
     hosts. The default is a ``TlsNetwork`` if there is a ``listen_addr``."""
-    executor: Executor | None
+    executor: core.Executor | None
     """Runs the node's tasks. The default runs processes on Linux, and functions elsewhere."""
-    storage: Storage | None
+    storage: core.Storage | None
     """A key-value store for the node's state, in place of a ``state_dir``."""
     advertise_addr: str | None
     """The address at which other nodes reach this one."""
@@ -75,5 +66,9 @@ class NodeOptions(SharedOptions, total=False):
 class JoinOptions(NodeOptions, total=False):
     """The keywords of ``Cluster.join``."""
 
-    state_dir: StateDir | None
+    state_dir: core.StateDir | None
     """The directory for the node's state. By default the state is kept in memory."""
+
+
+OPTIONS: tuple[str, ...] = tuple(JoinOptions.__annotations__)
+"""The names of these keywords."""

@@ -1,0 +1,20 @@
+"""Objects that another process can create again from their constructor's arguments."""
+
+from __future__ import annotations
+
+from typing import Any, Self
+
+
+class Recreatable:
+    """A base class for executors, which hold threads and files and so cannot be pickled."""
+
+    __arguments: tuple[tuple[Any, ...], dict[str, Any]]
+
+    def __new__(cls, *args: object, **kwargs: object) -> Self:
+        made = super().__new__(cls)
+        made.__arguments = args, kwargs
+        return made
+
+    def _constructor_arguments(self) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        """Return the positional and keyword arguments that create an equivalent object."""
+        return self.__arguments

@@ -1,0 +1,107 @@
+"""Describes a constructor's call as data, so that the node's process can repeat it.
+
+Arguments are pickled, and travel only from a process to its own child. Functions and classes go by
+name, so the child must be able to import them; other objects are copied.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import pickle
+import sys
+from collections.abc import Mapping
+from functools import partial
+from types import FunctionType
+from typing import Any
+
+import attrs
+
+from pyswarm.errors import InvalidArgument
+from pyswarm.ioutil.recreatable import Recreatable
+
+IMPORTABLE = (
+    "define functions and classes at the top level of a module other than the main program, give "
+    "objects only plain data, or run the node in this process"
+)
+_IN_PROCESS_ONLY = {
+    "MemoryNetwork": "a MemoryNetwork connects only the nodes of one process",
+    "MemoryDirectory": "a MemoryDirectory exists only in this process",
+}
+
+
+@attrs.frozen(kw_only=True)
+class Launch:
+    """What a new process needs to know. It may contain secrets."""
+
+    constructor: str
+    arguments: Mapping[str, bytes] = attrs.field(repr=False)
+    """The pickle of each argument, so that an error can name the one that fails."""
+    directory: str
+    """The directory of the sockets."""
+    is_temporary: bool
+    """Whether the directory belongs to one application process, and ends with it."""
+    has_observer: bool
+    uses_asyncio: bool
+    client: str
+    """The id of the client that starts the process."""
+    log_level: int = 0
+    is_restart: bool = False
+    unlock_key: str | None = attrs.field(default=None, repr=False)
+    """The latest key that an earlier process reported; it replaces that of the arguments."""
+
+
+def pack(arguments: Mapping[str, Any]) -> dict[str, bytes]:
+    """Pickle each argument. Raises ``InvalidArgument`` for one that the child could not rebuild."""
+    packed = {}
+    for name, value in arguments.items():
+        try:
+            _Pickler(data := io.BytesIO()).dump(value)
+        except Exception as problem:  # an object's own __reduce__ may raise anything
+            raise InvalidArgument(
+                f"own_process=True cannot pass {name} to the node's process: {problem}",
+                hint=IMPORTABLE,
+            ) from None
+        packed[name] = data.getvalue()
+    return packed
+
+
+def unpack(arguments: Mapping[str, bytes]) -> dict[str, Any]:
+    """Return the arguments of :func:`pack`. Raises ``InvalidArgument`` if an import fails."""
+    unpacked = {}
+    for name, data in arguments.items():
+        try:
+            unpacked[name] = pickle.loads(data)
+        except Exception as problem:
+            raise InvalidArgument(
+                f"the node's process cannot load {name}: {type(problem).__name__}: {problem}",
+                hint=IMPORTABLE,
+            ) from None
+    return unpacked
+
+
+class _Pickler(pickle.Pickler):
+    def reducer_override(self, value: Any) -> Any:
+        if isinstance(value, type | FunctionType):
+            _check_importable(value)
+        elif isinstance(value, Recreatable):
+            args, kwargs = value._constructor_arguments()
+            return partial(type(value), *args, **kwargs), ()
+        return NotImplemented
+
+
+def _check_importable(value: type | FunctionType) -> None:
+    name, module = value.__qualname__, value.__module__ or ""
+    if module.startswith("pyswarm") and name in _IN_PROCESS_ONLY:
+        raise pickle.PicklingError(_IN_PROCESS_ONLY[name])
+    if "<lambda>" in name:
+        raise pickle.PicklingError("a lambda cannot be imported")
+    if "<locals>" in name:
+        raise pickle.PicklingError(f"{name} is defined inside a function")
+    if sys.modules.get(module) is sys.modules["__main__"]:  # multiprocessing gives it two names
+        raise pickle.PicklingError(f"{name} is defined in __main__, which that process never runs")
+
+
+def module_path() -> list[str]:
+    """Return ``sys.path`` for a process that may have another working directory."""
+    return [os.path.abspath(one) for one in sys.path if isinstance(one, str | os.PathLike)]

@@ -1,0 +1,160 @@
+"""Starts a node's process, and finds out what kind of process the application is."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import pickle
+import socket
+import subprocess
+import sys
+import threading
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import trio
+
+from pyswarm.control.meeting import LOCK
+from pyswarm.errors import FailedPrecondition
+from pyswarm.ioutil import fork
+from pyswarm.sdk.backends.child.description import Launch, module_path
+from pyswarm.sdk.backends.child.methods import OUTPUT
+
+MODULE = "pyswarm.daemon.child"
+PROGRAM = (
+    "import pickle, sys; sys.path[:] = pickle.load(sys.stdin.buffer); "
+    f"import pyswarm, {MODULE}; {MODULE}.main(pyswarm.Cluster)"
+)
+EXIT_POLL_S = 0.01
+OUTPUT_CHARACTERS_MAX = 2000  # of a crashed process, in an error
+
+_FORKED_WITHOUT_EXEC = 0x40  # Linux's PF_FORKNOEXEC
+
+
+class Child:
+    """A node's process that this one has started."""
+
+    def __init__(
+        self, process: subprocess.Popen[bytes], stdin: socket.socket, output: Path
+    ) -> None:
+        self._process = process
+        self._stdin = trio.SocketStream(fork.close_on_fork(trio.socket.from_stdlib_socket(stdin)))
+        self._output = output
+        # A shared node may outlive this client's block, and must not become a zombie then.
+        self._reaper = threading.Thread(target=process.wait, name="pyswarm reaper", daemon=True)
+        self._reaper.start()
+
+    @classmethod
+    def start(cls, directory: Path, cwd: str) -> Child | None:
+        """Start a process that inherits the directory's lock. Returns None if another process holds
+        that lock. Raises ``OSError``."""
+        with fork.no_fork, ExitStack() as inherited:
+            lock = os.open(directory / LOCK, os.O_RDWR | os.O_CREAT, 0o600)
+            inherited.callback(os.close, lock)
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                return None
+            output = os.open(directory / OUTPUT, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+            inherited.callback(os.close, output)
+            for descriptor in (lock, output):
+                with suppress(OSError):  # some file systems have no modes
+                    os.fchmod(descriptor, 0o600)  # whatever the umask
+            ours, theirs = fork.socket_pair()
+            inherited.enter_context(theirs)
+            try:
+                process = subprocess.Popen(
+                    [_interpreter(), "-P", "-c", PROGRAM, str(lock)],
+                    stdin=theirs.fileno(),
+                    stdout=output,
+                    stderr=output,
+                    pass_fds=[lock],
+                    cwd=cwd if os.path.isdir(cwd) else "/",
+                    start_new_session=True,  # Ctrl-C is for the application, which stops the node
+                )
+            except BaseException:
+                ours.close()
+                raise
+        return cls(process, ours, directory / OUTPUT)
+
+    async def send(self, launch: Launch) -> None:
+        """Tell the process what to run."""
+        with suppress(trio.BrokenResourceError):  # it has died, which `has_exited` shows
+            await self._stdin.send_all(pickle.dumps(module_path()) + pickle.dumps(launch))
+
+    @property
+    def pid(self) -> int:
+        """The process's id."""
+        return self._process.pid
+
+    @property
+    def has_exited(self) -> bool:
+        """Whether the process has ended."""
+        return not self._reaper.is_alive()
+
+    async def wait(self) -> None:
+        """Wait until the process has ended."""
+        while not self.has_exited:  # noqa: ASYNC110 - a thread learns it
+            await trio.sleep(EXIT_POLL_S)
+
+    def kill(self) -> None:
+        """End the process at once."""
+        if not self.has_exited:
+            self._process.kill()
+
+    def close(self) -> None:
+        """Close the process's input, by which it knows that this process may still connect."""
+        self._stdin.socket.close()
+
+    def how_it_ended(self) -> str:
+        """Return the exit status of the process, with the end of its output."""
+        code, output = self._process.returncode or 0, ""
+        with suppress(OSError):
+            output = self._output.read_text("utf-8", "replace")[-OUTPUT_CHARACTERS_MAX:].strip()
+        status = f"was killed by signal {-code}" if code < 0 else f"exited with status {code}"
+        return f"{status}: {output}" if output else status
+
+
+def _interpreter() -> str:
+    """Return the path of this Python. In a host such as uWSGI, ``sys.executable`` is the host."""
+    version = f"python{sys.version_info.major}.{sys.version_info.minor}"
+    for path in (Path(sys.executable or ""), Path(sys.prefix, "bin", version)):
+        if path.name.lower().startswith(("python", "pypy")) and os.access(path, os.X_OK):
+            return str(path)
+    raise FailedPrecondition(
+        f"own_process=True needs a Python interpreter, but this program is {sys.executable!r}",
+        hint="set sys.executable to the interpreter, or run the node in this process",
+    )
+
+
+def server_pid() -> int:
+    """Return the id of the server whose worker this process is, or 0 if it is no worker.
+
+    Servers create their workers by ``fork`` (gunicorn, uWSGI) or by ``multiprocessing`` (uvicorn).
+    """
+    multiprocessing = sys.modules.get("multiprocessing")
+    is_worker = multiprocessing is not None and multiprocessing.parent_process() is not None
+    if fields := _status("self"):
+        is_worker |= bool(int(fields[7]) & _FORKED_WITHOUT_EXEC)
+    else:
+        is_worker |= "gunicorn.arbiter" in sys.modules
+    return os.getppid() if is_worker else 0
+
+
+def ends_container(pid: int) -> bool:
+    """Return whether the end of this process is likely to kill all others, as that of a container's
+    main program does."""
+    own, first = _status(pid), _status(1)
+    if not own or not first or first[0] in ("systemd", "init"):
+        return False
+    return pid == 1 or int(own[2]) == 1
+
+
+def _status(pid: int | str) -> list[str]:
+    """Return the fields of ``/proc/PID/stat`` from the program's name on; none without it."""
+    try:
+        text = Path(f"/proc/{pid}/stat").read_text("utf-8", "replace")
+    except OSError:
+        return []
+    name, _, rest = text.partition("(")[2].rpartition(")")
+    return [name, *rest.split()]

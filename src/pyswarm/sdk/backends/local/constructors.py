@@ -1,0 +1,131 @@
+"""Turns the arguments of the constructors of ``Cluster`` into the steps that start a node.
+
+This is separate from ``Cluster`` because a node's own process does it too. Each function checks its
+arguments and raises ``InvalidArgument`` before anything runs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+import attrs
+
+from pyswarm.runtime import bootstrap
+from pyswarm.runtime.bootstrap import Prepare, Settings
+from pyswarm.runtime.recovery import resuming
+from pyswarm.runtime.tls import TlsNetwork
+from pyswarm.sdk.authority import Pem, given_root
+from pyswarm.sdk.backends.local.forming import Replica
+from pyswarm.sdk.backends.local.startup import Wait, at_once, until_joined, until_ready
+from pyswarm.sdk.node_options import OPTIONS
+
+MAY_BE_IN_MEMORY = ("init", "join", "form")
+"""The constructors that work without a state directory."""
+
+
+@attrs.frozen
+class Plan:
+    """How to start a node: prepare it, run it, and wait for what the caller's block needs."""
+
+    settings: Settings
+    first: tuple[Prepare, Wait]
+    takeover: tuple[Prepare, Wait] = attrs.field()
+    """The steps for a node whose clients are in service already. They must not time out."""
+
+    @takeover.default
+    def _same(self) -> tuple[Prepare, Wait]:
+        return self.first
+
+
+def plan(constructor: str, arguments: Mapping[str, Any]) -> Plan:
+    """Return the plan for a call of ``Cluster.<constructor>``."""
+    return _CONSTRUCTORS[constructor](**arguments)
+
+
+def restart(constructor: str, arguments: Mapping[str, Any], unlock_key: str | None) -> Plan:
+    """Return the plan that starts again the node which such a call has started before."""
+    if constructor in ("init", "join", "open"):
+        options = {key: arguments[key] for key in OPTIONS if key in arguments}
+        return _open(**options, unlock_key=unlock_key or arguments.get("unlock_key"))
+    return plan(constructor, {**arguments, "unlock_key": unlock_key or arguments["unlock_key"]})
+
+
+def _init(
+    *,
+    default_addr_pools: Sequence[str],
+    subnet_size: int,
+    autolock: bool,
+    root_cert: Pem | None,
+    root_key: Pem | None,
+    **options: Any,
+) -> Plan:
+    settings = bootstrap.settings(options)
+    swarm = bootstrap.new_swarm(
+        default_addr_pools=default_addr_pools,
+        subnet_size=subnet_size,
+        autolock=autolock,
+        root_ca=given_root(root_cert, root_key, settings.network),
+    )
+    return Plan(settings, (bootstrap.init_swarm(settings, swarm), until_ready))
+
+
+def _join(*, remote_addrs: str | Sequence[str], token: str, **options: Any) -> Plan:
+    settings = bootstrap.settings(options)
+    remotes = bootstrap.remotes(remote_addrs, options)
+    prepare = bootstrap.join(settings, remotes, bootstrap.checked_token(token))
+    return Plan(settings, (prepare, until_joined))
+
+
+def _open(*, unlock_key: str | None, force_new_cluster: bool = False, **options: Any) -> Plan:
+    settings = bootstrap.settings(options)
+    prepare = bootstrap.reopen(settings, resuming(unlock_key, force_new_cluster))
+    return Plan(settings, (prepare, at_once))
+
+
+def _open_or_init(
+    *,
+    default_addr_pools: Sequence[str],
+    subnet_size: int,
+    autolock: bool,
+    unlock_key: str | None,
+    **options: Any,
+) -> Plan:
+    settings = bootstrap.settings(options)
+    swarm = bootstrap.new_swarm(
+        default_addr_pools=default_addr_pools, subnet_size=subnet_size, autolock=autolock
+    )
+    prepare = bootstrap.reopen_or_found(settings, swarm, resuming(unlock_key))
+    return Plan(settings, (prepare, at_once))
+
+
+def _form(
+    *,
+    peers: str | Sequence[str],
+    secret: str | Sequence[str],
+    managers: int | None,
+    elastic: bool | None,
+    bootstrap_expect: int | None,
+    timeout: float | None,
+    default_addr_pools: Sequence[str],
+    subnet_size: int,
+    unlock_key: str | None,
+    **options: Any,
+) -> Plan:
+    settings = bootstrap.settings({**options, "network": options.get("network") or TlsNetwork()})
+    swarm = bootstrap.new_swarm(default_addr_pools=default_addr_pools, subnet_size=subnet_size)
+    how = resuming(unlock_key)
+    replica = Replica(
+        settings, swarm, how, peers, secret, managers, timeout, elastic, bootstrap_expect
+    )
+    later = replica.without_timeout()
+    return Plan(replica.settings, (replica.prepare, replica.wait), (later.prepare, later.wait))
+
+
+_CONSTRUCTORS: Mapping[str, Callable[..., Plan]] = {
+    "init": _init,
+    "join": _join,
+    "open": _open,
+    "open_or_init": _open_or_init,
+    "form": _form,
+}

@@ -1,0 +1,35 @@
+"""Parts of a node that its own process can import, for the tests of ``own_process=True``."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+
+import attrs
+
+
+async def asyncio_task(task) -> None:
+    await asyncio.sleep(0)
+    task.log(f"pid {os.getpid()}")
+    await asyncio.sleep(3600)
+
+
+def noisy_admission(spec, request):
+    print(f"admitting {spec.name}")
+    return attrs.evolve(spec, labels={"pid": str(os.getpid())})
+
+
+@attrs.frozen
+class Excluding:
+    """A filter that is described by its data."""
+
+    service: str
+    name: str = "excluding"
+
+    def __call__(self, task, node) -> bool:
+        return task.service_name != self.service
+
+
+class KillsItsReader:
+    def __reduce__(self):
+        return os._exit, (7,)
