@@ -196,7 +196,7 @@ def drawing(curves: Mapping[str, Mapping[str, Sequence[float]]]) -> str:
             return left + (demand - 70) * 5.5
 
         def y(allocated: float) -> float:
-            return round(270 - (max(allocated, 60) - 60) * 6, 1)
+            return round(270 - (allocated - 60) * 6, 1)
 
         def text(at_x: float, at_y: float, words: object, anchor: str = "middle") -> str:
             return f'<text x="{at_x}" y="{at_y}" text-anchor="{anchor}">{words}</text>'
@@ -213,7 +213,8 @@ def drawing(curves: Mapping[str, Mapping[str, Sequence[float]]]) -> str:
             parts.append(text(x(70), y(best) - 4, f"FGD at 130 %: {best} %", "start"))
         for number, (strategy, points) in enumerate(by_strategy.items()):
             colour, top = COLOURS[number % len(COLOURS)], 225 + 16 * number
-            line = " ".join(f"{x(at)},{y(points[at])}" for at in range(70, len(points)))
+            visible = (at for at in range(70, len(points)) if points[at] >= 60)
+            line = " ".join(f"{x(at)},{y(points[at])}" for at in visible)
             parts.append(
                 f'<polyline points="{line}" fill="none" stroke="{colour}" stroke-width="2"/>'
             )

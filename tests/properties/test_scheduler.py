@@ -310,6 +310,7 @@ def test_decides_as_the_reference_when_it_forgets_early(data: st.DataObject) -> 
         mock.patch.object(placement_module, "SKIPPED_MAX", 0),
         mock.patch.object(rankings_module, "POOL_ENTRIES_MIN", data.draw(st.integers(0, 20))),
         mock.patch.object(rankings_module, "POOL_ENTRIES_PER_NODE", 0),
+        mock.patch.object(rankings_module, "POOLS_WANTED", 0),
         mock.patch.object(rankings_module, "SHAPES_MAX", 1),
         mock.patch.object(rankings_module, "NODES_PER_CLASS_MIN", 0),
         mock.patch.object(rankings_module, "CLASSES_SLACK", 0),
@@ -610,6 +611,7 @@ def test_packing_in_order_is_packing_by_looking_at_all(data: st.DataObject, slac
         mock.patch.object(strategy_module, "SLACK", slack),
         mock.patch.object(rankings_module, "POOL_ENTRIES_MIN", slack),
         mock.patch.object(rankings_module, "POOL_ENTRIES_PER_NODE", slack),
+        mock.patch.object(rankings_module, "POOLS_WANTED", 0),
     ):
         world = Packing(data.draw)
         steps_of = [step for step in STEPS if step not in (World.remove_task, World.remove_node)]

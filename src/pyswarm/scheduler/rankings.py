@@ -19,6 +19,8 @@ from pyswarm.scheduler.twins import Twins
 
 POOL_ENTRIES_MIN = 1 << 18  # entries that all pools may hold (10 MB), or eight a node if more
 POOL_ENTRIES_PER_NODE = 8
+POOLS_WANTED = 256  # shapes in use on a busy cluster; a lost pool costs a pass over all nodes
+POOLS_WANTED_ENTRIES_MAX = 1 << 21  # the most entries that are granted for them (80 MB)
 SHAPES_MAX = 4096  # kilobytes of cached shapes; most take one, and all are cheap to recompute
 NODES_PER_CLASS_MIN = 4  # below this average, looking at classes first saves nothing
 CLASSES_SLACK = 1024  # verdicts on deleted classes that a shape may keep
@@ -162,7 +164,8 @@ class Rankings(ClusterState):
         # Measuring takes time in proportion to the number of rankings, so many are measured rarely.
         rankings = len(self.pools) + len(self.scored) + len(self.views)
         self._evictions_skipped = rankings // RANKINGS_PER_SKIP
-        budget = max(POOL_ENTRIES_MIN, POOL_ENTRIES_PER_NODE * len(self.by_id))
+        wanted = min(POOLS_WANTED * len(self.by_id), POOLS_WANTED_ENTRIES_MAX)
+        budget = max(POOL_ENTRIES_MIN, wanted, POOL_ENTRIES_PER_NODE * len(self.by_id))
         pools = sum(pool.members + 1 for pool in self.pools.values())
         views = sum(view.members for view in self.views.values())
         while pools > budget and len(self.pools) > 1:
