@@ -175,7 +175,11 @@ if TYPE_CHECKING:
         plan as plan,
     )
     from pyswarm.sdk.authority import Rotation as Rotation, RotationProgress as RotationProgress
-    from pyswarm.sdk.controllers import Requeue as Requeue
+    from pyswarm.sdk.controllers import (
+        Controller as Controller,
+        ControllerMetrics as ControllerMetrics,
+        Requeue as Requeue,
+    )
     from pyswarm.sdk.convergence import Chained as Chained
     from pyswarm.sdk.dashboard import Dashboard as Dashboard
     from pyswarm.sdk.events import Event as Event, Position as Position
@@ -281,7 +285,7 @@ _NAMES_BY_MODULE = {
     "pyswarm.runtime.task_usage": "TaskUsage",
     "pyswarm.scheduler": "BinPack Explanation Filter Plan Spread Strategy plan",
     "pyswarm.sdk.authority": "Rotation RotationProgress",
-    "pyswarm.sdk.controllers": "Requeue",
+    "pyswarm.sdk.controllers": "Controller ControllerMetrics Requeue",
     "pyswarm.sdk.convergence": "Chained",
     "pyswarm.sdk.dashboard": "Dashboard",
     "pyswarm.sdk.events": "Event Position",

@@ -83,6 +83,8 @@ from pyswarm.scheduler.filters import FilterFunction
 from pyswarm.scheduler.strategy import Strategy
 from pyswarm.sdk.authority import Pem
 from pyswarm.sdk.authority import RotationProgress
+from pyswarm.sdk.controller_watches import Watches
+from pyswarm.sdk.controllers import ControllerMetrics
 from pyswarm.sdk.dashboard import Dashboard
 from pyswarm.sdk.deployment import Files
 from pyswarm.sdk.deployment import ResolveImage
@@ -717,13 +719,22 @@ class Cluster(Block[Cluster]):
         kind: str | None = None,
         concurrency: int = 16,
         ttl: float | str = 10.0,
-    ) -> Startable[Singleton]:
+        timeout: float | str | None = None,
+        watches: Watches | None = None,
+    ) -> Startable[Controller]:
         """Call ``await reconcile(obj, cluster)`` for the :meth:`objects` of a kind, during a block.
 
         It is called at the start, and after an object or something that it owns has changed. Its
         result is the object's status, or a :class:`Requeue`. If it raises, that object is tried
         again with back-off. An object owns what is created through the ``cluster`` argument. When
         it is removed, ``finalize`` is called until it succeeds, and then all of that is removed.
+
+        A call is cancelled when its object is removed. After ``timeout``, it is cancelled and
+        counts as failed. Blocking code cannot be cancelled, and checks ``obj.is_cancelled``.
+
+        ``watches`` names other things whose changes cause calls: ``"node"``, ``"service"`` or a
+        class of objects. Each maps to a function that takes the changed thing's handle and returns
+        the names of the objects to reconcile, or to None for all of them.
 
         The controller is a :meth:`singleton` with this ``ttl``, and its writes are fenced. At most
         ``concurrency`` calls run at once, and one for each object. See docs/orchestrators.md.
@@ -822,6 +833,12 @@ class Cluster(Block[Cluster]):
     def object_kinds(self) -> builtins.list[str]:
         """Return the kinds of which applications have stored :meth:`objects`, sorted by name."""
 
+class Controller(Singleton):
+    """This process's part in a controller, from :meth:`Cluster.controller`."""
+    @property
+    def metrics(self) -> ControllerMetrics:
+        """The state of the queue, and the counts of calls. Any thread may read this."""
+
 class Handle(SyncProxy, Generic[T__]):
     """One object of the swarm. ``value`` is the object as this handle last read it."""
     kind: ClassVar[str]
@@ -873,6 +890,16 @@ class ObjectHandle(SyncProxy, Generic[S]):
     def error(self) -> str:
         """The exception of the controller's last call; empty if that call succeeded."""
     @property
+    def running_since(self) -> float | None:
+        """When the controller's present call began, if it has been running for 30 seconds or more;
+        otherwise None.
+        """
+    @property
+    def created_at(self) -> float:
+        """When the object was created, in seconds since the Unix epoch. Its age is
+        ``cluster.now() - created_at``.
+        """
+    @property
     def version(self) -> int:
         """The log index of the object's last change, including changes of its status."""
     @property
@@ -886,7 +913,18 @@ class ObjectHandle(SyncProxy, Generic[S]):
         """Whether the object was removed, and waits for its controller's ``finalize``."""
     @property
     def owner(self) -> str:
-        """The id of the object whose controller created this one, or an empty string."""
+        """The id of the object whose controller created this one, or an empty string. Once that
+        object has been removed, it is its ``Kind/name``.
+        """
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether the controller's call that was given this handle has to stop. Blocking code
+        cannot be cancelled, so it checks this between steps. It is false for any other handle.
+        """
+    def wait_cancelled(self, timeout: float | None = None) -> bool:
+        """Wait until :attr:`is_cancelled` becomes true, for at most ``timeout`` seconds, and return
+        whether it has. A blocking ``reconcile`` uses this in place of ``time.sleep``.
+        """
     def to_dict(self) -> dict[str, Json]:
         """Return the object as plain JSON data, with the spec as it is stored."""
     def refresh(self, *, stale: bool = False) -> None:
@@ -938,12 +976,20 @@ class Objects(SyncProxy, Generic[S]):
         """Return the objects in order of creation. ``label`` is ``key`` or ``key=value``; several
         are alternatives.
         """
-    def watch(self) -> Stream[ObjectChange[S]]:
+    def watch(
+        self,
+        *,
+        name: str | None = None,
+        label: str | Sequence[str] = (),
+    ) -> Stream[ObjectChange[S]]:
         """Return a stream with a ``create`` for each present object, followed by every change.
 
         The present is the start of an ``async with`` block, or else the first read. The stream
         continues across elections, log compaction and restarts of a daemon, and never repeats a
         change. If changes are no longer available, it resynchronizes and sets ``after_gap``.
+
+        ``name`` and ``label`` (as in :meth:`list`) limit it to the matching objects. An object that
+        begins to match is reported as a ``create``, and one that no longer does as a ``remove``.
         """
 
 class ObjectWrites(SyncProxy, Generic[S]):

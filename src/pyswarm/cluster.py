@@ -56,6 +56,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
     def __init__(self, member: Backend) -> None:
         self._backend = member
         self._closed = trio.Event()  # set at the end of the cluster's block
+        self._controllers: list[
+            sdk.controllers.Controller
+        ] = []  # whose blocks are open, for their metrics
 
     # -- collections, each imported when it is first used
 
@@ -525,7 +528,9 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         kind: str | None = None,
         concurrency: int = 16,
         ttl: float | str = 10.0,
-    ) -> Startable[sdk.Singleton]:
+        timeout: float | str | None = None,
+        watches: sdk.controllers.Watches | None = None,
+    ) -> Startable[sdk.controllers.Controller]:
         """Call ``await reconcile(obj, cluster)`` for the :meth:`objects` of a kind, during a block.
 
         It is called at the start, and after an object or something that it owns has changed. Its
@@ -533,14 +538,26 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         again with back-off. An object owns what is created through the ``cluster`` argument. When
         it is removed, ``finalize`` is called until it succeeds, and then all of that is removed.
 
+        A call is cancelled when its object is removed. After ``timeout``, it is cancelled and
+        counts as failed. Blocking code cannot be cancelled, and checks ``obj.is_cancelled``.
+
+        ``watches`` names other things whose changes cause calls: ``"node"``, ``"service"`` or a
+        class of objects. Each maps to a function that takes the changed thing's handle and returns
+        the names of the objects to reconcile, or to None for all of them.
+
         The controller is a :meth:`singleton` with this ``ttl``, and its writes are fenced. At most
         ``concurrency`` calls run at once, and one for each object. See docs/orchestrators.md.
         """
-        objects = self.objects(cls, kind=kind)
-        control = sdk.controllers.ControllerOptions(objects, reconcile, finalize, concurrency)
+        objects, watched = (
+            self.objects(cls, kind=kind),
+            sdk.controllers.parse_watches(self, watches),
+        )
+        control = sdk.controllers.ControllerOptions(
+            objects, reconcile, finalize, concurrency, timeout, watched
+        )
         seconds = sdk.locks.checked_ttl(self, control.lock, ttl)
         block = sdk.controllers.controller(self, control, seconds)
-        return Startable("Singleton", block, self._backend.loop)
+        return Startable("Controller", block, self._backend.loop)
 
     def collector(self) -> Collector:
         """Return a collector of this node's metrics for a program's own ``prometheus_client``
@@ -551,7 +568,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         """
         from pyswarm.web.metrics import collector
 
-        return collector(self._backend, self.status)
+        return collector(self._backend, self.status, self._controllers)
 
     @reads
     async def plan(

@@ -21,7 +21,7 @@ import trio
 
 from pyswarm.errors import Cancelled, FailedPrecondition, LeaseLost, NotStarted, SwarmError
 from pyswarm.exports import exported_by
-from pyswarm.ioutil.errorgroups import is_cancellation, leaves, prevailing
+from pyswarm.ioutil.errorgroups import is_cancellation, is_exit, leaves, prevailing
 from pyswarm.ioutil.loops import (
     STOPPED,
     Interrupter,
@@ -339,7 +339,14 @@ class Startable(AbstractAsyncContextManager[T_co]):
         traceback: TracebackType | None,
     ) -> bool | None:
         if self._hosted is None:
-            return await self._block.__aexit__(cls, error, traceback)
+            try:
+                return await self._block.__aexit__(cls, error, traceback)
+            except BaseException as failure:
+                # The block's tasks are cancelled with the body, which must not hide its exception.
+                is_own = isinstance(error, Exception) and not isinstance(error, SwarmError)
+                if is_own and is_cancellation(failure) and not is_exit(failure):
+                    return False
+                raise
         interrupter, self._interrupter = self._interrupter, None
         rest = error if interrupter is None else interrupter.close(error)
         if await self._hosted.aexit(rest):

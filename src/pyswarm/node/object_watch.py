@@ -17,7 +17,7 @@ from contextlib import suppress
 from typing import Any, Literal
 
 from pyswarm.errors import Compacted
-from pyswarm.model import Resource
+from pyswarm.model import Resource, TaskState
 from pyswarm.node.objects import objects_of
 from pyswarm.store import Change, Commit, Store, Watch
 from pyswarm.store.indexes import OWNABLE_KINDS
@@ -34,6 +34,7 @@ Update = tuple[str, Any]
 - ``("put", resource)``: an object was created or changed.
 - ``("remove", resource)``: an object was removed.
 - ``("owned", id)``: something that belongs to the object with this id has changed.
+- ``("source", name)``: the sort of change that the next ``owned`` stands for.
 - ``("at", bookmark)``: the updates so far are complete up to this position. It ends every batch.
 """
 
@@ -41,12 +42,23 @@ BOOKMARK_EVERY = 100
 """A cursor reports its position after this many log entries about other things. Otherwise the
 position of an idle watch would drop out of the history, although it has missed nothing."""
 
+_FAILED = (TaskState.FAILED, TaskState.REJECTED)
+
 
 class ObjectCursor:
-    """A position in the history of one kind. With ``owned``, it also follows what objects own."""
+    """A position in the history of one kind. With ``owned``, it also follows what objects own.
+    With ``is_builtin``, the kind is one of the store's own, such as ``"node"``."""
 
-    def __init__(self, kind: str, *, owned: bool = False, after: Bookmark | None = None) -> None:
+    def __init__(
+        self,
+        kind: str,
+        *,
+        owned: bool = False,
+        after: Bookmark | None = None,
+        is_builtin: bool = False,
+    ) -> None:
         self._kind = kind
+        self._table = kind if is_builtin else "resource"
         self._owned = owned
         self._log, self._reported = after or ("", 0)
         self._store: Store | None = None
@@ -86,7 +98,7 @@ class ObjectCursor:
 
     def _open(self, store: Store, after: int) -> Watch:
         self.close()
-        kinds = (*OWNABLE_KINDS, "task") if self._owned else ("resource",)
+        kinds = (*OWNABLE_KINDS, "task") if self._owned else (self._table,)
         self._store, self._watch = store, store.watch(after, kinds)
         return self._watch
 
@@ -103,11 +115,14 @@ class ObjectCursor:
         """Return the objects as they were at ``version``, followed by the changes since."""
         watch = self._open(store, version)
         changes = [change for commit in _drain(watch) for change in commit.changes]
-        objects = {one.id: one for one in objects_of(store, self._kind)}
-        for change in reversed(changes):
-            if change.kind == "resource" and change.old is None:
+        found = (
+            objects_of(store, self._kind) if self._table == "resource" else store.all(self._kind)
+        )
+        objects = {one.id: one for one in found}
+        for change in filter(self._is_about_kind, reversed(changes)):
+            if change.old is None:
                 objects.pop(change.id, None)
-            elif change.kind == "resource" and change.old.spec.kind == self._kind:
+            else:
                 objects[change.id] = change.old
         present = [("list", tuple(objects)), *[("put", one) for one in objects.values()]]
         since = [update for change in changes for update in self._updates(store, change)]
@@ -117,14 +132,22 @@ class ObjectCursor:
         self._reported = version
         return "at", (self._log, version)
 
+    def _is_about_kind(self, change: Change) -> bool:
+        if change.kind != self._table:
+            return False
+        return change.kind != "resource" or (change.new or change.old).spec.kind == self._kind
+
     def _updates(self, store: Store, change: Change) -> Iterator[Update]:
         subject = change.old if change.new is None else change.new
-        if change.kind == "resource" and subject.spec.kind == self._kind:
+        if self._is_about_kind(change):
             yield "remove" if change.new is None else "put", subject
         if self._owned:
+            source = change.kind
             if change.kind == "task":
+                source = "failed task" if subject.state in _FAILED else source
                 subject = store.service(subject.service_id)
             if subject is not None and subject.owner:
+                yield "source", source
                 yield "owned", subject.owner
 
 

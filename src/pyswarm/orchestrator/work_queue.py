@@ -2,11 +2,18 @@
 
 An object is in the queue at most once, however often it has changed, and is never given to two
 workers. One that changes during its call is queued again when the call is done.
+
+After a call has failed, a change to something *related*, which the object owns or watches, shortens
+the back-off. The failing call may itself have caused that change, though. So each source of changes
+has a back-off of its own, which grows whenever that source brings a call forward. A source that
+changes after every call soon waits as long as the object does, and one that was quiet acts at once.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
+
+import attrs
 
 from pyswarm.backoff import backoff
 from pyswarm.orchestrator.deadlines import Deadlines
@@ -15,33 +22,64 @@ RETRY_FIRST_S, RETRY_MAX_S = 0.1, 300.0
 """The pause after an object's first failure in a row, which doubles up to the second value."""
 
 
+@attrs.define
+class _Failures:
+    """The failures in a row of one object."""
+
+    count: int = 0
+    last_at: float = 0.0
+    retries: dict[str, int] = attrs.Factory(dict)
+    """For each source, the number of recent calls that its changes have followed."""
+    sources: dict[str, None] = attrs.Factory(dict)
+    """The sources that have changed since the last call began."""
+
+    @property
+    def due_at(self) -> float:
+        return self._after(min([self.count - 1, *(self.retries.get(s, 0) for s in self.sources)]))
+
+    def note_retry(self, now: float) -> None:
+        """Count a call that begins now."""
+        counted = {source: self.retries.get(source, 0) + 1 for source in self.sources}
+        # Only a source that stayed quiet for a whole back-off is known not to follow the calls.
+        is_early = now < self._after(self.count - 1)
+        self.retries = {**self.retries, **counted} if is_early else counted
+
+    def _after(self, retries: int) -> float:
+        return self.last_at + backoff(RETRY_FIRST_S, RETRY_MAX_S, retries)
+
+
 class WorkQueue:
     """The ids of objects that need a call, now or later."""
 
     def __init__(self) -> None:
-        self._ready: OrderedDict[str, None] = OrderedDict()
-        self._busy: dict[str, bool] = {}  # whether another call is needed after this one
-        self._failures: dict[str, int] = {}
+        self._ready: OrderedDict[str, float] = OrderedDict()  # id → since when
+        self._busy: dict[str, dict[str, None]] = {}  # id → the sources that changed during its call
+        self._failures: dict[str, _Failures] = {}
         self._later: Deadlines[str] = Deadlines()
 
-    @property
-    def has_ready(self) -> bool:
-        """Whether an object waits only for a worker."""
-        return bool(self._ready)
+    def __len__(self) -> int:
+        """Return the number of objects that wait only for a worker."""
+        return len(self._ready)
 
-    def changed(self, id: str) -> None:
+    def oldest_age(self, now: float) -> float:
+        """Return for how long the first object has been waiting for a worker; 0 without one."""
+        return now - next(iter(self._ready.values()), now)
+
+    def changed(self, id: str, now: float) -> None:
         """Ask for a call because the object has changed. This ends its back-off, because the change
         may be the fix."""
         self._failures.pop(id, None)
-        self._add(id)
+        self._add(id, now)
 
-    def owned_changed(self, id: str) -> None:
-        """Ask for a call because something that the object owns has changed. This does not end a
-        back-off, because a failing call may itself cause such changes."""
-        if id in self._busy:
-            self._busy[id] = True
-        elif id not in self._failures:
-            self._add(id)
+    def related_changed(self, id: str, source: str, now: float) -> None:
+        """Ask for a call because something that the object owns or watches has changed. ``source``
+        names the sort of change."""
+        if id in self._busy or (failures := self._failures.get(id)) is None:
+            self._add(id, now, source)
+            return
+        failures.sources[source] = None
+        if id not in self._ready:
+            self._later.set(id, failures.due_at)
 
     def forget(self, id: str) -> None:
         """Drop everything about a removed object."""
@@ -50,44 +88,49 @@ class WorkQueue:
         self._failures.pop(id, None)
         self._later.discard(id)
 
+    def advance(self, now: float) -> None:
+        """Queue the objects whose delay has passed."""
+        for id in self._later.pop_due(now):
+            self._add(id, now)
+
     def take(self, now: float) -> str | None:
         """Return an object to work on, which is busy until :meth:`succeeded` or :meth:`failed`."""
-        for id in self._later.pop_due(now):
-            self._add(id)
         if not self._ready:
             return None
         id, _ = self._ready.popitem(last=False)
         self._later.discard(id)
-        self._busy[id] = False
+        self._busy[id] = {}
+        if (failures := self._failures.get(id)) is not None:
+            failures.note_retry(now)
         return id
 
-    def succeeded(self, id: str, again_at: float | None = None) -> None:
+    def succeeded(self, id: str, now: float, again_at: float | None = None) -> None:
         """End a call. The object gets another one at ``again_at`` at the latest."""
         self._failures.pop(id, None)
-        if (is_changed := self._busy.pop(id, None)) is None:
+        if (sources := self._busy.pop(id, None)) is None:
             return
-        if is_changed:
-            self._add(id)
+        if sources:
+            self._add(id, now)
         elif again_at is not None:
             self._later.set(id, again_at)
 
     def failed(self, id: str, now: float, *, is_outdated: bool = False) -> None:
         """End a call that raised. An object with a newer generation is tried again at once."""
-        if self._busy.pop(id, None) is None:
+        if (sources := self._busy.pop(id, None)) is None:
             return
         if is_outdated:
-            self._add(id)
+            self._add(id, now)
             return
-        before = self._failures.get(id, 0)
-        self._failures[id] = before + 1
-        self._later.set(id, now + backoff(RETRY_FIRST_S, RETRY_MAX_S, before))
+        failures = self._failures.setdefault(id, _Failures())
+        failures.count, failures.last_at, failures.sources = failures.count + 1, now, sources
+        self._later.set(id, failures.due_at)
 
     def wake_at(self) -> float | None:
-        """Return when the next delayed call is due."""
+        """Return when :meth:`advance` has something to do."""
         return self._later.next()
 
-    def _add(self, id: str) -> None:
+    def _add(self, id: str, now: float, source: str = "object") -> None:
         if id in self._busy:
-            self._busy[id] = True
+            self._busy[id][source] = None
         else:
-            self._ready[id] = None
+            self._ready.setdefault(id, now)

@@ -1,36 +1,50 @@
 """Controllers: the application's ``reconcile`` function, called for each object that needs it.
 
-A controller is a singleton, so one instance is active and its writes are fenced. That instance runs
-three tasks: one follows the objects and fills a :class:`WorkQueue`, one starts calls, and one
-stores their outcomes, many in one request. An object stays busy until its outcome is stored.
-Nothing polls.
+A controller is a singleton, so one instance is active and its writes are fenced. In that instance,
+one task follows the objects and fills a :class:`WorkQueue`, as does one for each watch. Another
+starts the calls, and a last one stores their outcomes, many in one request. An object stays busy
+until its outcome is stored. Nothing polls.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, closing, suppress
-from typing import TYPE_CHECKING, Generic
+from functools import partial
+from typing import TYPE_CHECKING, Any, Generic
 
 import attrs
 import trio
 
-from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, Unavailable
+from pyswarm.durations import LONG, Durations, Histogram
+from pyswarm.errors import (
+    DeadlineExceeded,
+    FailedPrecondition,
+    InvalidArgument,
+    NotFound,
+    Unavailable,
+)
 from pyswarm.exports import exported_by
-from pyswarm.ioutil.errorgroups import plain_errors
-from pyswarm.ioutil.loops import call_user, is_async, user_loop
+from pyswarm.ioutil.errorgroups import beside, plain_errors
 from pyswarm.ioutil.observe import log_event
+from pyswarm.ioutil.stop_signal import StopSignal
 from pyswarm.model import Resource, replace
 from pyswarm.model.limits import MIB, STATUS_BYTES, truncated
 from pyswarm.model.object_codec import encode_status
 from pyswarm.model.parse import parse_duration
 from pyswarm.sdk import core
+from pyswarm.sdk.callbacks import Callback
+from pyswarm.sdk.controller_watches import (
+    Names,
+    Watch,
+    Watches as Watches,
+    parse_watches as parse_watches,
+)
 from pyswarm.sdk.locks import Lease
 from pyswarm.sdk.object_requests import ObjectRequests, ObjectUpdates
 from pyswarm.sdk.objects import ObjectHandle, Objects, S
-from pyswarm.sdk.singletons import Singleton, singleton
-from pyswarm.sdk.sync import to_blocking
+from pyswarm.sdk.singletons import Singleton
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
@@ -38,7 +52,13 @@ if TYPE_CHECKING:
 ERROR_CHARACTERS_MAX = 2048  # of an object's `error`; the log has the whole traceback
 BATCH_OUTCOMES_MAX, BATCH_BYTES_MAX = 1000, MIB  # of one request; a turn takes about as much
 BATCH_S = 0.02  # how long an outcome waits for those of other calls, to share their commit
-RECORD_AGAIN_S = 0.5  # the pause after a request that found no leader
+RETRY_S = 0.5  # the pause after a request that found no leader
+
+SLOW_S = 30.0
+"""A call that has run for this long is reported in the log and on its object."""
+
+FINALIZER_WAIT_S = 2.0
+"""How long the beginning of a block waits for a leader to register its finalizer."""
 
 
 @exported_by("pyswarm")
@@ -52,6 +72,33 @@ class Requeue:
     """The new status, as ``reconcile`` would have returned it."""
 
 
+@exported_by("pyswarm")
+@attrs.frozen
+class ControllerMetrics:
+    """The work of one controller in this process. The counts begin with its block."""
+
+    kind: str
+    is_active: bool
+    queue_length: int
+    """The objects that need a call now and wait for one of the ``concurrency`` places."""
+    oldest_age: float
+    """The seconds for which the first of them has been waiting."""
+    running: int
+    """The calls in progress."""
+    calls: int
+    """The calls that have ended."""
+    errors: int
+    """Those of them that raised an exception or timed out."""
+    durations: Histogram
+
+
+def _seconds(timeout: float | str | None) -> float:
+    seconds = math.inf if timeout is None else parse_duration(timeout)
+    if not seconds > 0:
+        raise InvalidArgument(f"timeout must be longer than 0 s, or None, not {timeout!r}")
+    return seconds
+
+
 @attrs.frozen
 class ControllerOptions(Generic[S]):
     """The arguments of ``cluster.controller``."""
@@ -60,6 +107,8 @@ class ControllerOptions(Generic[S]):
     reconcile: Callable[..., object]
     finalize: Callable[..., object] | None
     concurrency: int
+    timeout: float = attrs.field(converter=_seconds)
+    watches: Sequence[Watch]
 
     @property
     def lock(self) -> str:
@@ -91,6 +140,7 @@ class _Outcome:
             observed_generation=self.observed_generation,
             status=self.status,
             error=self.error,
+            running_since=0.0,
         )
 
 
@@ -105,19 +155,93 @@ def _outcome_of(result: object, resource: Resource, observed_generation: int) ->
     return _Outcome(resource, observed_generation, status, again_at=again_at)
 
 
+class _Call:
+    """One call of ``reconcile`` or ``finalize``."""
+
+    def __init__(self, resource: Resource, lease: Lease, timeout: float) -> None:
+        self.resource = resource
+        self.began_at = trio.current_time()
+        self.scope = trio.CancelScope(deadline=self.began_at + timeout)
+        self.stop = StopSignal(lease._backend.loop)
+        self.callback = Callback(self.stop, lease.ttl)
+        self.is_slow = self.is_obsolete = False
+        self.ended = trio.Event()
+
+    def cancel(self) -> None:
+        """Cancel the call, because its object is being removed."""
+        self.is_obsolete = True
+        self.stop.set()
+        self.scope.cancel()
+
+
+class _Recorder:
+    """Stores what happens to calls on their objects, in order and in batches."""
+
+    def __init__(self, requests: ObjectRequests, expects_more: Callable[[], bool]) -> None:
+        self._requests = requests
+        self._expects_more = expects_more
+        self._send, self._receive = trio.open_memory_channel[tuple[_Outcome, trio.Event] | _Call](
+            math.inf
+        )
+
+    def note_slow(self, call: _Call) -> None:
+        self._send.send_nowait(call)
+
+    async def store(self, outcome: _Outcome) -> None:
+        stored = trio.Event()
+        self._send.send_nowait((outcome, stored))
+        await stored.wait()
+
+    async def run(self) -> None:
+        async for first in self._receive:
+            if self._expects_more():
+                await trio.sleep(BATCH_S)
+            slow, outcomes, size, item = [], [], 0, first
+            with suppress(trio.WouldBlock):
+                while True:
+                    if isinstance(item, _Call):
+                        slow.append((item.resource.id, trio.current_time() - item.began_at))
+                    else:
+                        outcomes.append(item)
+                        size += len(item[0].status) + 2 * len(item[0].error)
+                    if len(slow) + len(outcomes) >= BATCH_OUTCOMES_MAX or size >= BATCH_BYTES_MAX:
+                        break
+                    item = self._receive.receive_nowait()
+            if slow:
+                with suppress(FailedPrecondition, InvalidArgument):  # an older manager or daemon
+                    await _insist(self._requests._record_running, slow)
+            if outcomes:
+                rows = [(o.seen.id, o.observed_generation, o.status, o.error) for o, _ in outcomes]
+                await _insist(self._requests._record, rows)
+                for _, stored in outcomes:
+                    stored.set()
+
+
+async def _insist(request: Callable[..., Awaitable[None]], *arguments: object) -> None:
+    """Repeat a request until it finds a leader."""
+    while True:
+        with suppress(Unavailable):
+            return await request(*arguments)
+        await trio.sleep(RETRY_S)
+
+
 class _ActiveController(Generic[S]):
     """A controller for as long as it holds its lock."""
 
-    def __init__(self, control: ControllerOptions[S], lease: Lease) -> None:
+    def __init__(self, control: ControllerOptions[S], lease: Lease, owner: Controller) -> None:
         self._control = control
         self._lease = lease
+        self._owner = owner
         self._backend = lease.cluster._backend
         self._requests = ObjectRequests(self._backend)
         self._mirror = core.ObjectMirror()
-        self._queue = core.WorkQueue()
+        self._ids: dict[str, str] = {}  # by the object's name in lower case
+        self.queue = core.WorkQueue()
         self._has_work = trio.Event()
-        self._calls = 0
-        self._finished, self._unrecorded = trio.open_memory_channel[_Outcome](math.inf)
+        self.calls: dict[str, _Call] = {}  # by the object's id, oldest first
+        self._predecessors: dict[str, _Call] = {}
+        """The calls of removed objects, by name. A new object of that name waits for their end."""
+        self._recorder = _Recorder(self._requests, lambda: bool(self.calls or self.queue))
         self._recorded: dict[str, _Outcome] = {}
         """Outcomes that are stored, until the watch shows them."""
 
@@ -126,137 +250,238 @@ class _ActiveController(Generic[S]):
         await self._requests._set_finalizer(kind, self._control.finalize is not None)
         with plain_errors():
             async with trio.open_nursery() as nursery:
+                for watch in self._control.watches:
+                    await nursery.start(watch.follow, partial(self._trigger, f"watch {watch.kind}"))
                 nursery.start_soon(self._dispatch, nursery)
-                nursery.start_soon(self._record)
+                nursery.start_soon(self._recorder.run)
                 await self._follow(kind)
                 nursery.cancel_scope.cancel()
 
+    # -- what needs a call
+
     async def _follow(self, kind: str) -> None:
-        objects, queue = self._mirror.objects, self._queue
-        with closing(ObjectUpdates(self._backend, kind, owned=True)) as source:
-            while (updates := await source.take()) is not None:
+        objects, source = self._mirror.objects, ""
+        with closing(ObjectUpdates(self._backend, kind, owned=True)) as stream:
+            while (updates := await stream.take()) is not None:
+                now = trio.current_time()
                 for verb, content in updates:
                     before = objects.get(content.id) if verb == "put" else None
                     for action, resource in self._mirror.apply((verb, content)):
-                        self._note(action, before, resource)
-                    if verb in ("owned", "list"):  # a new list follows changes that were missed
-                        for id in (content,) if verb == "owned" else content:
-                            if id in objects:
-                                queue.owned_changed(id)
+                        self._note(action, before, resource, now)
+                    if verb == "source":
+                        source = content
+                    elif verb == "owned" and content in objects:
+                        self.queue.related_changed(content, source, now)
+                    elif verb == "list":  # it follows changes that were missed
+                        for id in objects:
+                            self.queue.related_changed(id, "gap", now)
                 self._has_work.set()
 
-    def _note(self, action: str, before: Resource | None, resource: Resource) -> None:
-        recorded = self._recorded.get(resource.id)
+    def _note(self, action: str, before: Resource | None, resource: Resource, now: float) -> None:
+        id, name = resource.id, _name_of(resource)
+        recorded, call = self._recorded.get(id), self.calls.get(id)
         if recorded and (action == "remove" or recorded.applied_to(resource) == resource):
-            del self._recorded[resource.id]
+            del self._recorded[id]
         if action == "remove":
-            self._queue.forget(resource.id)
+            self.queue.forget(id)
+            if self._ids.get(name) == id:
+                del self._ids[name]
+            if call is not None:
+                call.cancel()
+                self._predecessors.setdefault(name, call)
         elif before is None or before.generation != resource.generation:
-            self._queue.changed(resource.id)
+            self._ids[name] = id
+            self.queue.changed(id, now)
+            if call is not None and resource.pending_delete and not call.resource.pending_delete:
+                call.cancel()
+
+    def _trigger(self, source: str, names: Names) -> None:
+        now = trio.current_time()
+        for name in self._ids if names is None else names:
+            if (id := self._ids.get(name.strip().lower())) is not None:
+                self.queue.related_changed(id, source, now)
+        self._has_work.set()
+
+    # -- calls
 
     async def _dispatch(self, nursery: trio.Nursery) -> None:
         while True:
-            self._has_work, due = trio.Event(), None
-            while self._calls < self._control.concurrency:
-                if (id := self._queue.take(trio.current_time())) is None:
-                    due = self._queue.wake_at()
-                    break
+            self._has_work, now = trio.Event(), trio.current_time()
+            self.queue.advance(now)
+            while len(self.calls) < self._control.concurrency and (id := self.queue.take(now)):
                 resource = self._mirror.objects[id]
                 if (recorded := self._recorded.get(id)) is not None:
                     resource = recorded.applied_to(resource)
-                self._calls += 1
-                nursery.start_soon(self._work, resource)
-            with trio.move_on_at(math.inf if due is None else due):
+                self.calls[id] = _Call(resource, self._lease, self._control.timeout)
+                nursery.start_soon(self._work, self.calls[id])
+            due = self.queue.wake_at()
+            with trio.move_on_at(min(self._report_slow(now), math.inf if due is None else due)):
                 await self._has_work.wait()
 
-    async def _work(self, resource: Resource) -> None:
+    def _report_slow(self, now: float) -> float:
+        """Report the calls that have become slow, and return when the next one will."""
+        for call in self.calls.values():
+            if now < call.began_at + SLOW_S:
+                return call.began_at + SLOW_S
+            if not call.is_slow:
+                call.is_slow = True
+                self._log("controller.slow", call.resource, running_s=round(now - call.began_at))
+                self._recorder.note_slow(call)
+        return math.inf
+
+    async def _work(self, call: _Call) -> None:
+        resource = call.resource
         try:
-            outcome = await self._attempt(resource)
+            outcome = await self._attempt(call)
         except Exception as problem:
             error = truncated(f"{type(problem).__name__}: {problem}", ERROR_CHARACTERS_MAX)
             outcome = _Outcome(resource, resource.observed_generation, resource.status, error)
             if error != resource.error:
-                about = {"kind": resource.spec.kind, "object": core.object_name(resource)}
-                fields = {**about, "error": error, "exc": problem}
-                log_event(self._backend.node_id, "controller.failed", "warning", fields)
-        self._calls -= 1
-        self._has_work.set()
+                self._log("controller.failed", resource, error=error, exc=problem)
+        self._end(call, outcome)
         if outcome is None:
             return  # the object is gone, and stays busy until the watch shows that
-        if outcome.applied_to(resource) == resource:
-            self._release(outcome)
-        else:
-            self._finished.send_nowait(outcome)
+        if call.is_slow or outcome.applied_to(resource) != resource:
+            await self._store(outcome)
+        await call.callback.wait_ended()  # an object never has two calls at once
+        self._release(outcome)
 
-    async def _attempt(self, resource: Resource) -> _Outcome | None:
+    async def _attempt(self, call: _Call) -> _Outcome | None:
         """Reconcile or finalize an object; return None once it is removed."""
+        resource, control = call.resource, self._control
+        function = control.finalize if resource.pending_delete else control.reconcile
+        result = None if function is None else await self._invoke(call, function)
+        if call.is_obsolete:
+            return _Outcome(resource, resource.observed_generation, resource.status)
         if not resource.pending_delete:
-            result = await self._call(self._control.reconcile, resource)
             return _outcome_of(result, resource, resource.generation)
-        if self._control.finalize is not None:
-            result = await self._call(self._control.finalize, resource)
-            if isinstance(result, Requeue):
-                return _outcome_of(result, resource, resource.observed_generation)
+        if isinstance(result, Requeue):
+            return _outcome_of(result, resource, resource.observed_generation)
         with suppress(NotFound):
             await self._requests._remove(resource.id, True)
         return None
 
-    def _call(self, function: Callable[..., object], resource: Resource) -> Awaitable[object]:
-        cluster = self._lease._cluster_for(resource.id)
-        arguments = ObjectHandle(cluster._backend, self._control.objects._codec, resource), cluster
-        if user_loop() is None and not is_async(function):  # blocking code, in a worker thread
-            arguments = to_blocking(self._backend.loop, arguments)
-        return call_user(function, *arguments)
+    async def _invoke(self, call: _Call, function: Callable[..., object]) -> object:
+        cluster = self._lease._cluster_for(call.resource.id)
+        handle = ObjectHandle(cluster._backend, self._control.objects._codec, call.resource)
+        handle._stop = call.stop
+        with call.scope:
+            predecessor = self._predecessors.get(_name_of(call.resource), call)
+            if predecessor is not call:
+                await predecessor.ended.wait()
+            await trio.lowlevel.checkpoint_if_cancelled()
+            return await call.callback.run(function, handle, cluster)
+        if call.is_obsolete:
+            return None
+        raise DeadlineExceeded(f"the call did not end within {self._control.timeout:g} s")
 
-    async def _record(self) -> None:
-        async for first in self._unrecorded:
-            if self._calls or self._queue.has_ready:
-                await trio.sleep(BATCH_S)
-            batch, size = [first], len(first.status)
-            with suppress(trio.WouldBlock):
-                while len(batch) < BATCH_OUTCOMES_MAX and size < BATCH_BYTES_MAX:
-                    batch.append(self._unrecorded.receive_nowait())
-                    size += len(batch[-1].status) + 2 * len(batch[-1].error)
-            await self._store(batch)
-            for outcome in batch:
-                current = self._mirror.objects.get(outcome.seen.id)
-                if current is not None and (
-                    outcome.applied_to(current) != current or current.id in self._recorded
-                ):
-                    self._recorded[current.id] = outcome
-                self._release(outcome)
+    def _end(self, call: _Call, outcome: _Outcome | None) -> None:
+        """Give the place of a call to the next one."""
+        del self.calls[call.resource.id]
+        if self._predecessors.get(name := _name_of(call.resource)) is call:
+            del self._predecessors[name]
+        call.ended.set()
+        self._owner._durations.add(trio.current_time() - call.began_at)
+        self._owner._errors += bool(outcome and outcome.error)
+        self._has_work.set()
 
-    async def _store(self, batch: list[_Outcome]) -> None:
-        rows = [(one.seen.id, one.observed_generation, one.status, one.error) for one in batch]
-        while True:
-            try:
-                return await self._requests._record(rows)
-            except Unavailable:  # if this lasts, the lease ends and cancels the controller
-                await trio.sleep(RECORD_AGAIN_S)
+    async def _store(self, outcome: _Outcome) -> None:
+        await self._recorder.store(outcome)
+        current = self._mirror.objects.get(outcome.seen.id)
+        if current is not None and (
+            outcome.applied_to(current) != current or current.id in self._recorded
+        ):
+            self._recorded[current.id] = outcome
 
     def _release(self, outcome: _Outcome) -> None:
-        id = outcome.seen.id
+        id, now = outcome.seen.id, trio.current_time()
         if outcome.error:
             current = self._mirror.objects.get(id, outcome.seen)
-            is_outdated = current.generation != outcome.seen.generation
-            self._queue.failed(id, trio.current_time(), is_outdated=is_outdated)
+            self.queue.failed(id, now, is_outdated=current.generation != outcome.seen.generation)
         else:
-            self._queue.succeeded(id, outcome.again_at)
+            self.queue.succeeded(id, now, outcome.again_at)
         self._has_work.set()
+
+    def _log(self, event: str, resource: Resource, **fields: object) -> None:
+        about = {"kind": resource.spec.kind, "object": core.object_name(resource)}
+        log_event(self._backend.node_id, event, "warning", {**about, **fields})
+
+
+def _name_of(resource: Resource) -> str:
+    return core.object_name(resource).lower()
+
+
+@exported_by("pyswarm")
+class Controller(Singleton):
+    """This process's part in a controller, from :meth:`Cluster.controller`."""
+
+    def __init__(self, cluster: Cluster, control: ControllerOptions[Any], ttl: float) -> None:
+        super().__init__(cluster, control.lock, self._run_active, ttl)
+        self._control = control
+        self._active: _ActiveController[Any] | None = None
+        self._durations = Durations(LONG)
+        self._errors = 0
+
+    @property
+    def metrics(self) -> ControllerMetrics:
+        """The state of the queue, and the counts of calls. Any thread may read this."""
+        with suppress(Unavailable):  # the cluster was closed, so nothing changes any more
+            if self._active is not None:
+                return self._backend.loop.ask(self._metrics)
+        return self._metrics_of(None)
+
+    def _metrics(self) -> ControllerMetrics:
+        return self._metrics_of(self._active)
+
+    def _metrics_of(self, active: _ActiveController[Any] | None) -> ControllerMetrics:
+        durations = self._durations.histogram()
+        return ControllerMetrics(
+            kind=self._control.objects.kind,
+            is_active=self.is_active,
+            queue_length=len(active.queue) if active else 0,
+            oldest_age=active.queue.oldest_age(trio.current_time()) if active else 0.0,
+            running=len(active.calls) if active else 0,
+            calls=durations.count,
+            errors=self._errors,
+            durations=durations,
+        )
+
+    async def _run_active(self, lease: Lease) -> None:
+        self._active = _ActiveController(self._control, lease, self)
+        try:
+            await self._active.run()
+        finally:
+            self._active = None
+
+    async def _register_and_serve(self, registered: trio.Event) -> None:
+        if self._control.finalize is not None:
+            requests, kind = ObjectRequests(self._backend), self._control.objects.kind
+            while not self._backend.has_stopped:
+                try:
+                    await requests._set_finalizer(kind, True)
+                except (Unavailable, DeadlineExceeded):
+                    await trio.sleep(RETRY_S)
+                    continue
+                except FailedPrecondition:  # a worker stands by until it is promoted
+                    pass
+                break
+        registered.set()
+        await self._serve()
 
 
 @asynccontextmanager
 async def controller(
     cluster: Cluster, control: ControllerOptions[S], ttl: float
-) -> AsyncIterator[Singleton]:
+) -> AsyncIterator[Controller]:
     """Stand by as the controller of a kind during this block, and run it when elected."""
-    kind = control.objects.kind
-    if control.finalize is not None:  # before the block begins, so that no removal overtakes it
-        with suppress(FailedPrecondition):  # on a worker, which stands by until it is promoted
-            await ObjectRequests(cluster._backend)._set_finalizer(kind, True)
-
-    async def run(lease: Lease) -> None:
-        await _ActiveController(control, lease).run()
-
-    async with singleton(cluster, control.lock, run, ttl, in_node_loop=True) as status:
-        yield status
+    candidate, registered = Controller(cluster, control, ttl), trio.Event()
+    async with beside(partial(candidate._register_and_serve, registered)):
+        # No removal in the block may overtake the finalizer. Without a leader, its request stays
+        # ahead of them in the background.
+        with trio.move_on_after(FINALIZER_WAIT_S):
+            await registered.wait()
+        cluster._controllers.append(candidate)
+        try:
+            yield candidate
+        finally:
+            cluster._controllers.remove(candidate)

@@ -20,12 +20,13 @@ import attrs
 import trio
 
 from pyswarm.backoff import backoffs
-from pyswarm.errors import Cancelled, DeadlineExceeded, LeaseLost, SwarmError, Unavailable
+from pyswarm.errors import DeadlineExceeded, LeaseLost, SwarmError, Unavailable
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.calls import nothing
 from pyswarm.ioutil.clock import lease_clock, simulated_clock
 from pyswarm.ioutil.errorgroups import beside, plain_errors, prevailing
 from pyswarm.ioutil.observe import log_event
+from pyswarm.ioutil.stop_signal import StopSignal
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Lock
 from pyswarm.model.limits import truncated
@@ -34,7 +35,7 @@ from pyswarm.model.requests import AcquireLock, Fence, ReleaseLock, RenewLock, R
 from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend, require, with_timeout
 from pyswarm.sdk.object_requests import check_not_worker
-from pyswarm.sdk.operations import ApiObject, reads, writes
+from pyswarm.sdk.operations import ApiObject, in_caller, reads, writes
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
@@ -138,7 +139,7 @@ class Lease(ApiObject):
         self._renewed_at = self._now()
         self._fenced_backends: WeakSet[Backend] = WeakSet()
         self._is_lost = self._is_revoked = self._refuses_writes = False
-        self._ended = trio.Event()  # set when the holder has to stop, for whatever reason
+        self._ended = StopSignal(self._backend.loop)  # the holder has to stop, for any reason
 
     @property
     def name(self) -> str:
@@ -163,23 +164,18 @@ class Lease(ApiObject):
         """Whether the lock is still held. Once false, it stays false. This compares the clock with
         the last renewal, so it is also right immediately after a pause of the process or a suspend
         of the system."""
-        return not self._ended.is_set() and not self._has_expired()
+        return not self._ended.is_set and not self._has_expired()
 
+    @in_caller
     async def wait_lost(self, timeout: float | None = None) -> bool:
         """Wait until :attr:`is_held` becomes false, for at most ``timeout`` seconds, and return
         whether it has. A blocking singleton sleeps with ``while not lease.wait_lost(60):``."""
-        with suppress(Cancelled):  # the cluster was closed
-            await self._backend.loop.run(self._wait_ended, timeout)
+        await self._ended.wait(timeout)
         return not self.is_held
 
     def _blocking_wait_lost(self, timeout: float | None = None) -> bool:
-        with suppress(Cancelled):
-            self._backend.loop.call(self._wait_ended, timeout)
+        self._ended.wait_blocking(timeout)
         return not self.is_held
-
-    async def _wait_ended(self, timeout: float | None) -> None:
-        with trio.move_on_after(inf if timeout is None else checked_timeout(timeout)):
-            await self._ended.wait()
 
     @property
     def cluster(self) -> Cluster:
@@ -204,7 +200,7 @@ class Lease(ApiObject):
         fences = (*self._outer_scope.fences, self._fence)
         scope = attrs.evolve(self._outer_scope, fences=fences, owner=owner)
         cluster = type(self._cluster)(self._backend.scoped(scope))
-        cluster._closed = self._cluster._closed
+        cluster._closed, cluster._controllers = self._cluster._closed, self._cluster._controllers
         self._fenced_backends.add(cluster._backend)
         return cluster
 

@@ -17,10 +17,12 @@ from pyswarm.errors import (
     Cancelled,
     DeadlineExceeded,
     FailedPrecondition,
+    InvalidArgument,
     Locked,
     NotFound,
     SwarmError,
     Unavailable,
+    shown,
 )
 from pyswarm.ioutil.observe import log_event
 from pyswarm.model import Resource
@@ -108,9 +110,20 @@ class ObjectRequests(ApiObject, target="objects"):
     async def _record(self, outcomes: Sequence[tuple[str, int, bytes, str]]) -> None:
         await self._member.request(RecordOutcomes(tuple(outcomes)))
 
+    @writes
+    async def _record_running(self, calls: Sequence[tuple[str, float]]) -> None:
+        await self._member.request(RecordOutcomes(running=tuple(calls)))
+
     @streams
     def _updates(self, kind: str, owned: bool, after: core.Bookmark | None = None) -> Stream[Any]:
         cursor = core.ObjectCursor(kind, owned=owned, after=after)
+        return Stream(self._member.loop, _StoreUpdates(self._member, cursor))
+
+    @streams
+    def _builtin_updates(self, kind: str, after: core.Bookmark | None = None) -> Stream[Any]:
+        if kind not in ("node", "service"):
+            raise InvalidArgument(f"only nodes and services can be watched, not {shown(kind)}")
+        cursor = core.ObjectCursor(kind, after=after, is_builtin=True)
         return Stream(self._member.loop, _StoreUpdates(self._member, cursor))
 
 
@@ -145,10 +158,17 @@ class ObjectUpdates:
     in the middle of a batch repeats nothing.
     """
 
-    def __init__(self, backend: Backend, kind: str, *, owned: bool = False) -> None:
+    def __init__(
+        self, backend: Backend, kind: str, *, owned: bool = False, is_builtin: bool = False
+    ) -> None:
         self._backend = backend
         self._kind = kind
-        self._open = partial(ObjectRequests(backend)._updates, kind, owned)
+        requests = ObjectRequests(backend)
+        self._open = (
+            partial(requests._builtin_updates, kind)
+            if is_builtin
+            else partial(requests._updates, kind, owned)
+        )
         self._stream: Stream[core.Update] | None = None
         self._bookmark: core.Bookmark | None = None
         self._batch: list[core.Update] = []

@@ -8,12 +8,13 @@ not fit the class never breaks a list or a watch.
 from __future__ import annotations
 
 import builtins
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Generic, Literal, TypeVar
 
-from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequence
+from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound, OutOfSequence, shown
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.observe import log_event
+from pyswarm.ioutil.stop_signal import StopSignal
 from pyswarm.model import Resource
 from pyswarm.model.object_codec import ObjectCodec, decode_status, plain_json
 from pyswarm.model.serializable import Json
@@ -22,7 +23,7 @@ from pyswarm.sdk import core
 from pyswarm.sdk.backends.protocols import Backend
 from pyswarm.sdk.handles import retry_on_conflict
 from pyswarm.sdk.object_requests import ObjectRequests, ObjectUpdates
-from pyswarm.sdk.operations import ApiObject, local, local_stream
+from pyswarm.sdk.operations import ApiObject, in_caller, local, local_stream
 from pyswarm.sdk.streams import Stream
 
 S = TypeVar("S")
@@ -31,6 +32,8 @@ S = TypeVar("S")
 @exported_by("pyswarm")
 class ObjectHandle(ApiObject, Generic[S]):
     """One object of an application's own kind, as this handle last read it."""
+
+    _stop: StopSignal | None = None  # of the controller's call that was given this handle
 
     def __init__(self, member: Backend, codec: ObjectCodec[S], resource: Resource) -> None:
         self._backend = member
@@ -75,6 +78,18 @@ class ObjectHandle(ApiObject, Generic[S]):
         return self._resource.error
 
     @property
+    def running_since(self) -> float | None:
+        """When the controller's present call began, if it has been running for 30 seconds or more;
+        otherwise None."""
+        return self._resource.running_since or None
+
+    @property
+    def created_at(self) -> float:
+        """When the object was created, in seconds since the Unix epoch. Its age is
+        ``cluster.now() - created_at``."""
+        return self._resource.created_at
+
+    @property
     def version(self) -> int:
         """The log index of the object's last change, including changes of its status."""
         return self._resource.version
@@ -96,8 +111,26 @@ class ObjectHandle(ApiObject, Generic[S]):
 
     @property
     def owner(self) -> str:
-        """The id of the object whose controller created this one, or an empty string."""
+        """The id of the object whose controller created this one, or an empty string. Once that
+        object has been removed, it is its ``Kind/name``."""
         return self._resource.owner
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether the controller's call that was given this handle has to stop. Blocking code
+        cannot be cancelled, so it checks this between steps. It is false for any other handle."""
+        return self._stop is not None and self._stop.is_set
+
+    @in_caller
+    async def wait_cancelled(self, timeout: float | None = None) -> bool:
+        """Wait until :attr:`is_cancelled` becomes true, for at most ``timeout`` seconds, and return
+        whether it has. A blocking ``reconcile`` uses this in place of ``time.sleep``."""
+        await (self._stop or StopSignal(self._backend.loop)).wait(timeout)
+        return self.is_cancelled
+
+    def _blocking_wait_cancelled(self, timeout: float | None = None) -> bool:
+        (self._stop or StopSignal(self._backend.loop)).wait_blocking(timeout)
+        return self.is_cancelled
 
     def to_dict(self) -> dict[str, Json]:
         """Return the object as plain JSON data, with the spec as it is stored."""
@@ -109,6 +142,8 @@ class ObjectHandle(ApiObject, Generic[S]):
             "labels": dict(self.labels),
             "status": plain_json(self._resource.status),
             "error": self.error,
+            "running_since": self.running_since,
+            "created_at": self.created_at,
             "version": self.version,
             "generation": self.generation,
             "observed_generation": self.observed_generation,
@@ -230,18 +265,25 @@ class Objects(ApiObject, Generic[S]):
     ) -> builtins.list[ObjectHandle[S]]:
         """Return the objects in order of creation. ``label`` is ``key`` or ``key=value``; several
         are alternatives."""
-        labels = [label] if isinstance(label, str) else [*label]
-        return [self._wrap(one) for one in await self._requests._list(self.kind, labels, stale)]
+        found = await self._requests._list(self.kind, _label_filters(label), stale)
+        return [self._wrap(one) for one in found]
 
     @local_stream
-    def watch(self) -> Stream[ObjectChange[S]]:
+    def watch(
+        self, *, name: str | None = None, label: str | Sequence[str] = ()
+    ) -> Stream[ObjectChange[S]]:
         """Return a stream with a ``create`` for each present object, followed by every change.
 
         The present is the start of an ``async with`` block, or else the first read. The stream
         continues across elections, log compaction and restarts of a daemon, and never repeats a
         change. If changes are no longer available, it resynchronizes and sets ``after_gap``.
+
+        ``name`` and ``label`` (as in :meth:`list`) limit it to the matching objects. An object that
+        begins to match is reported as a ``create``, and one that no longer does as a ``remove``.
         """
-        return Stream(self._backend.loop, _Changes(self), opens_on_entry=True)
+        name = None if name is None else checked_name(name).lower()
+        changes = _Changes(self, name, _label_filters(label))
+        return Stream(self._backend.loop, changes, opens_on_entry=True)
 
     def __repr__(self) -> str:
         return f"<Objects {self.kind}>"
@@ -261,11 +303,23 @@ def checked_name(name: str) -> str:
     return trimmed(name)
 
 
+def _label_filters(label: str | Sequence[str]) -> list[str]:
+    labels = [*label] if isinstance(label, Iterable) and not isinstance(label, str) else [label]
+    if not all(isinstance(one, str) for one in labels):
+        raise InvalidArgument(
+            f"label must be a string or a list of strings, not {shown(label)}",
+            hint='write label="key" or label="key=value"',
+        )
+    return labels
+
+
 class _Changes(Generic[S]):
     """The source of :meth:`Objects.watch`."""
 
-    def __init__(self, objects: Objects[S]) -> None:
+    def __init__(self, objects: Objects[S], name: str | None, labels: list[str]) -> None:
         self._objects = objects
+        self._name = name
+        self._labels = labels
         self._updates = ObjectUpdates(objects._backend, objects.kind)
         self._mirror = core.ObjectMirror()
         self._changes: list[ObjectChange[S]] = []
@@ -292,13 +346,22 @@ class _Changes(Generic[S]):
             elif update[0] == "list" and self._has_listed:
                 self._is_resyncing = self._has_unreported_gap = True
                 log_event(backend.node_id, "watch.resynchronized", "warning", {"kind": kind})
-            for action, resource in self._mirror.apply(update):
+            is_excluded = update[0] == "put" and not self._matches(update[1])
+            for action, resource in self._mirror.apply(
+                ("remove", update[1]) if is_excluded else update
+            ):
                 change = ObjectChange(backend, self._objects._codec, resource)
                 change.action = action
                 change.after_gap = self._is_resyncing or self._has_unreported_gap
                 self._has_unreported_gap = False
                 self._changes.append(change)
         return updates is not None
+
+    def _matches(self, resource: Resource) -> bool:
+        if self._name is not None and core.object_name(resource).lower() != self._name:
+            return False
+        labels = resource.spec.labels
+        return not self._labels or any(core.has_label(labels, one) for one in self._labels)
 
     def close(self) -> None:
         self._updates.close()

@@ -7,10 +7,8 @@ function to another.
 
 from __future__ import annotations
 
-import threading
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -19,11 +17,10 @@ from pyswarm.backoff import backoff
 from pyswarm.errors import FailedPrecondition, InvalidArgument, PermissionDenied, SwarmError, shown
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.errorgroups import beside
-from pyswarm.ioutil.loops import call_user, is_async, user_loop
 from pyswarm.ioutil.observe import log_event
+from pyswarm.sdk.callbacks import Callback
 from pyswarm.sdk.locks import Lease, held
 from pyswarm.sdk.operations import ApiObject
-from pyswarm.sdk.sync import to_blocking
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
@@ -105,7 +102,7 @@ class Singleton(ApiObject):
         log_event(self._backend.node_id, event, level, {"singleton": self.name, **fields})
 
     def __repr__(self) -> str:
-        return f"<Singleton {self.name} {'active' if self.is_active else 'standby'}>"
+        return f"<{type(self).__name__} {self.name} {'active' if self.is_active else 'standby'}>"
 
 
 def check_function(function: object) -> None:
@@ -119,41 +116,13 @@ def check_function(function: object) -> None:
 
 @asynccontextmanager
 async def singleton(
-    cluster: Cluster,
-    name: str,
-    function: Callable[[Lease], Any],
-    ttl: float,
-    *,
-    in_node_loop: bool = False,
+    cluster: Cluster, name: str, function: Callable[[Lease], Any], ttl: float
 ) -> AsyncIterator[Singleton]:
-    """Take part in a singleton during this block; see :meth:`Cluster.singleton`. With
-    ``in_node_loop``, ``function`` is pyswarm's own trio code rather than the application's."""
-    run = function if in_node_loop else partial(_call, function)
+    """Take part in a singleton during this block; see :meth:`Cluster.singleton`."""
+
+    async def run(lease: Lease) -> None:
+        await Callback(lease._ended, lease.ttl).run(function, lease)
+
     candidate = Singleton(cluster, name, run, ttl)
     async with beside(candidate._serve):
         yield candidate
-
-
-async def _call(function: Callable[[Any], Any], lease: Lease) -> None:
-    """Call the application's function. Blocking code gets a thread and a blocking lease."""
-    if user_loop() is not None or is_async(function):
-        await call_user(function, lease)
-        return
-    loop, began, ended = lease._backend.loop, threading.Event(), trio.Event()
-
-    def run() -> object:
-        began.set()
-        try:
-            return function(to_blocking(loop, lease)) if lease.is_held else None
-        finally:
-            loop.soon(ended.set)
-
-    try:
-        await call_user(run)
-    except trio.Cancelled:
-        # A thread cannot be cancelled. It is told to stop, and keeps the lock while it does.
-        lease._ended.set()
-        if began.is_set():
-            with trio.move_on_after(lease.ttl, shield=True):
-                await ended.wait()
-        raise

@@ -23,7 +23,8 @@ from pyswarm.durations import Histogram
 from pyswarm.ioutil.loops import ASK_TIMEOUT_S
 from pyswarm.model import Node, NodeState, Role, Service, Task, TaskState
 from pyswarm.orchestrator.diagnosis import BEHIND, node_problem, service_state, summarize
-from pyswarm.sdk.backends.protocols import Backend, has_node, require, with_timeout
+from pyswarm.sdk.backends.protocols import Backend, NodeBackend, has_node, require, with_timeout
+from pyswarm.sdk.controllers import Controller, ControllerMetrics
 from pyswarm.sdk.raft_status import LogStatus
 from pyswarm.sdk.status import Status
 
@@ -41,13 +42,17 @@ class Contents(NamedTuple):
 
 class StatusCollector(Collector):
     """Collects the metrics of one node at each scrape. ``look`` returns its status, and ``read``
-    the swarm's objects, or None on a worker."""
+    the swarm's objects, or None on a worker. ``controllers`` is the list of this process's."""
 
     def __init__(
-        self, look: Callable[[], Status], read: Callable[[], Contents | None] = lambda: None
+        self,
+        look: Callable[[], Status],
+        read: Callable[[], Contents | None] = lambda: None,
+        controllers: Sequence[Controller] = (),
     ) -> None:
         self._look = look
         self._read = read
+        self._controllers = controllers
 
     def describe(self) -> Iterable[Metric]:
         """Return nothing: the names are known from the first scrape on."""
@@ -55,25 +60,42 @@ class StatusCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield the current metrics."""
-        return metrics_of(self._look(), self._read())
+        yield from metrics_of(self._look(), self._read())
+        if controllers := [one.metrics for one in [*self._controllers]]:
+            yield from _of_controllers(controllers)
 
 
-def collector(backend: Backend, status: Callable[[], Awaitable[Status]]) -> StatusCollector:
+def collector(
+    backend: Backend,
+    status: Callable[[], Awaitable[Status]],
+    controllers: Sequence[Controller] = (),
+) -> StatusCollector:
     """See ``cluster.collector``. ``status`` asks a node that runs in another process."""
     require(backend, "collector")
     if has_node(backend):
-        return StatusCollector(partial(backend.loop.ask, backend.current_status))
+        look = partial(backend.loop.ask, backend.current_status)
+        read = partial(backend.loop.ask, partial(_contents, backend))
+        return StatusCollector(look, read, controllers)
 
     async def ask() -> Status:
         return await with_timeout(status, ASK_TIMEOUT_S)
 
-    return StatusCollector(partial(backend.loop.call, ask))
+    return StatusCollector(partial(backend.loop.call, ask), controllers=controllers)
 
 
-def exposition(status: Status, contents: Contents | None = None) -> bytes:
+def _contents(backend: NodeBackend) -> Contents | None:
+    if not backend.is_manager:
+        return None
+    store, now = backend.store, backend.now()
+    return Contents(list(store.nodes()), list(store.services()), list(store.tasks()), now)
+
+
+def exposition(
+    status: Status, contents: Contents | None = None, controllers: Sequence[Controller] = ()
+) -> bytes:
     """Return a node's metrics in Prometheus' text format."""
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(StatusCollector(lambda: status, lambda: contents))
+    registry.register(StatusCollector(lambda: status, lambda: contents, controllers))
     return generate_latest(registry)
 
 
@@ -198,6 +220,32 @@ def _of_log(log: LogStatus) -> Iterator[Metric]:
     yield lags
 
 
+_CONTROLLERS = (
+    (GaugeMetricFamily, "active", "is_active", "Whether this process runs the controller."),
+    (GaugeMetricFamily, "queue_length", "queue_length", "Objects that wait for a call."),
+    (GaugeMetricFamily, "queue_age_seconds", "oldest_age", "How long the first has waited."),
+    (GaugeMetricFamily, "running_calls", "running", "Calls in progress."),
+    (CounterMetricFamily, "calls", "calls", "Calls that have ended."),
+    (CounterMetricFamily, "errors", "errors", "Calls that raised an exception or timed out."),
+)
+"""The type, the end of the name, the field of ``ControllerMetrics``, and the help."""
+
+
+def _of_controllers(controllers: Sequence[ControllerMetrics]) -> Iterator[Metric]:
+    # Series must be unique, so of two controllers of one kind, the active one counts.
+    by_kind = {one.kind: one for one in sorted(controllers, key=lambda one: one.is_active)}
+    for cls, name, field, text in _CONTROLLERS:
+        family = cls(f"pyswarm_controller_{name}", text, labels=("kind",))
+        for kind, one in by_kind.items():
+            family.add_metric((kind,), float(getattr(one, field)))
+        yield family
+    name, text = "pyswarm_controller_call_seconds", "Durations of calls."
+    durations = HistogramMetricFamily(name, text, labels=("kind",))
+    for kind, one in by_kind.items():
+        durations.add_metric((kind,), _buckets(one.durations), one.durations.seconds)
+    yield durations
+
+
 def _gauge(name: str, text: str, value: float, labels: Mapping[str, str] | None = None) -> Metric:
     labels = labels or {}
     family = GaugeMetricFamily(name, text, labels=tuple(labels))
@@ -219,8 +267,12 @@ def _by_state(
 
 
 def _histogram(name: str, text: str, times: Histogram) -> Metric:
+    return HistogramMetricFamily(name, text, buckets=_buckets(times), sum_value=times.seconds)
+
+
+def _buckets(times: Histogram) -> list[tuple[str, float]]:
     buckets, below = [], 0
     for bound, count in zip(times.bounds, times.counts, strict=True):
         below += count
         buckets.append(("+Inf" if bound == float("inf") else repr(bound), float(below)))
-    return HistogramMetricFamily(name, text, buckets=buckets, sum_value=times.seconds)
+    return buckets

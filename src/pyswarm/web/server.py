@@ -155,7 +155,7 @@ class WebServer:
                 [one.value for one in await cluster.tasks.list(stale=True)],
                 SystemClock().realtime(),
             )
-        return Response(200, exposition(status, contents), CONTENT_TYPE)
+        return Response(200, exposition(status, contents, cluster._controllers), CONTENT_TYPE)
 
     async def _log(self, id: str, *, of_service: bool) -> AsyncIterator[bytes]:
         """Yield the log of a task or service as server-sent events. The last event gives the reason

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import os
 import shlex
 from base64 import b64encode
 from collections.abc import AsyncIterator
@@ -15,7 +16,7 @@ import pytest
 import trio
 from click.testing import CliRunner, Result
 
-from pyswarm import CallableExecutor, Cluster, MemoryNetwork
+from pyswarm import CallableExecutor, Cluster, LeaseLost, MemoryNetwork
 from pyswarm.cli.commands import pyswarm
 from pyswarm.daemon import HostConfig, control, open_host
 from pyswarm.daemon.process import DaemonConfig, run_daemon
@@ -168,6 +169,19 @@ async def test_a_service_is_broken_explained_and_rolled_back() -> None:
 @attrs.frozen
 class Database:
     version: str
+
+
+async def test_an_operator_lists_and_releases_a_lock(tmp_path: Path) -> None:
+    async with daemons("pyswarm"):
+        await run("swarm init")
+        async with Cluster.connect(tmp_path / "pyswarm" / "control.sock") as cluster:
+            with pytest.raises(LeaseLost, match="an operator has released it"):
+                async with cluster.lock("migrate", ttl=600, limit=2) as lease:
+                    row = (await run("lock ls")).stdout.splitlines()[1].split()
+                    assert row[:6] == ["migrate", "held", "pyswarm", str(os.getpid()), "2", "600s"]
+                    assert (await data("lock ls migrate"))[0]["token"] == lease.token
+                    assert (await run("lock release migrate")).stdout == "migrate: released\n"
+        assert "nobody holds" in (await run("lock release migrate", 1)).stderr
 
 
 async def test_stacks_objects_and_events(tmp_path: Path) -> None:

@@ -44,6 +44,12 @@ def test_the_database_operator_backs_up_and_cleans_up() -> None:
     assert len((EXAMPLES / "database_operator.py").read_text().splitlines()) <= 60
 
 
+def test_the_failover_operator_promotes_a_replica() -> None:
+    output = "the primary is orders-node-2\nthe primary is orders-node-3\n"
+    assert _run("failover_operator.py") == (0, output)
+    assert len((EXAMPLES / "failover_operator.py").read_text().splitlines()) <= 50
+
+
 def test_the_gpu_queue_does_what_the_guide_shows() -> None:
     code, output = _run("gpu_queue.py")
     assert code == 0 and output.endswith("left: []\n")

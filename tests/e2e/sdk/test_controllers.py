@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import functools
+import threading
+import time
 from collections import Counter
 from itertools import pairwise
 
@@ -11,7 +13,16 @@ import pytest
 import trio
 import trio.testing
 
-from pyswarm import CallableExecutor, Cluster, InvalidArgument, LeaseLost, LocalSwarm, Requeue
+from pyswarm import (
+    CallableExecutor,
+    Cluster,
+    InvalidArgument,
+    LeaseLost,
+    LocalSwarm,
+    Requeue,
+    blocking,
+)
+from swarms import WAIT_S
 
 
 @attrs.frozen
@@ -31,13 +42,22 @@ async def idle(task) -> None:
     await trio.sleep_forever()
 
 
+LIFETIME_S = 240
+
+
+async def mortal(task) -> int:
+    await trio.sleep(LIFETIME_S)
+    return 1
+
+
 def with_cluster(test):
     """Run a test on one node, in virtual time."""
 
     def run() -> None:
         async def main() -> None:
             with trio.fail_after(600):
-                async with Cluster.init(executor=CallableExecutor({"idle": idle})) as cluster:
+                executor = CallableExecutor({"idle": idle, "mortal": mortal})
+                async with Cluster.init(executor=executor) as cluster:
                     await test(cluster, cluster.objects(Database))
 
         clock = trio.testing.MockClock(autojump_threshold=0)
@@ -227,3 +247,271 @@ async def test_one_instance_is_active_and_the_previous_one_is_fenced() -> None:
             await until(databases, lambda db: db.status == {"by": other.node_id})
             with pytest.raises(LeaseLost):
                 await clusters[one.node_id].configs.create("late", "text")
+
+
+# -- calls that do not end
+
+
+@pytest.mark.parametrize("has_finalizer", [False, True])
+def test_removing_an_object_cancels_its_call(has_finalizer) -> None:
+    seen = []
+
+    async def reconcile(db, cluster):
+        try:
+            await trio.sleep(0 if db.name == "good" else 1000)
+        finally:
+            seen.append((db.name, db.is_cancelled))
+
+    async def finalize(db, cluster):
+        seen.append("finalized")
+
+    @with_cluster
+    async def run(cluster, databases) -> None:
+        options = {"concurrency": 1, "finalize": finalize if has_finalizer else None}
+        async with cluster.controller(Database, reconcile, **options) as controller:
+            stuck = await databases.create("stuck", Database())
+            await databases.create("good", Database())
+            await trio.sleep(5)
+            metrics = controller.metrics
+            assert (metrics.running, metrics.queue_length, round(metrics.oldest_age)) == (1, 1, 5)
+            await stuck.remove()
+            await trio.sleep(1)
+            assert await names(databases) == ["good"] and controller.metrics.errors == 0
+
+    run()
+    assert seen == [("stuck", True), ("good", False), *["finalized"] * has_finalizer]
+
+
+@with_cluster
+async def test_a_long_call_is_reported_and_times_out(cluster, databases) -> None:
+    async def reconcile(db, cluster):
+        await trio.sleep(40 if db.error else 1000)
+
+    orders = await databases.create("orders", Database())
+    async with cluster.controller(Database, reconcile, timeout="1m") as controller:
+        await trio.sleep(29)
+        await orders.refresh()
+        assert orders.running_since is None
+        await trio.sleep(2)
+        await orders.refresh()
+        assert round(cluster.now() - orders.running_since) == 31
+        assert round(cluster.now() - orders.created_at) == 31
+        await trio.sleep(30)
+        await orders.refresh()
+        assert orders.error == "DeadlineExceeded: the call did not end within 60 s"
+        assert orders.running_since is None
+        await trio.sleep(45)
+        await orders.refresh()
+        assert (orders.error, orders.running_since) == ("", None)
+        samples = {
+            sample.name: sample.value
+            for metric in cluster.collector().collect()
+            for sample in metric.samples
+            if sample.labels == {"kind": "Database"}
+        }
+    assert samples == {
+        "pyswarm_controller_active": 1,
+        "pyswarm_controller_queue_length": 0,
+        "pyswarm_controller_queue_age_seconds": 0,
+        "pyswarm_controller_running_calls": 0,
+        "pyswarm_controller_calls_total": 2,
+        "pyswarm_controller_errors_total": 1,
+        "pyswarm_controller_call_seconds_count": 2,
+        "pyswarm_controller_call_seconds_sum": pytest.approx(100, abs=0.1),
+    }
+    assert controller.metrics.calls == 2 and not controller.metrics.is_active
+
+
+def test_a_blocking_call_is_asked_to_stop_and_keeps_the_lock_until_it_has() -> None:
+    began = threading.Event()
+
+    def reconcile(db, cluster):
+        began.set()
+        assert db.wait_cancelled(WAIT_S) and db.is_cancelled
+        time.sleep(0.05)
+        cluster.configs.create("last-words", b"1")
+
+    with blocking.Cluster.init() as cluster:
+        assert not cluster.objects(Database).create("orders", Database()).wait_cancelled(0)
+        with cluster.controller(Database, reconcile, ttl=WAIT_S):
+            assert began.wait(WAIT_S)
+        assert [one.name for one in cluster.configs.list()] == ["last-words"]
+
+
+@pytest.mark.long
+def test_a_blocking_call_that_ignores_its_timeout_holds_up_only_its_own_object() -> None:
+    calls, may_end = [], threading.Event()
+
+    def reconcile(db, cluster):
+        calls.append(db.name)
+        if len(calls) == 1:
+            may_end.wait(WAIT_S)
+        return {"done": True}
+
+    with blocking.Cluster.init() as cluster:
+        databases = cluster.objects(Database)
+        for name in "stuck", "good":
+            databases.create(name, Database())
+        with cluster.controller(Database, reconcile, concurrency=1, timeout=1, ttl=3):
+            next(db for db in databases.watch(name="good") if db.status)
+            time.sleep(0.5)
+            assert calls == ["stuck", "good"] and "DeadlineExceeded" in databases.get("stuck").error
+            may_end.set()
+            next(db for db in databases.watch(name="stuck") if db.status)
+
+
+# -- back-off
+
+
+@with_cluster
+async def test_a_failed_task_ends_a_back_off_that_own_writes_do_not(cluster, databases) -> None:
+    times = []
+
+    async def reconcile(db, cluster):
+        times.append(trio.current_time())
+        await cluster.services.apply("db", image="mortal", restart_condition="none")
+        await cluster.services.apply("probe", image="idle", env={"ATTEMPT": str(len(times))})
+        await cluster.configs.create(f"attempt-{len(times)}", "text")
+        raise ConnectionError
+
+    await databases.create("orders", Database())
+    async with cluster.controller(Database, reconcile):
+        await trio.sleep(LIFETIME_S - 1)
+        count = len(times)
+        assert count <= 15, "a plain back-off makes 12 calls"
+        await trio.sleep(3)
+        assert len(times) > count
+
+
+# -- watches
+
+
+@attrs.frozen
+class Team:
+    databases: list[str]
+
+
+@with_cluster
+async def test_watches_cause_calls_for_the_objects_that_they_name(cluster, databases) -> None:
+    calls = []
+
+    async def reconcile(db, cluster):
+        calls.append(db.name)
+
+    async def called() -> str:
+        await trio.sleep(30)
+        found, calls[:] = "".join(sorted(calls)), []
+        return found
+
+    async def of_service(service):
+        return [service.spec.labels["db"]]
+
+    for name in "abc":
+        await databases.create(name, Database())
+    team = await cluster.objects(Team).create("shop", Team(["a"]))
+    watches = {"node": None, "service": of_service, Team: lambda team: team.spec.databases}
+    async with cluster.controller(Database, reconcile, watches=watches):
+        assert await called() == "abc"
+        assert await called() == "", "heartbeats are no changes"
+        await team.update(Team(["B", "missing"]))
+        assert await called() == "ab", "both the former and the present one"
+        await team.remove()
+        assert await called() == "b"
+        await cluster.services.create("client", image="idle", replicas=0, labels={"db": "c"})
+        assert await called() == "c"
+        await cluster.services.create("unlabelled", image="idle", replicas=0)
+        assert await called() == "abc", "the function has raised"
+        await (await cluster.nodes.get(cluster.node_id)).update(labels={"rack": "1"})
+        assert await called() == "abc"
+    for watches in ["node"], {"task": None}, {"node": "all"}, {int: None}:
+        with pytest.raises(InvalidArgument):
+            cluster.controller(Database, reconcile, watches=watches)
+
+
+@with_cluster
+async def test_a_watch_can_be_limited_to_a_name_or_a_label(cluster, databases) -> None:
+    orders = await databases.create("orders", Database(), labels={"team": "shop"})
+    stock = await databases.create("stock", Database())
+    async with databases.watch(label="team=shop") as shop, databases.watch(name="STOCK") as named:
+        await stock.update(Database(2))
+        await orders.update(labels={"team": "bank"})
+        await stock.update(labels={"team": "shop"})
+        changes = [await anext(shop) for _ in range(3)] + [await anext(named) for _ in range(2)]
+    assert [f"{one.action} {one.name}" for one in changes] == [
+        *("create orders", "remove orders", "create stock"),
+        *("create stock", "update stock"),
+    ]
+    with pytest.raises(InvalidArgument):
+        databases.watch(label=5)
+
+
+# -- an object that is created again
+
+
+@with_cluster
+async def test_a_new_object_inherits_what_its_predecessor_left(cluster, databases) -> None:
+    async def reconcile(db, cluster):
+        if not await cluster.secrets.list():
+            await cluster.secrets.create("password", b"secret")
+
+    async with cluster.controller(Database, reconcile):
+        old = await databases.create("orders", Database())
+        await trio.sleep(1)
+        client = await cluster.services.create("client", image="idle", secrets=["password"])
+        await old.remove()
+        secret = await cluster.secrets.get("password")
+        assert secret.owner == "Database/orders"
+        new = await databases.create("Orders", Database())
+        await client.remove()
+        await trio.sleep(30)
+        assert [(one.id, one.owner) for one in await cluster.secrets.list()] == [
+            (secret.id, new.id)
+        ]
+        await new.remove()
+        assert await cluster.secrets.list() == await cluster.check() == []
+
+
+@with_cluster
+async def test_a_new_object_is_called_when_an_old_child_has_gone(cluster, databases) -> None:
+    async def reconcile(db, cluster):
+        if not await cluster.objects(Replica).list():
+            await cluster.objects(Replica).create("child", Replica(db.id))
+
+    async def slowly(replica, cluster):
+        await trio.sleep(10)
+
+    async with (
+        cluster.controller(Database, reconcile),
+        cluster.controller(Replica, slowly, finalize=slowly),
+    ):
+        old = await databases.create("orders", Database())
+        await trio.sleep(1)
+        async with cluster.transaction() as tx:
+            tx.objects(Database).remove(old)
+            tx.objects(Database).create("orders", Database())
+        await trio.sleep(30)
+        child, new = await cluster.objects(Replica).get("child"), await databases.get("orders")
+        assert child.spec.of == child.owner == new.id != old.id
+
+
+@pytest.mark.virtual_time
+async def test_a_block_with_a_finalizer_begins_without_a_leader() -> None:
+    finalized = []
+
+    async def note(db, cluster):
+        finalized.append(db.pending_delete)
+
+    async with LocalSwarm(managers=2, workers=0) as swarm:
+        cluster, other = swarm.managers
+        orders = await cluster.objects(Database).create("orders", Database())
+        await swarm.crash(other)
+        await trio.sleep(5)
+        began = trio.current_time()
+        async with cluster.controller(Database, note, finalize=note):
+            assert trio.current_time() - began < 5
+            await trio.sleep(60)
+            await swarm.restart("node-2")
+            await cluster.wait_ready()
+            await orders.remove()
+            await trio.sleep(30)
+    assert finalized[-1:] == [True]

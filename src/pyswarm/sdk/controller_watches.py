@@ -1,0 +1,131 @@
+"""The ``watches`` of a controller: changes to things that its objects do not own."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import closing
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import attrs
+import trio
+
+from pyswarm.errors import InvalidArgument, shown
+from pyswarm.ioutil.loops import call_user
+from pyswarm.ioutil.observe import log_event
+from pyswarm.model import replace
+from pyswarm.sdk import core
+from pyswarm.sdk.backends.protocols import Backend
+from pyswarm.sdk.callbacks import needs_thread
+from pyswarm.sdk.nodes import NodeHandle
+from pyswarm.sdk.object_requests import ObjectUpdates
+from pyswarm.sdk.objects import Objects
+from pyswarm.sdk.services import ServiceHandle
+from pyswarm.sdk.sync import to_async, to_blocking
+
+if TYPE_CHECKING:
+    from pyswarm import Cluster
+
+Names = Iterable[str] | None
+Selector = Callable[..., Names | Awaitable[Names]]
+"""Takes the handle of a watched thing, and names the objects that depend on it. None means all."""
+
+Watches = (
+    Mapping[str, Selector | None]
+    | Mapping[type, Selector | None]
+    | Mapping[object, Selector | None]
+)
+"""The keys are ``"node"``, ``"service"``, classes of objects, or collections of objects."""
+
+_HANDLES: dict[str, Callable[[Backend, Any], object]] = {
+    "node": NodeHandle,
+    "service": ServiceHandle,
+}
+
+
+@attrs.frozen
+class Watch:
+    """One entry of ``watches``."""
+
+    backend: Backend
+    kind: str
+    is_builtin: bool
+    to_handle: Callable[[Any], object]
+    selector: Selector | None
+
+    async def follow(
+        self, trigger: Callable[[Names], None], *, task_status: trio.TaskStatus[None]
+    ) -> None:
+        """Call ``trigger`` with the objects that each change concerns. The task has started once
+        it knows the present state, so that no later change is missed."""
+        mirror = core.ObjectMirror()
+        with closing(ObjectUpdates(self.backend, self.kind, is_builtin=self.is_builtin)) as source:
+            for update in await source.take() or ():
+                mirror.apply(update)
+            task_status.started()
+            while (updates := await source.take()) is not None:
+                if changed := [one for update in updates for one in _changed(mirror, update)]:
+                    trigger(await self._select(changed))
+
+    async def _select(self, changed: list[Any]) -> Names:
+        if self.selector is None:
+            return None
+        selected: list[str] = []
+        try:
+            for value in changed:
+                handle = self.to_handle(value)
+                if needs_thread(self.selector):
+                    handle = to_blocking(self.backend.loop, handle)
+                if (names := await call_user(self.selector, handle)) is None:
+                    return None
+                selected += _checked_names(names)
+        except Exception as error:  # a needless call is harmless, and a missing one is not
+            fields = {"watch": self.kind, "error": f"{type(error).__name__}: {error}", "exc": error}
+            log_event(self.backend.node_id, "controller.watch-failed", "warning", fields)
+            return None
+        return selected
+
+
+def _changed(mirror: core.ObjectMirror, update: core.Update) -> list[Any]:
+    """Apply an update. Return what has changed, both as it was and as it is."""
+    before = mirror.objects.get(update[1].id) if update[0] == "put" else None
+    changed = [value for _, value in mirror.apply(update)]
+    if before is None or not changed:
+        return changed
+    restamped = replace(changed[0], version=before.version, updated_at=before.updated_at)
+    return [] if restamped == before else [before, *changed]
+
+
+def _checked_names(names: Iterable[str]) -> list[str]:
+    found = [names] if isinstance(names, str) else [*names]
+    if not all(isinstance(name, str) for name in found):
+        raise InvalidArgument(f"expected the names of objects, not {shown(found)}")
+    return found
+
+
+def parse_watches(cluster: Cluster, watches: Watches | None) -> list[Watch]:
+    """Return the entries of a controller's ``watches``. Raises ``InvalidArgument``."""
+    if not isinstance(watches, Mapping | None):
+        raise InvalidArgument(
+            f"watches must be a mapping, not {shown(watches)}",
+            hint='write watches={"node": None} to reconcile every object when a node changes',
+        )
+    return [_parse(cluster, key, selector) for key, selector in (watches or {}).items()]
+
+
+def _parse(cluster: Cluster, key: Any, selector: Selector | None) -> Watch:
+    backend = cluster._backend
+    if selector is not None and not callable(selector):
+        raise InvalidArgument(
+            f"the watch on {shown(key)} needs a function or None, not {shown(selector)}",
+            hint="the function takes the changed thing, and returns the names of objects",
+        )
+    objects = cluster.objects(key) if isinstance(key, type) else to_async(key)
+    if isinstance(objects, Objects):
+        return Watch(backend, objects.kind, False, objects._wrap, selector)
+    if key not in _HANDLES:
+        raise InvalidArgument(
+            f"a controller cannot watch {shown(key)}",
+            hint='use "node", "service", a class of objects, or a cluster.objects(...) collection',
+        )
+    return Watch(backend, key, True, partial(_HANDLES[key], backend), selector)
