@@ -1,17 +1,21 @@
-"""After the same changes, a fleet and a simulated swarm have the same tasks on each node."""
+"""After the same changes, a fleet and a simulated swarm have the same tasks on each node. Where
+that depends on timing, every assertion that passes on the fleet holds in the swarm."""
 
+import random
 from collections import Counter
 
 import attrs
 import pytest
 from hypothesis import given, settings, strategies as st
 
+from pyswarm import service_spec
 from pyswarm.model import Availability, NodeState, Replicated, UpdateConfig, UpdateOrder
 from pyswarm.model.references import with_container
 from pyswarm.model.requests import CreateService, RemoveService, UpdateNode, UpdateService
 from pyswarm.node.preview import is_placed, unfinished_updates
 from pyswarm.orchestrator.task import is_unplaced
 from pyswarm.sim import Faults, Simulation
+from pyswarm.sim.executor import ExecutorFaults
 from pyswarm.testing import placement
 from pyswarm.testing.strategies import fleets, services
 
@@ -28,8 +32,8 @@ STEPS = st.one_of(
 
 
 class Twins:
-    def __init__(self):
-        simulation = Simulation(1, managers=1, workers=3, faults=Faults())
+    def __init__(self, seed=1, faults=Faults()):
+        simulation = Simulation(seed, managers=1, workers=3, faults=faults)
         assert simulation.form()
         self.world = simulation.world
         self.store = self.world.leader().machine.store
@@ -76,24 +80,30 @@ class Twins:
         self.change_node(name, availability=Availability.DRAIN)
         self.fleet = self.fleet.drain(name)
 
-    def lose(self, name):
-        if self.world.hosts[name].is_up:
-            self.world.crash(self.world.hosts[name])
-        assert self.world.run_until(lambda: self.node(name).state is NodeState.DOWN, 120.0)
-        self.fleet = self.fleet.lose(name)
+    def lose(self, *names):
+        for name in names:
+            if self.world.hosts[name].is_up:
+                self.world.crash(self.world.hosts[name])
+        nodes_are_down = lambda: all(self.node(name).state is NodeState.DOWN for name in names)  # noqa: E731
+        assert self.world.run_until(nodes_are_down, 120.0)
+        self.fleet = self.fleet.lose(*names)
 
     def restore(self, name):
         if self.node(name).state is not NodeState.DOWN:
             self.change_node(name, availability=Availability.ACTIVE)
             self.fleet = self.fleet.restore(name)
 
-    def compare(self):
+    def placed_at_rest(self):
         version = None
         while version != (version := self.store.version):
             self.world.run(35.0)  # longer than an update's final monitoring period
-        tasks, plan = list(self.store.tasks()), self.fleet.plan
         hostnames = {node.id: node.hostname for node in self.store.nodes()}
-        placed = Counter((t.service_name, hostnames[t.node_id]) for t in tasks if is_placed(t))
+        tasks = filter(is_placed, self.store.tasks())
+        return Counter((task.service_name, hostnames[task.node_id]) for task in tasks)
+
+    def compare(self):
+        placed = self.placed_at_rest()
+        tasks, plan = list(self.store.tasks()), self.fleet.plan
         planned = {(s, node): n for s in plan.services for node, n in plan.counts(s).items() if n}
         assert planned == placed
         pending = Counter((t.service_name, t.err) for t in tasks if is_unplaced(t))
@@ -127,3 +137,73 @@ def test_longer_histories(first, steps):
 def test_generated_fleets_overcommit_no_node(fleet):
     for info in fleet.plan.scheduler.by_id.values():
         assert info.nano_cpus >= 0 and info.memory_bytes >= 0
+
+
+SLOW_STOPS = Faults(executor=ExecutorFaults(stop_max_s=6.0, start_max_s=2.0))
+
+
+def competing_spec(rng):
+    """Return a service that wants up to half of the swarm's 16 CPUs, with any policies."""
+    cpus = rng.choice([1, 1, 2, 3])
+    return service_spec(
+        "any",
+        image="simulated",
+        replicas=rng.randint(1, 7 // cpus),
+        reserve_cpu=cpus,
+        restart_delay=rng.choice([0.5, 2]),
+        env={"VERSION": str(rng.randrange(100))},
+        priority=rng.choice([0, 0, 0, 1]),
+        gang=rng.random() < 0.25,
+        sticky=rng.random() < 0.15,
+        tolerations=["spot"] if rng.random() < 0.7 else [],
+        affinities={"node.labels.zone==b": 10} if rng.random() < 0.2 else {},
+        preferences=["spread=node.labels.zone"] if rng.random() < 0.3 else [],
+    )
+
+
+def tight_history(rng, length):
+    names = rng.sample(["api", "batch", "cache", "db", "web"], 5)
+    steps = [("deploy", name, competing_spec(rng), UpdateOrder.STOP_FIRST) for name in names[:4]]
+    for _ in range(length):
+        name, workers = rng.choice(names), rng.sample(WORKERS, 2)
+        deploy = ("deploy", name, competing_spec(rng), rng.choice(list(UpdateOrder)))
+        of_nodes = [(verb, workers[0]) for verb in ("drain", "lose", "restore")]
+        others = [("scale", name, rng.randint(0, 5)), ("remove", name), ("lose", *workers)]
+        steps.append(rng.choice([deploy, deploy, deploy, *of_nodes, *others]))
+    return steps
+
+
+def passes(assertion, *arguments, **options):
+    try:
+        assertion(*arguments, **options)
+    except AssertionError:
+        return False
+    return True
+
+
+def check_tight(seed, length):
+    twins = Twins(seed, SLOW_STOPS)
+    twins.change_node("node-4", labels={"zone": "b", "pyswarm.taint.spot": ""})
+    twins.fleet = placement.fleet(twins.store.nodes()).settled()
+    for verb, *arguments in tight_history(random.Random(seed), length):
+        getattr(twins, verb)(*arguments)
+        placed, fleet = twins.placed_at_rest(), twins.fleet
+        for name in fleet.plan.services:
+            counts = fleet.plan.counts(name)
+            if passes(placement.assert_placed, fleet, name, sum(counts.values())):
+                assert sum(placed[name, node] for node in counts) == sum(counts.values()), name
+            for node, number in counts.items():
+                if passes(placement.assert_placed, fleet, name, number, on=node):
+                    assert placed[name, node] == number, (name, node)
+        twins.fleet = fleet.settled()
+
+
+@pytest.mark.seeds("seed", range(4))
+def test_what_passes_on_a_tight_fleet_holds_in_a_swarm_with_slow_stops(seed):
+    check_tight(seed, 3)
+
+
+@pytest.mark.long
+@pytest.mark.seeds("seed", range(4, 20))
+def test_longer_histories_of_tight_fleets(seed):
+    check_tight(seed, 5)

@@ -10,3 +10,8 @@ from pyswarm.sim import Simulation
 @pytest.mark.seeds("seed", range(4))
 def test_policies(seed: int) -> None:
     assert Simulation(seed, workload="policies").run(30.0).violations == ()
+
+
+@pytest.mark.seeds("seed", range(2))
+def test_contested_room(seed: int) -> None:
+    assert Simulation(seed, workload="contention").run(30.0).violations == ()

@@ -49,8 +49,8 @@ CHUNK = 8  # histories that a process gets at once: a few seconds' work
     type=click.Choice(
         [
             *("mixed", "life", "members", "certificates", "rotations"),
-            *("stacks", "timers", "placement", "capacity", "policies", "large"),
-            *("objects", "locks", "replicas", "any"),
+            *("stacks", "timers", "placement", "capacity", "policies", "contention"),
+            *("large", "objects", "locks", "replicas", "any"),
         ]
     ),
     default="mixed",

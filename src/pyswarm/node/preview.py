@@ -152,6 +152,32 @@ class Preview:
         for _ in self.settling():
             pass
 
+    # One event at a time
+
+    def unreported(self) -> list[Task]:
+        """Return the tasks that are about to start or stop."""
+        tasks = filter(None, map(self.store.task, self._unreported))
+        return [task for task in tasks if _will_report(self.store, task)]
+
+    def report(self, task_ids: Iterable[str], *, not_before: float = 0.0) -> None:
+        """Run a turn in which only these tasks start or stop."""
+        others, self._unreported = self._unreported, dict.fromkeys(task_ids)
+        others = {id: None for id in others if id not in self._unreported}
+        self._now = max(self._now, not_before)
+        self.turn()
+        self._unreported |= others
+
+    def advance(self) -> bool:
+        """Run the next turn that is due; False if the swarm is at rest."""
+        if (due_at := self._due_at()) is not None:
+            self._now = max(self._now, due_at)
+            self.turn()
+        return due_at is not None
+
+    def next_update_at(self) -> float | None:
+        """Return when the next delay or monitoring period of a rolling update ends."""
+        return next(one for one in self._delaying if isinstance(one, Updates)).wake_at()
+
     def _due_at(self) -> float | None:
         first = self._reconcilers.wake_at()
         if self._unreported or (first is not None and first <= self._now):
@@ -162,8 +188,7 @@ class Preview:
     def _report(self, tx: Transaction) -> None:
         unreported, self._unreported = self._unreported, {}
         for task in filter(None, map(tx.task, unreported)):
-            node, state = tx.node(task.node_id), _next_state(task)
-            if state and node is not None and node.state is not NodeState.DOWN:
+            if (state := _next_state(task)) and _will_report(tx, task):
                 record_status(tx, task, TaskStatus(state), "")
 
     def _record(self, tx: Transaction, change: Change) -> None:
@@ -215,6 +240,11 @@ def _next_state(task: Task) -> TaskState | None:
     if task.desired_state > TaskState.COMPLETE:
         return TaskState.SHUTDOWN
     return TaskState.RUNNING if task.state < TaskState.RUNNING else None
+
+
+def _will_report(view: Reader, task: Task) -> bool:
+    node = view.node(task.node_id) if _next_state(task) else None
+    return node is not None and node.state is not NodeState.DOWN
 
 
 def is_placed(task: Task) -> bool:

@@ -72,6 +72,8 @@ class Placer:
         sticky: dict[str, None] = {}  # services whose slots may have new nodes
         for change in changed:
             self._report(change)
+            if change.kind == "swarm":
+                self._reload_reservations(tx)
             service = change.new if change.kind == "service" else None
             if service and (service.slot_nodes or self.scheduler.policy(change.id).is_sticky):
                 sticky[change.id] = None
@@ -88,6 +90,12 @@ class Placer:
                 tx.update(new, UNPLACED if new.state <= TaskState.PENDING else NEVER_PLACED)
         for service_id in sticky:
             _record_slot_nodes(tx, service_id)
+
+    def _reload_reservations(self, view: Reader) -> None:
+        """Drop the reservations that an older format did not store, so that they are made again."""
+        for task_id in list(self.scheduler.reservations.reserved):
+            if (task := view.task(task_id)) is not None:
+                self.scheduler.upsert_task(task)
 
     def _report(self, change: Change) -> None:
         kind, new = change.kind, change.new

@@ -388,6 +388,7 @@ class Contention(GroupPlacement):
             if is_running and self.can_evict(task):
                 self._evict_task(task, why, decisions)
             self._has_stopped_tasks = True
+            self._has_freed_room |= is_placeholder(task)
 
     def _evict_task(self, task: Task, why: str, decisions: list[Decision]) -> None:
         new = replace(task, desired_state=TaskState.SHUTDOWN, err=why)

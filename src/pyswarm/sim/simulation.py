@@ -36,6 +36,7 @@ from pyswarm.node.messages import RaftPacket
 from pyswarm.sim.faults import Faults
 from pyswarm.sim.workloads.capacity import CapacityWorkload
 from pyswarm.sim.workloads.certificates import CertificateWorkload, RotationWorkload
+from pyswarm.sim.workloads.contention import ContentionWorkload
 from pyswarm.sim.workloads.large import LargeWorkload
 from pyswarm.sim.workloads.lifecycle import LifecycleWorkload
 from pyswarm.sim.workloads.locks import LocksWorkload
@@ -93,6 +94,7 @@ WORKLOADS: dict[str, type[Workload]] = {
     "placement": PlacementWorkload,
     "capacity": CapacityWorkload,
     "policies": PolicyWorkload,
+    "contention": ContentionWorkload,
     "large": LargeWorkload,
     "locks": LocksWorkload,
     "objects": ObjectWorkload,

@@ -48,6 +48,8 @@ from pyswarm.sdk.operations import ApiObject, InProcess, local
 from pyswarm.storage import MemoryDirectory
 
 if TYPE_CHECKING:
+    from pyswarm.testing.placement.fleets import Fleet
+    from pyswarm.testing.placement.replay import Replay
     from pyswarm.testing.virtual.faults import FaultInjector
     from pyswarm.testing.virtual.world import VirtualWorld
 
@@ -180,6 +182,46 @@ class LocalSwarm(ApiObject, Closeable):
         self._running: dict[str, _Node] = {}
         self._nursery: trio.Nursery | None = None
         self._loop: TrioLoop | None = None
+        self._node_ids: dict[str, str] = {}  # by name
+        self._replay: Replay | None = None
+
+    @classmethod
+    @checks_keywords
+    def from_fleet(
+        cls,
+        fleet: Fleet,
+        *,
+        images: Mapping[str, Callable[..., object]] | None = None,
+        heartbeat_period: float = HEARTBEAT_S,
+        virtual_time: bool | None = None,
+        seed: int | None = None,
+        **options: Unpack[LocalSwarmOptions],
+    ) -> LocalSwarm:
+        """Return a swarm that has the nodes, services and plug-ins of ``fleet`` once it is started.
+
+        It repeats the fleet's changes in order, and comes to rest after each. Nodes are named by
+        their host names. If the fleet has no manager, a drained one named ``fleet-manager`` is
+        added. A task runs the function that ``images`` has for its image, or else stays idle until
+        it is stopped. The other arguments are those of the constructor.
+
+        Raises ``InvalidArgument`` if the fleet was given ``existing`` tasks, or if a constraint
+        refers to ``node.id`` or ``node.ip``.
+        """
+        from pyswarm.testing.placement.replay import Replay
+
+        replay = Replay(fleet, images or {})
+        plugins: Any = {"strategy": fleet.strategy, "filters": fleet.filters}
+        swarm = cls(
+            1,
+            0,
+            executor=replay.executor,
+            heartbeat_period=heartbeat_period,
+            virtual_time=virtual_time,
+            seed=seed,
+            **{**plugins, "admission": fleet.admission, **options},
+        )
+        swarm.names, swarm._replay = (replay.founder,), replay
+        return swarm
 
     # -- nodes
 
@@ -263,11 +305,20 @@ class LocalSwarm(ApiObject, Closeable):
     @local
     async def join(self, name: str, role: str = "worker") -> Cluster:
         """Join one more node."""
+        return await self._add(name, role)
+
+    async def _add(self, name: str, role: str, **options: object) -> Cluster:
         if name in self._states:
             raise InvalidArgument(f"{name} is part of this swarm already")
         self.names = (*self.names, name)
         self._states[name] = self._new_state(name)
-        return await self._join(name, role)
+        return await self._join(name, role, **options)
+
+    async def _discard(self, name: str) -> None:
+        """Stop a node for good."""
+        await self.stop(name)
+        self.names = tuple(other for other in self.names if other != name)
+        del self._states[name]
 
     @local
     async def run_on_managers(self, application: Application) -> None:
@@ -368,6 +419,8 @@ class LocalSwarm(ApiObject, Closeable):
                     self._states.setdefault(name, self._new_state(name))
                 try:
                     await self._found()
+                    if self._replay is not None:
+                        await self._replay.run(self)
                     yield self
                 finally:
                     with trio.CancelScope(shield=True):
@@ -400,11 +453,11 @@ class LocalSwarm(ApiObject, Closeable):
                 for name in others[len(managers) :]:
                     nursery.start_soon(self._join, name, "worker")
 
-    async def _join(self, name: str, role: str) -> Cluster:
+    async def _join(self, name: str, role: str, **more: object) -> Cluster:
         managers = [node for node in self.managers if node.is_manager]
         token = await managers[0].join_token(role)
         addrs = [node.addr for node in managers]
-        options = {**self._of(name), "state_dir": self._states[name]}
+        options = {**self._of(name), "state_dir": self._states[name], **more}
         return await self._start(name, Cluster.join(addrs, token, **options))
 
     def _of(self, name: str) -> dict[str, Any]:
@@ -426,7 +479,7 @@ class LocalSwarm(ApiObject, Closeable):
     async def _start(self, name: str, block: Any) -> Cluster:
         assert self._nursery is not None, "the swarm is not running"
         node: _Node = await self._nursery.start(_Node.run, block)
-        self._running[name] = node
+        self._running[name], self._node_ids[name] = node, node.cluster.node_id
         for application in self._applications:
             node.start_application(application)
         return node.cluster

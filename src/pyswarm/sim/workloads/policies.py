@@ -6,7 +6,7 @@ tainted, labelled and drained meanwhile. :mod:`pyswarm.invariants.policies` has 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from pyswarm.env import Rng
@@ -20,7 +20,7 @@ from pyswarm.node import Published
 from pyswarm.sim.workloads.capacity import CapacityWorkload
 from pyswarm.sim.workloads.services import changed_node
 from pyswarm.sim.world import SimulatedHost, World
-from pyswarm.store import Store
+from pyswarm.store import Commit, Store
 
 SERVICES_MAX = 5
 REPLICAS_MAX = 5
@@ -49,7 +49,10 @@ class PolicyWorkload(CapacityWorkload):
             return
         if store.version == commit.version > self._checked:
             self._checked = commit.version
-            self._found += [*check_policies(store, commit), *check_affinities(store, commit)]
+            self._found += self._check(store, commit)
+
+    def _check(self, store: Store, commit: Commit) -> Iterable[Violation]:
+        return [*check_policies(store, commit), *check_affinities(store, commit)]
 
     def _create(self, store: Store) -> Any:
         if store.count("service") >= SERVICES_MAX:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import NoReturn, Protocol
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import wraps
+from typing import NoReturn, ParamSpec, Protocol, cast
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Task, replace
@@ -12,6 +13,8 @@ from pyswarm.scheduler.explain import SHOWN_MAX, rejections_of
 from pyswarm.scheduler.lookup import label_values
 from pyswarm.testing.placement.builders import Where, describe, select
 from pyswarm.testing.placement.fleets import Fleet
+from pyswarm.testing.placement.history import PlanOfSteps
+from pyswarm.testing.placement.timing import in_order
 
 
 class HasPlacement(Protocol):
@@ -23,6 +26,30 @@ class HasPlacement(Protocol):
         ...
 
 
+P = ParamSpec("P")
+
+
+def _in_every_order(assertion: Callable[P, None]) -> Callable[P, None]:
+    """Apply an assertion about a fleet also to its results after other orders of events."""
+
+    @wraps(assertion)
+    def check(*args: P.args, **kwargs: P.kwargs) -> None:
+        __tracebackhide__ = True
+        assertion(*args, **kwargs)
+        made = args[0] if args else kwargs.pop("made")
+        others: Iterable[tuple[str, object]] = ()
+        if isinstance(made, Fleet):
+            others = made._in_other_orders()
+        elif isinstance(made, PlanOfSteps):
+            others = made.in_other_orders()
+        for order, other in others:
+            with in_order(order):
+                cast("Callable[..., None]", assertion)(other, *args[1:], **kwargs)
+
+    return check
+
+
+@_in_every_order
 def assert_placed(
     made: Plan | Fleet | HasPlacement,
     service: str,
@@ -61,6 +88,7 @@ def assert_placed(
         _fail(answer, service, text, there)
 
 
+@_in_every_order
 def assert_pending(
     made: Plan | Fleet | HasPlacement, service: str, tasks: int | None = None, *, because: str = ""
 ) -> None:
@@ -76,6 +104,7 @@ def assert_pending(
         _fail(answer, service, f"expected them to wait because of {because!r}")
 
 
+@_in_every_order
 def assert_spread(
     made: Plan | Fleet | HasPlacement, service: str, over: str = "", *, within: int = 1
 ) -> None:

@@ -7,6 +7,7 @@ one more step, which meets the swarm at rest. The plan shows the steps since :me
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from functools import cached_property, partial
@@ -52,6 +53,7 @@ from pyswarm.testing.placement import requests
 from pyswarm.testing.placement.builders import LabelValues, select
 from pyswarm.testing.placement.history import PlanOfSteps, Step, Wanted
 from pyswarm.testing.placement.survival import Losses
+from pyswarm.testing.placement.timing import NodeChanges, Outcome, in_order
 
 BATCH_TASKS_MAX = 500  # created in one turn, which also has room for placing them
 
@@ -70,6 +72,9 @@ class Fleet:
     Changes take effect in the order of the calls, and the swarm comes to rest after each. Nothing
     runs in a new fleet except ``existing``, so call :meth:`settled` before a change that should
     meet running tasks, such as an update or the loss of a node.
+
+    :attr:`plan` shows the result if tasks start and stop at once. Assertions must also hold if they
+    do so in any other order.
     """
 
     def __init__(
@@ -211,6 +216,16 @@ class Fleet:
         make_scheduler = scheduler_maker(self.strategy, self.filters)
         return _preview_of(make_scheduler, self.admission if admits else (), self._preview.store)
 
+    def _in_other_orders(self) -> Iterator[tuple[str, Fleet]]:
+        """Yield each order of events that ends otherwise, with the settled fleet after it."""
+        for outcome in self._step.other_outcomes():
+            yield outcome.order, self._at(outcome)
+
+    def _at(self, outcome: Outcome) -> Fleet:
+        other = self.settled()
+        other._base = other._step = self._step.at(outcome)
+        return other
+
     def _copy(self) -> Fleet:
         changed = copy(self)
         for cached in ("nodes", "services", "existing", "plan"):
@@ -260,7 +275,7 @@ class Fleet:
         """Add nodes."""
         if self._description is not None:
             return self._described((*self.nodes, *more), self.services)
-        return self._then([partial(requests.add_nodes, more)], Wanted(self._wanted, nodes=more))
+        return self._then([NodeChanges(requests.add_nodes, more)], Wanted(self._wanted, nodes=more))
 
     def chosen(self, names: Sequence[str], labels: Mapping[str, LabelValues]) -> list[str]:
         """Return the names of nodes: those named, and those with all of these labels."""
@@ -291,7 +306,9 @@ class Fleet:
         ):
             return self._described((new.get(one.id, one) for one in self.nodes), self.services)
         nodes = tuple(new.values())
-        return self._then([partial(requests.set_nodes, nodes)], Wanted(self._wanted, nodes=nodes))
+        return self._then(
+            [NodeChanges(requests.set_nodes, nodes)], Wanted(self._wanted, nodes=nodes)
+        )
 
     # -- changes of services
 
@@ -371,9 +388,21 @@ class Fleet:
         without that label are never lost. With ``services``, only these need to be complete.
         """
         __tracebackhide__ = True
+        services = [services] if isinstance(services, str) else list(services)
+        self._assert_survives(any_of, count, services)
+        for order, other in self._in_other_orders():
+            with in_order(order):
+                other._assert_survives(any_of, count, services)
+
+    def _assert_survives(self, any_of: str, count: int, services: Sequence[str]) -> None:
+        __tracebackhide__ = True
         losses = self._losses(services)
         if (failure := losses.smallest_failure(any_of, count)) is None:
             return
+        if failure.outcome is not None:
+            after = self.settled().lose(*failure.node_ids)._at(failure.outcome)
+            with in_order(failure.outcome.order):
+                raise after._incomplete(failure.description, losses.services)
         after = self.settled().lose(*failure.node_ids) if failure.node_ids else self
         if failure.quorum:
             raise AssertionError(f"{failure.description}, {failure.quorum}")
@@ -395,15 +424,25 @@ class Fleet:
         other service loses tasks for good. The services must exist."""
         __tracebackhide__ = True
         names = [self._service(one.name).name for one in (spec, *more)]
-        after, before = self.settled().deploy(spec, *more), self.missing
-        names += [name for name, number in after.missing.items() if number > before.get(name, 0)]
-        if any(name in after.missing or name in after.unfinished_updates for name in names):
-            raise after._incomplete("after the update", names)
+        after, before = self.settled().deploy(spec, *more), Counter(self.missing)
+        after._assert_rolled_out(names, before)
+        for _, other in self._in_other_orders():
+            before |= Counter(other.missing)
+        for order, other in after._in_other_orders():
+            with in_order(order):
+                other._assert_rolled_out(names, before)
+
+    def _assert_rolled_out(self, updated: Sequence[str], missing_before: Counter[str]) -> None:
+        __tracebackhide__ = True
+        missing = self.missing
+        names = [*updated, *(name for name in missing if missing[name] > missing_before[name])]
+        if any(name in missing or name in self.unfinished_updates for name in names):
+            raise self._incomplete("after the update", names)
 
     def _losses(self, services: str | Iterable[str]) -> Losses:
         given = [services] if isinstance(services, str) else list(services)
         names = [self._service(name).name for name in given] or [s.name for s in self.services]
-        return Losses(self._preview, self.settled()._new_preview, names)
+        return Losses(self._preview, self._step.start, names)
 
     def _incomplete(self, when: str, names: Iterable[str]) -> AssertionError:
         missing, updates = self.missing, self.unfinished_updates

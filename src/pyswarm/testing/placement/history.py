@@ -10,7 +10,8 @@ changes never copies anything, and each further branch from one fleet copies the
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+import warnings
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property, partial
 from operator import attrgetter
 
@@ -23,6 +24,18 @@ from pyswarm.scheduler.node import is_invalid_node
 from pyswarm.scheduler.plan import node_names
 from pyswarm.store import Change, Commit, Store
 from pyswarm.testing.placement import requests
+from pyswarm.testing.placement.timing import (
+    OrderSearch,
+    Outcome,
+    may_depend_on_timing,
+    state_of,
+    totals_of,
+)
+
+TOO_MANY_ORDERS = (
+    "which tasks get room depends on timing, and there are too many orders to try them all; "
+    "test a smaller fleet to be certain"
+)
 
 
 class Step:
@@ -39,14 +52,18 @@ class Step:
         self.commits: list[Commit] = []
         self.placed: list[Task] = []
         self.evicted: list[Task] = []
-        self._before, self._start = before, start
+        self._before, self.start = before, start
         self._is_done = False
         self._preview: Preview | None = None
         self._snapshot: Store | None = None
+        self._has_races = False  # whether another order of its events may end otherwise
+        self._origin: Step | Store | None = None  # ``before``, if this or an earlier step has races
+        self._others: list[Outcome] | None = None
+        self._is_exhaustive = True
 
     def then(self, actions: Sequence[Action]) -> Step:
         """Return the step that follows this one."""
-        return Step(self, actions, self._start)
+        return Step(self, actions, self.start)
 
     def preview(self) -> Preview:
         """Return the swarm after this step. It is for reading, and only until another step runs."""
@@ -58,7 +75,7 @@ class Step:
         for step in reversed(waiting):
             step._run()
         if self._preview is None:
-            self._preview = self._start(self._restored())
+            self._preview = self.start(self._restored())
         return self._preview
 
     def take_preview(self) -> Preview:
@@ -68,15 +85,57 @@ class Step:
 
     def _run(self) -> None:
         before = self._before
-        preview = before.take_preview() if isinstance(before, Step) else self._start(before)
+        preview = before.take_preview() if isinstance(before, Step) else self.start(before)
         preview.forget_changes()
         for action in self.actions:
-            preview.settle(action)
+            self._settle(preview, action)
         if paused := requests.awaiting_approval(preview.store, preview.changed("service")):
-            preview.settle(partial(requests.resume_updates, paused))
+            self._settle(preview, partial(requests.resume_updates, paused))
+        if self._has_races or (isinstance(before, Step) and before._origin is not None):
+            self._origin = before
         self.commits, self.placed = preview.commits, preview.placed()
         self.evicted = [c.new for c in preview.decisions.values() if c.because.code == "evicted"]
         self._preview, self._is_done = preview, True
+
+    def _settle(self, preview: Preview, action: Action) -> None:
+        first = len(preview.commits)
+        preview.settle(action)
+        self._has_races = self._has_races or may_depend_on_timing(action, preview.commits[first:])
+
+    def other_outcomes(self) -> list[Outcome]:
+        """Return the states that the swarm may be in instead, after another order of events.
+
+        This warns if orders are left untried although the tried ones differ in who gets room.
+        """
+        self.preview()
+        steps: list[Step] = []
+        step: Step | Store = self
+        while isinstance(step, Step) and step._origin is not None and step._others is None:
+            steps.append(step)
+            step = step._origin
+        for step in reversed(steps):
+            step._search()
+        if self._others and not self._is_exhaustive:
+            totals = totals_of(self._restored())
+            if any(totals_of(other.store) != totals for other in self._others):
+                warnings.warn(TOO_MANY_ORDERS, stacklevel=4)
+        return self._others or []
+
+    def _search(self) -> None:
+        origin, search = self._origin, OrderSearch(self.actions, self.start)
+        assert origin is not None
+        origins = list(origin._others or ()) if isinstance(origin, Step) else []
+        if self._has_races:
+            origins.insert(0, Outcome(origin._restored() if isinstance(origin, Step) else origin))
+        found = search.outcomes(origins)
+        own = state_of(self._restored()) if found else None
+        others = [one for one in found if state_of(one.store) != own]
+        self._others = sorted(others, key=lambda outcome: len(outcome.events))
+        self._is_exhaustive = search.is_exhaustive and getattr(origin, "_is_exhaustive", True)
+
+    def at(self, outcome: Outcome) -> Step:
+        """Return a step that stands for one of :meth:`other_outcomes`."""
+        return Step(outcome.store, (), self.start)
 
     def _restored(self) -> Store:
         if self._snapshot is None:
@@ -119,6 +178,15 @@ class Wanted:
         self._nodes, self._services, self._removed = tuple(nodes), tuple(services), tuple(removed)
         self._inventory: Inventory | None = None
 
+    def changes(self) -> list[tuple[Sequence[Node], Sequence[ServiceSpec], Sequence[str]]]:
+        """Return the nodes, the specs and the removed names of each change, oldest first."""
+        found = []
+        state: Wanted | None = self
+        while state is not None:
+            found.append((state._nodes, state._services, state._removed))
+            state = state._before
+        return [*reversed(found)]
+
     def inventory(self) -> Inventory:
         """Return everything that is wanted. It is valid until a later state is asked."""
         changes: list[Wanted] = []
@@ -146,6 +214,11 @@ class PlanOfSteps(Plan):
     def __init__(self, steps: Sequence[Step], last: Step, wanted: Wanted) -> None:
         self._steps, self._last, self._wanted = steps, last, wanted
         last.preview()  # a refused request is reported now
+
+    def in_other_orders(self) -> Iterator[tuple[str, PlanOfSteps]]:
+        """Yield each order of events that ends otherwise, with the tasks' places after it."""
+        for outcome in self._last.other_outcomes():
+            yield outcome.order, PlanOfSteps((), self._last.at(outcome), self._wanted)
 
     @cached_property
     def scheduler(self) -> Scheduler:  # type: ignore[override]

@@ -162,12 +162,17 @@ def _adopted(task: Task, service: Service) -> Task:
     )
 
 
+def with_image(spec: ServiceSpec) -> ServiceSpec:
+    """Return ``spec`` with a placeholder for its image, unless it has a valid one."""
+    if spec.task.container is None:
+        return attrs.evolve(spec, task=attrs.evolve(spec.task, container=ContainerSpec(IMAGE)))
+    is_valid = is_image_reference(spec.task.container.image)
+    return spec if is_valid else with_container(spec, image=IMAGE)
+
+
 def _completed(spec: ServiceSpec, tx: Transaction, context: Context) -> ServiceSpec:
     """Create the objects that ``spec`` needs, and return it with their ids and with an image."""
-    if spec.task.container is None:
-        spec = attrs.evolve(spec, task=attrs.evolve(spec.task, container=ContainerSpec(IMAGE)))
-    elif not is_image_reference(spec.task.container.image):
-        spec = with_container(spec, image=IMAGE)
+    spec = with_image(spec)
     if spec.endpoint and any(map(is_ingress, spec.endpoint.ports)):  # noqa: SIM102
         if not context.leases.ingress(tx):
             control.run(tx, CreateNetwork(NetworkSpec(INGRESS, ingress=True)), context)

@@ -1,7 +1,8 @@
 """Searches for the losses of nodes that a settled swarm does not survive.
 
-The reconcilers decide each case in a preview, which takes milliseconds. Two things keep the number
-of previews small. Of cases that differ only by interchangeable nodes, one is tried. And a case
+The reconcilers decide each case in a preview, which takes milliseconds, and in every other order of
+its events (:mod:`~pyswarm.testing.placement.timing`). Two things keep the number of previews
+small. Of cases that differ only by interchangeable nodes, one is tried. And a case
 needs no preview if there is provably room to spare (:class:`Headroom`). The proof can only say that
 a case is survived, so every reported failure comes from the reconcilers.
 """
@@ -12,7 +13,6 @@ import warnings
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Iterator, Sequence
-from functools import partial
 from ipaddress import ip_network
 from itertools import islice
 
@@ -35,6 +35,7 @@ from pyswarm.scheduler.lookup import label_values
 from pyswarm.scheduler.plan import node_names
 from pyswarm.store import Store
 from pyswarm.testing.placement.requests import set_nodes
+from pyswarm.testing.placement.timing import NodeChanges, OrderSearch, Outcome, may_depend_on_timing
 
 CASES_MAX = 100_000
 PREVIEWS_MAX = 500
@@ -44,22 +45,24 @@ showing that no smaller set exists."""
 
 @attrs.frozen
 class Failure:
-    """A loss that is not survived. ``quorum`` is a warning if the managers lose theirs."""
+    """A loss that is not survived. ``quorum`` is a warning if the managers lose theirs.
+    ``outcome`` is set if only another order of events than the preview's leaves tasks missing."""
 
     node_ids: tuple[str, ...]
     description: str
     quorum: str
+    outcome: Outcome | None = None
 
 
 class Losses:
     """Decides losses of nodes for the swarm in ``settled``, whose ``services`` must stay whole."""
 
     def __init__(
-        self, settled: Preview, new_preview: Callable[[], Preview], services: Sequence[str]
+        self, settled: Preview, start: Callable[[Store], Preview], services: Sequence[str]
     ) -> None:
         self.services: Sequence[str] = services
         self._store, self._scheduler = settled.store, settled.scheduler
-        self._new_preview = new_preview
+        self._start = start
         self._previews = 0
         self._headroom = Headroom(self._store, self._scheduler)
         self._up = {n.id: n for n in self._store.nodes() if n.state is not NodeState.DOWN}
@@ -85,9 +88,13 @@ class Losses:
         for size in range(count + 1):
             for case in _selections(classes, size):
                 ids = tuple(id for name in case for id in domains[name])
-                if (quorum := self._quorum_warning(ids)) or self._lacks_room(ids):
+                quorum = self._quorum_warning(ids)
+                outcome = None if quorum else self._short_outcome(ids, in_any_order=True)
+                if quorum or outcome is not None:
                     when = f"after the loss of {' and '.join(case)}" if case else "without any loss"
-                    return Failure(ids, when, quorum)
+                    return Failure(
+                        ids, when, quorum, outcome if outcome and outcome.events else None
+                    )
         return None
 
     def weakest_point(self) -> tuple[str, ...]:
@@ -140,16 +147,30 @@ class Losses:
         return quorum_warning(replace(n, state=down) if n.id in ids else n for n in self._managers)
 
     def _lacks_room(self, ids: Collection[str]) -> bool:
+        """Return whether a service lacks tasks if these nodes are lost at the same moment."""
+        return self._short_outcome(ids, in_any_order=False) is not None
+
+    def _short_outcome(self, ids: Collection[str], *, in_any_order: bool) -> Outcome | None:
+        """Return a result of the loss of these nodes in which a service lacks tasks, if any."""
+
+        def is_short(outcome: Outcome) -> bool:
+            return not missing_tasks(outcome.store).keys().isdisjoint(self.services)
+
         if self._headroom.suffices(ids):
-            return False
-        store = self._store
-        if ids:
-            self._previews += 1
-            preview = self._new_preview()
-            down = [replace(self._up[id], state=NodeState.DOWN) for id in ids]
-            preview.settle(partial(set_nodes, down))
-            store = preview.store
-        return not missing_tasks(store).keys().isdisjoint(self.services)
+            return None
+        before = Outcome(self._store)
+        if not ids:
+            return before if is_short(before) else None
+        self._previews += 1
+        down = tuple(replace(self._up[id], state=NodeState.DOWN) for id in ids)
+        preview, loss = self._start(self._store), NodeChanges(set_nodes, down)
+        preview.settle(loss)
+        if is_short(at_once := Outcome(preview.store)):
+            return at_once
+        if not in_any_order or not may_depend_on_timing(loss, preview.commits):
+            return None
+        search = OrderSearch([loss], self._start)
+        return next(filter(is_short, search.outcomes([before])), None)
 
     def _interchangeable(self) -> list[list[str]]:
         """Return the ids of the nodes that are up, in classes with equal properties and tasks."""

@@ -1,0 +1,238 @@
+"""Repeats the history of a fleet on a running swarm, for ``LocalSwarm.from_fleet``.
+
+The nodes join in the fleet's order, because that breaks ties between them. Each change then meets
+a swarm at rest, as it does in the fleet.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+import attrs
+import trio
+
+from pyswarm.agent import TaskContext
+from pyswarm.cluster import Cluster
+from pyswarm.errors import DeadlineExceeded, InvalidArgument
+from pyswarm.executors import CallableExecutor
+from pyswarm.executors.function import TaskFunction
+from pyswarm.model import (
+    Availability,
+    ContainerSpec,
+    Global,
+    GlobalJob,
+    NetworkSpec,
+    Node,
+    NodeDescription,
+    NodeState,
+    Role,
+    ServiceSpec,
+    Task,
+    TaskState,
+)
+from pyswarm.model.references import named, references, renamed, with_references
+from pyswarm.orchestrator.moves import is_updating
+from pyswarm.orchestrator.rollout import Rollout
+from pyswarm.scheduler.constraint import parse_all
+from pyswarm.scheduler.plan import node_names
+from pyswarm.scheduler.planfile import networks_of
+from pyswarm.store import Reader
+from pyswarm.testing.placement.fleets import Fleet
+from pyswarm.testing.placement.requests import with_image
+
+if TYPE_CHECKING:
+    from pyswarm.testing.local import LocalSwarm
+
+FOUNDER = "fleet-manager"  # the name of the manager that is added if the first node is a worker
+IDLE_IMAGE = "idle"
+POLL_S = 0.05
+REST_MAX_S = 3600.0  # a rolling update with delays can take long, which is cheap in virtual time
+
+
+async def _idle(task: TaskContext) -> None:
+    await trio.sleep_forever()
+
+
+class FleetExecutor(CallableExecutor):
+    """Describes its node as the fleet does. A task whose image has no function stays idle."""
+
+    def __init__(self, description: NodeDescription, images: Mapping[str, TaskFunction]) -> None:
+        super().__init__({IDLE_IMAGE: _idle, **images}, hostname=description.hostname)
+        self._description = attrs.evolve(description, tls=None)
+        self._functions = images
+        self._idle: set[str] = set()
+
+    def describe(self) -> NodeDescription:
+        return self._description
+
+    async def prepare(self, task: TaskContext, /) -> None:
+        if task.container.image.removesuffix(":latest") not in self._functions:
+            self._idle.add(task.id)
+            task = attrs.evolve(task, container=ContainerSpec(IDLE_IMAGE), files={})
+        await super().prepare(task)
+
+    async def probe(self, task_id: str, /) -> int:
+        return 0 if task_id in self._idle else await super().probe(task_id)
+
+    async def remove(self, task_id: str, /) -> None:
+        await super().remove(task_id)
+        self._idle.discard(task_id)
+
+
+class Replay:
+    """The history of one fleet. Raises ``InvalidArgument`` if a swarm cannot repeat it."""
+
+    def __init__(self, fleet: Fleet, images: Mapping[str, TaskFunction]) -> None:
+        if not isinstance(fleet, Fleet):
+            raise InvalidArgument(
+                f"expected a fleet, not {type(fleet).__name__}", hint="use placement.fleet(…)"
+            )
+        fleet.settled()  # a spec that is refused raises here, before any node has started
+        self._fleet, self._images = fleet, images
+        self._changes = fleet._wanted.changes()
+        _check_repeatable(fleet, [spec for _, specs, _ in self._changes for spec in specs])
+        self._names = node_names(fleet.nodes)
+        self._nodes = {self._names[node.id]: node for node in fleet.nodes}
+        first = next(iter(self._changes[0][0]), None)
+        self.founder: str = FOUNDER
+        """The name of the node that creates the swarm."""
+        if first is not None and first.role is Role.MANAGER and first.state is not NodeState.DOWN:
+            self.founder = self._names[first.id]
+
+    def executor(self, name: str) -> CallableExecutor:
+        """Return the executor of a node; a node that the fleet lacks offers no resources."""
+        node = self._nodes.get(name)
+        description = node.description if node is not None else None
+        return FleetExecutor(description or NodeDescription(name), self._images)
+
+    async def run(self, swarm: LocalSwarm) -> None:
+        """Make the changes on a swarm that has only its founder."""
+        founder = swarm[self.founder]
+        if self.founder not in self._nodes:
+            await founder.node.update(availability=Availability.DRAIN)
+        for network in self._fleet.networks:
+            if not network.spec.ingress:
+                await founder.networks.create(network.spec)
+        for nodes, specs, removed in self._changes:
+            for node in nodes:
+                await self._set_node(swarm, node)
+            await self._lose(swarm, [node for node in nodes if node.state is NodeState.DOWN])
+            await _rest(swarm)
+            present = {service.name for service in await (await swarm.leader()).services.list()}
+            for spec in sorted(specs, key=lambda one: one.name in present or not _is_global(one)):
+                await _deploy(swarm, spec)
+            for name in removed:
+                await (await (await swarm.leader()).services.get(name)).remove()
+                await _rest(swarm)
+        if self.founder not in self._nodes and len(swarm.managers) > 1:
+            await self._remove_founder(swarm)
+
+    async def _set_node(self, swarm: LocalSwarm, node: Node) -> None:
+        name = self._names[node.id]
+        if name not in swarm.names:
+            # It takes no task before it has its labels and taints.
+            await swarm._add(name, str(node.role), availability=Availability.PAUSE)
+        elif node.state is not NodeState.DOWN and name not in map(swarm.name_of, swarm.nodes):
+            await swarm.restart(name)
+        handle = await (await swarm.leader()).nodes.get(swarm._node_ids[name])
+        await handle.update(labels=node.spec.labels, availability=node.spec.availability)
+
+    async def _lose(self, swarm: LocalSwarm, nodes: Sequence[Node]) -> None:
+        running = set(map(swarm.name_of, swarm.nodes))
+        names = [name for node in nodes if (name := self._names[node.id]) in running]
+        for name in names:
+            await swarm.crash(name)
+        ids = [swarm._node_ids[name] for name in names]
+        await _until(
+            swarm, lambda view: all(view.need("node", id).state is NodeState.DOWN for id in ids)
+        )
+
+    async def _remove_founder(self, swarm: LocalSwarm) -> None:
+        """Leave the quorum to the fleet's own managers."""
+        founder_id = swarm._node_ids[FOUNDER]
+        other = next(node for node in swarm.managers if node.node_id != founder_id)
+        await (await other.nodes.get(founder_id)).demote()
+        await _until(swarm, lambda view: view.need("node", founder_id).role is Role.WORKER)
+        await swarm._discard(FOUNDER)
+        await (await (await swarm.leader()).nodes.get(founder_id)).remove(force=True)
+
+
+def _check_repeatable(fleet: Fleet, specs: Sequence[ServiceSpec]) -> None:
+    if fleet._given:
+        raise InvalidArgument(
+            "a swarm cannot start with the fleet's existing tasks, because it places tasks itself",
+            hint="leave out `existing`, and deploy their services instead",
+        )
+    for spec in specs:
+        for constraint in parse_all(spec.task.placement.constraints) or ():
+            keys = {one.folded_key for one in (constraint, *constraint.others)}
+            if keys & {"node.id", "node.ip"}:
+                raise InvalidArgument(
+                    f"service {spec.name} has the constraint {constraint}, but the nodes of a new "
+                    "swarm have other IDs and addresses than those of the fleet",
+                    hint="use node.hostname or a label",
+                )
+
+
+def _is_global(spec: ServiceSpec) -> bool:
+    return isinstance(spec.mode, Global | GlobalJob)
+
+
+async def _deploy(swarm: LocalSwarm, spec: ServiceSpec) -> None:
+    cluster = await swarm.leader()
+    service = await cluster.services.apply(await _with_references(cluster, with_image(spec)))
+    await _rest(swarm)
+    status = (await (await swarm.leader()).services.get(service.id)).value.update_status
+    if status is not None and status.state.is_paused and status.held_at:
+        await service.resume()
+        await _rest(swarm)
+
+
+async def _with_references(cluster: Cluster, spec: ServiceSpec) -> ServiceSpec:
+    """Create the networks, secrets and configs that a spec names; return it without their ids."""
+    networks = {network.name for network in await cluster.networks.list()}
+    drivers = {network.id: network.spec.driver for network in networks_of([spec])}
+    for name in dict.fromkeys(
+        one.target for one in spec.task.networks if one.target not in networks
+    ):
+        await cluster.networks.create(NetworkSpec(name, driver=drivers.get(name, "overlay")))
+    for kind, _, name, _ in map(named, references(spec.task)):
+        objects = cluster.secrets if kind == "secret" else cluster.configs
+        if name not in [one.name for one in await objects.list()]:
+            await objects.create(name, b"placeholder")
+    task = with_references(spec.task, lambda one: renamed(one, "", named(one)[2]))
+    return attrs.evolve(spec, task=task)
+
+
+async def _rest(swarm: LocalSwarm) -> None:
+    await _until(swarm, _is_at_rest)
+
+
+async def _until(swarm: LocalSwarm, condition: Callable[[Reader], bool]) -> None:
+    with trio.move_on_after(REST_MAX_S):
+        while not await (await swarm.leader())._member.read(condition):  # noqa: ASYNC110
+            await trio.sleep(POLL_S)
+        return
+    raise DeadlineExceeded(
+        f"the swarm did not come to rest within {REST_MAX_S:g} s of a change of the fleet",
+        hint="check that the functions in `images` keep running",
+    )
+
+
+def _is_at_rest(view: Reader) -> bool:
+    """Return whether no task is about to start or stop, and no update can take another step."""
+    if any(_is_in_transit(view, task) for task in view.tasks()):
+        return False
+    updates = filter(is_updating, view.services())
+    return all(Rollout(service, view).busy for service in updates)
+
+
+def _is_in_transit(view: Reader, task: Task) -> bool:
+    node = view.node(task.node_id) if task.state >= TaskState.ASSIGNED else None
+    if node is None or node.state is NodeState.DOWN or task.state > TaskState.RUNNING:
+        return False
+    if task.desired_state is TaskState.READY:  # it may wait for a service that has no room
+        service = view.service(task.service_id)
+        return service is None or not service.after
+    return task.state < TaskState.RUNNING or task.desired_state > TaskState.COMPLETE

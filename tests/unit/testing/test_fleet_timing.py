@@ -1,0 +1,111 @@
+"""Assertions about a fleet hold in every order of events, and a swarm can be made from a fleet."""
+
+from collections import Counter
+
+import pytest
+import trio
+
+from pyswarm import InvalidArgument, LocalSwarm, service_spec
+from pyswarm.testing import placement as p
+
+
+def after_a_slow_removal():
+    """Two nodes become free one after the other. `fixed` fits on one only, and waits behind
+    `free`, which takes whichever is free first."""
+    services = [
+        p.service("old", replicas=2, reserve_cpu=2),
+        p.service("free", reserve_cpu=2),
+        p.service("fixed", reserve_cpu=2, constraints=["node.hostname==b"]),
+    ]
+    return p.fleet([p.node("a", cpus=2), p.node("b", cpus=2)], services).settled().remove("old")
+
+
+def test_an_assertion_fails_and_shows_the_order_in_which_it_does_not_hold():
+    fleet = after_a_slow_removal()
+    assert not fleet.missing
+    p.assert_placed(fleet, "free")
+    for made in (fleet, fleet.plan):
+        with pytest.raises(AssertionError, match=r"depends on timing.* if old\.2 stops on b"):
+            p.assert_placed(made, "fixed")
+
+
+def test_the_timing_of_an_earlier_change_still_counts():
+    fleet = after_a_slow_removal().settled().deploy(p.service("other"))
+    with pytest.raises(AssertionError, match="depends on timing"):
+        p.assert_placed(fleet, "fixed")
+    p.assert_placed(fleet.add(p.node("c", cpus=2)).drain("b").restore("b"), "fixed")
+
+
+def test_nodes_that_fail_together_are_noticed_in_any_order():
+    nodes = [p.node(name, cpus=3, labels={"zone": zone}) for name, zone in ("a1", "b1")]
+    nodes += [p.node("c", cpus=2), p.node("d", cpus=1)]
+    services = [p.service("large", reserve_cpu=2), p.service("small", reserve_cpu=1)]
+    fleet = p.fleet(nodes, services).settled()
+    assert not fleet.lose(zone=1).missing
+    with pytest.raises(AssertionError, match=r"(?s)large lacks 1.*if b is found to be down"):
+        fleet.assert_survives(any_of="zone")
+    fleet.assert_survives(any_of="zone", services="small")
+
+
+async def running(swarm):
+    cluster = await swarm.leader()
+    names = {node.id: node.name for node in await cluster.nodes.list()}
+    services = await cluster.services.list()
+    return Counter(
+        [(one.name, names[task.node_id]) for one in services for task in await one.running()]
+    )
+
+
+def planned(fleet):
+    plan = fleet.plan
+    return {(s, node): n for s in plan.services for node, n in plan.counts(s).items() if n}
+
+
+@pytest.mark.parametrize("strategy", ["spread", "binpack", "least-fragmentation"])
+async def test_a_swarm_from_a_fleet_runs_the_same_tasks_on_the_same_nodes(strategy):
+    nodes = [
+        p.node("z", cpus=4, labels={"zone": "a"}, arch="arm64"),
+        p.node("y", cpus=4, memory="8g", generic={"gpu": 2}, taints=["gpu"]),
+        p.node("x", cpus=4, labels={"zone": "b"}),
+        p.node("w", cpus=4, state="down"),
+    ]
+    services = [
+        p.service("web", replicas=3, reserve_cpu=2, preferences=["spread=node.labels.zone"]),
+        p.service("infer", replicas=3, generic={"gpu": 0.5}, tolerations=["gpu"]),
+        p.service("agent", mode="global", platforms=["linux/arm64"]),
+        service_spec("db", image="postgres:17", secrets=["password"], networks=["back"]),
+        p.service("batch", mode="replicated-job", reserve_cpu=2),
+    ]
+    fleet = p.fleet(nodes, services, strategy=strategy).settled().remove("batch")
+    fleet = fleet.lose("x").scale("web", 5).add(p.node("v", cpus=2)).restore("x")
+    async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=7) as swarm:
+        assert await running(swarm) == planned(fleet)
+        await swarm.crash("z")
+        await swarm.advance("1m")
+        after = planned(fleet.lose("z"))
+        assert {key: n for key, n in (await running(swarm)).items() if key[1] != "z"} == after
+
+
+@pytest.mark.parametrize("first", ["manager", "worker"])
+async def test_the_managers_of_a_fleet_are_the_only_ones_of_its_swarm(first):
+    started = []
+
+    async def app(task):
+        started.append(task.hostname)
+        await trio.sleep_forever()
+
+    nodes = [p.node("a", role=first), p.node("b", role="manager")]
+    fleet = p.fleet(nodes, [service_spec("web", image="app")])
+    async with LocalSwarm.from_fleet(fleet, images={"app": app}, virtual_time=True) as swarm:
+        assert swarm.names == ("a", "b") and len(await swarm["b"].nodes.list()) == 2
+        assert len(swarm.managers) == (2 if first == "manager" else 1)
+    assert started == ["a"]
+
+
+def test_a_fleet_that_no_swarm_can_repeat_is_refused():
+    web = p.service("web", constraints=["node.id==a"])
+    with pytest.raises(InvalidArgument, match="other IDs"):
+        LocalSwarm.from_fleet(p.fleet([p.node("a")], [web]))
+    existing = p.fleet([p.node("a")], [p.service("web")]).settled().existing
+    with pytest.raises(InvalidArgument, match="existing tasks"):
+        LocalSwarm.from_fleet(p.fleet([p.node("a")], existing=existing))
