@@ -7,7 +7,7 @@ a swarm at rest, as it does in the fleet.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import attrs
 import trio
@@ -41,13 +41,28 @@ from pyswarm.store import Reader
 from pyswarm.testing.placement.fleets import Fleet
 from pyswarm.testing.placement.requests import with_image
 
-if TYPE_CHECKING:
-    from pyswarm.testing.local import LocalSwarm
-
 FOUNDER = "fleet-manager"  # the name of the manager that is added if the first node is a worker
 IDLE_IMAGE = "idle"
 POLL_S = 0.05
 REST_MAX_S = 3600.0  # a rolling update with delays can take long, which is cheap in virtual time
+
+
+class Nodes(Protocol):
+    """What a replay needs of a ``LocalSwarm``."""
+
+    names: tuple[str, ...]
+    _node_ids: dict[str, str]
+
+    @property
+    def nodes(self) -> tuple[Cluster, ...]: ...
+    @property
+    def managers(self) -> tuple[Cluster, ...]: ...
+    def name_of(self, node: Cluster | str) -> str: ...
+    async def leader(self) -> Cluster: ...
+    async def crash(self, node: Cluster | str) -> str: ...
+    async def restart(self, name: str) -> Cluster: ...
+    async def _add(self, name: str, role: str, **options: object) -> Cluster: ...
+    async def _discard(self, name: str) -> None: ...
 
 
 async def _idle(task: TaskContext) -> None:
@@ -106,9 +121,9 @@ class Replay:
         description = node.description if node is not None else None
         return FleetExecutor(description or NodeDescription(name), self._images)
 
-    async def run(self, swarm: LocalSwarm) -> None:
+    async def run(self, swarm: Nodes) -> None:
         """Make the changes on a swarm that has only its founder."""
-        founder = swarm[self.founder]
+        founder = await swarm.leader()
         if self.founder not in self._nodes:
             await founder.node.update(availability=Availability.DRAIN)
         for network in self._fleet.networks:
@@ -128,7 +143,7 @@ class Replay:
         if self.founder not in self._nodes and len(swarm.managers) > 1:
             await self._remove_founder(swarm)
 
-    async def _set_node(self, swarm: LocalSwarm, node: Node) -> None:
+    async def _set_node(self, swarm: Nodes, node: Node) -> None:
         name = self._names[node.id]
         if name not in swarm.names:
             # It takes no task before it has its labels and taints.
@@ -138,7 +153,7 @@ class Replay:
         handle = await (await swarm.leader()).nodes.get(swarm._node_ids[name])
         await handle.update(labels=node.spec.labels, availability=node.spec.availability)
 
-    async def _lose(self, swarm: LocalSwarm, nodes: Sequence[Node]) -> None:
+    async def _lose(self, swarm: Nodes, nodes: Sequence[Node]) -> None:
         running = set(map(swarm.name_of, swarm.nodes))
         names = [name for node in nodes if (name := self._names[node.id]) in running]
         for name in names:
@@ -148,7 +163,7 @@ class Replay:
             swarm, lambda view: all(view.need("node", id).state is NodeState.DOWN for id in ids)
         )
 
-    async def _remove_founder(self, swarm: LocalSwarm) -> None:
+    async def _remove_founder(self, swarm: Nodes) -> None:
         """Leave the quorum to the fleet's own managers."""
         founder_id = swarm._node_ids[FOUNDER]
         other = next(node for node in swarm.managers if node.node_id != founder_id)
@@ -179,7 +194,7 @@ def _is_global(spec: ServiceSpec) -> bool:
     return isinstance(spec.mode, Global | GlobalJob)
 
 
-async def _deploy(swarm: LocalSwarm, spec: ServiceSpec) -> None:
+async def _deploy(swarm: Nodes, spec: ServiceSpec) -> None:
     cluster = await swarm.leader()
     service = await cluster.services.apply(await _with_references(cluster, with_image(spec)))
     await _rest(swarm)
@@ -205,11 +220,11 @@ async def _with_references(cluster: Cluster, spec: ServiceSpec) -> ServiceSpec:
     return attrs.evolve(spec, task=task)
 
 
-async def _rest(swarm: LocalSwarm) -> None:
+async def _rest(swarm: Nodes) -> None:
     await _until(swarm, _is_at_rest)
 
 
-async def _until(swarm: LocalSwarm, condition: Callable[[Reader], bool]) -> None:
+async def _until(swarm: Nodes, condition: Callable[[Reader], bool]) -> None:
     with trio.move_on_after(REST_MAX_S):
         while not await (await swarm.leader())._member.read(condition):  # noqa: ASYNC110
             await trio.sleep(POLL_S)
