@@ -246,10 +246,13 @@ class Objects(ApiObject, Generic[S]):
             handle = self._wrap(found)
             change = handle._change(spec, labels)
             if found.pending_delete or change[2:] != (found.spec.payload, found.spec.labels):
-                return self._wrap(await self._requests._update(*change))
+                try:
+                    return self._wrap(await self._requests._update(*change))
+                except NotFound:  # that of ``create`` is final: the object's owner is gone
+                    return await self.create(name, spec, labels=labels)
             return handle
 
-        return await retry_on_conflict(once, (AlreadyExists, NotFound, OutOfSequence), APPLY_TRIES)
+        return await retry_on_conflict(once, (AlreadyExists, OutOfSequence), APPLY_TRIES)
 
     @local
     async def get(self, name: str, *, stale: bool = False) -> ObjectHandle[S]:

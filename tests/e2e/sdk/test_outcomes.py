@@ -13,6 +13,7 @@ from pyswarm.docker.api.errors import status_and_text
 from pyswarm.errors import (
     FailedPrecondition,
     LeaseLost,
+    NotFound,
     OutOfSequence,
     ResourceExhausted,
     SwarmError,
@@ -306,3 +307,20 @@ async def test_a_duplicated_forward_is_answered_once():
         await follower.configs.create("a", b"1")
         await swarm.advance(1)
         assert len(replies) == 1
+
+
+async def test_apply_is_refused_at_once_if_the_owner_is_gone():
+    async with managers(1) as swarm:
+        cluster, fenced = await swarm.leader(), []
+
+        async def reconcile(parent, cluster):
+            fenced.append(cluster)
+
+        async with cluster.controller(Text, reconcile):
+            parent = await cluster.objects(Text).create("parent", Text(""))
+            await swarm.advance(1)
+            await parent.remove()
+            commits = len(swarm.history)
+            with pytest.raises(NotFound):
+                await fenced[0].objects(Text, kind="Child").apply("child", Text(""))
+            assert len(swarm.history) < commits + 10
