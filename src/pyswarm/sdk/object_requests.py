@@ -19,7 +19,6 @@ from pyswarm.errors import (
     FailedPrecondition,
     InvalidArgument,
     Locked,
-    NotFound,
     SwarmError,
     Unavailable,
     shown,
@@ -94,8 +93,10 @@ class ObjectRequests(ApiObject, target="objects"):
     async def _write(self, body: CreateObject | UpdateObject) -> Resource:
         check_not_worker(self._member, "objects")
         written: Resource | None = await self._member.request(body)
-        if written is None:  # the answer to a retry, after another request
-            raise NotFound("the object was written, but another writer has removed it since")
+        if written is None:  # an older leader answers a retry with the current object
+            raise Unavailable(
+                "the object was written, but another writer has removed it since", outcome="unknown"
+            )
         return written
 
     @writes
