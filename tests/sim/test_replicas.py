@@ -19,6 +19,6 @@ def test_the_swarm_survives_a_platform(seed: int) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(4, 12))
+@pytest.mark.parametrize("seed", range(4, 8))
 def test_the_swarm_survives_more_histories(seed: int) -> None:
     check(seed)

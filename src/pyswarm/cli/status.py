@@ -139,6 +139,7 @@ def _swarm_status(cluster: Cluster, found: Status) -> list[str]:
             ": ".join(filter(None, (row["name"], count, row["problem"], row["reason"])))
         )
     stale = " (last known)" if leader is None else ""
+    voters = sum(one.is_voter for one in found.managers)
     keys = ("running", "wanted", "error", "reason")
     print_result(
         {
@@ -155,7 +156,7 @@ def _swarm_status(cluster: Cluster, found: Status) -> list[str]:
             "stale_since": found.stale_since,
             "problems": problems,
         },
-        f"managers  {len(found.managers)}, {'no leader' if leader is None else f'{leader} leads'}",
+        f"managers  {voters}, {'no leader' if leader is None else f'{leader} leads'}",
         f"nodes     {_counts(found.nodes)}{stale}",
         f"services  {len(services)}, {len(behind) or 'none'} behind{stale}",
         f"tasks     {_counts(found.tasks)}{stale}",

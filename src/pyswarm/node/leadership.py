@@ -36,6 +36,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.defaults import heartbeat_period
 from pyswarm.model.formats import check_within
+from pyswarm.model.replicas import policy_in
 from pyswarm.model.requests import (
     InternalBody,
     JoinNode,
@@ -288,7 +289,7 @@ class Leadership:
     def _rejoin_request(self, identity: Identity, body: RegisterNode) -> JoinNode | None:
         """Return the request that admits an unknown node again, if it is a replica that the swarm
         gave up on. Its manager certificate entitles it to that, unless a user has removed it."""
-        policy, swarm = voters.policy_in(body.description), self._store.swarm
+        policy, swarm = policy_in(body.description), self._store.swarm
         is_revoked = any(one.node_id == identity.node_id for one in swarm.revoked)
         if policy is None or not identity.is_manager or is_revoked:
             return None
@@ -528,8 +529,8 @@ class Leadership:
             for member in replica.configuration.members
             if (node := store.node(holder(member).node_id)) is not None and node.wants_seat
         }
-        states = voters.member_states(replica, nodes, led_s=self._now - self._began, tick_s=tick_s)
-        cluster_now = self.clock.at(self._now)
+        cluster_now, led_s = self.clock.at(self._now), self._now - self._began
+        states = voters.member_states(replica, nodes, cluster_now, led_s=led_s, tick_s=tick_s)
         for change in voters.vote_changes(states, cluster_now):
             with suppress(SwarmError):
                 self._membership = replica.propose_membership(change)

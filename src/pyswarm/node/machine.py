@@ -38,6 +38,7 @@ from pyswarm.ids import new_id
 from pyswarm.machine import Effect
 from pyswarm.model import Identity, ManagerStatus, Node, Request, Role
 from pyswarm.model.formats import CALLS_FORMAT
+from pyswarm.model.replicas import policy_in
 from pyswarm.model.requests import LeaveNode, RegisterNode, SetAttachments
 from pyswarm.model.session import (
     Heartbeat,
@@ -84,7 +85,6 @@ from pyswarm.node.messages import (
 from pyswarm.node.outbox import Outbox
 from pyswarm.node.record import RECORD, NodeRecord
 from pyswarm.node.shutdown import STOP_NOTICE_FORMAT, Shutdown, stop_request
-from pyswarm.node.voters import policy_in
 from pyswarm.raft import HardState, Message
 from pyswarm.store import Store
 from pyswarm.store.transaction import CALLERS_FORMAT

@@ -17,6 +17,7 @@ import attrs
 from pyswarm.env import Rng
 from pyswarm.errors import ResourceExhausted, SwarmError, Unavailable
 from pyswarm.model.formats import check_within
+from pyswarm.model.replicas import policy_in
 from pyswarm.model.session import ManagerAddress
 from pyswarm.node.clock import Times
 from pyswarm.node.config import NodeConfig, RecoveredLog
@@ -29,7 +30,6 @@ from pyswarm.node.messages import RaftPacket
 from pyswarm.node.notices import CommitNotices
 from pyswarm.node.outbox import Outbox
 from pyswarm.node.snapshots import SnapshotRestorer, Snapshots, restore
-from pyswarm.node.voters import policy_in
 from pyswarm.raft import (
     Configuration,
     DiskLost,
@@ -162,6 +162,7 @@ class Manager:
         self.replica.step(message)
         if self.replica.leader in (message.from_, self.replica.id):
             self.confirmed_at = self._now + self._wall_ahead
+        if self.replica.leader == message.from_:
             self._leader_heard_at = self._now
 
     def locate(self, peer: ManagerAddress) -> None:
@@ -213,6 +214,7 @@ class Manager:
     def _slept(self, seconds: float) -> None:
         """Extend all timeouts by the time that this node slept: its peers were not silent."""
         self._began += seconds
+        self._leader_heard_at += seconds
         self._heard = {id: at + seconds for id, at in self._heard.items()}
         if self.leadership is not None and self.leadership.dispatcher is not None:
             self.leadership.dispatcher.slept(seconds)
@@ -537,9 +539,8 @@ class Manager:
         """Return whether the member was heard within three election timeouts: in that time every
         member that is up campaigns or votes. After a start, all members get that time."""
         timeout_s = self._timings.election_timeout_ticks * self.config.tick_s
-        heard_at = self._heard.get(member_id, self._began)
-        if self.replica.id not in self.replica.configuration.voters:
-            heard_at = max(heard_at, self._leader_heard_at)  # an election may bypass a learner
+        # Followers hear only their leader, so silence counts from the loss of that leader.
+        heard_at = max(self._heard.get(member_id, self._began), self._leader_heard_at)
         return self._now - heard_at <= 3 * timeout_s
 
     @property

@@ -22,10 +22,11 @@ from pyswarm.errors import FailedPrecondition
 from pyswarm.machine import Reason
 from pyswarm.model import ManagerStatus, Node, NodeState, Role, replace
 from pyswarm.model.formats import FORMAT, format_of
+from pyswarm.model.replicas import is_replica
 from pyswarm.model.requests import UpdateNode
 from pyswarm.model.session import ManagerAddress
 from pyswarm.node.plugins import plugins_of, plugins_to_record
-from pyswarm.node.voters import REPLICAS_FORMAT, is_replica
+from pyswarm.node.voters import REPLICAS_FORMAT
 from pyswarm.orchestrator.reasons import because
 from pyswarm.raft import (
     AddMember,

@@ -26,6 +26,7 @@ from pyswarm.model.defaults import heartbeat_period
 from pyswarm.model.draining import check_drain_order
 from pyswarm.model.formats import format_of
 from pyswarm.model.objects import RevokedCertificate
+from pyswarm.model.replicas import has_stopped
 from pyswarm.model.requests import (
     JoinNode,
     LeaveNode,
@@ -38,7 +39,6 @@ from pyswarm.model.requests import (
 from pyswarm.model.session import OUTAGE_LABEL, PROBLEM_LABEL
 from pyswarm.node.context import Context
 from pyswarm.node.lookup import free_id
-from pyswarm.node.voters import has_stopped
 from pyswarm.orchestrator.orphan import orphan_tasks
 from pyswarm.store import Reader, Transaction
 

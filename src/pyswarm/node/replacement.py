@@ -20,11 +20,11 @@ from __future__ import annotations
 from pyswarm.errors import Unavailable
 from pyswarm.machine import Reason
 from pyswarm.model import Node, Request, Role, replace
+from pyswarm.model.replicas import is_replica
 from pyswarm.model.requests import JoinNode, UpdateNode
 from pyswarm.node.config import NodeConfig
 from pyswarm.node.membership import holder
 from pyswarm.node.nodes import drop_replica, role_of
-from pyswarm.node.voters import is_replica
 from pyswarm.raft import RaftConfig, Replica
 from pyswarm.store import Reader, Transaction
 

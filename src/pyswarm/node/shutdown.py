@@ -16,19 +16,13 @@ from math import inf
 
 from pyswarm.errors import SwarmError
 from pyswarm.model import Node, NodeState, Request
+from pyswarm.model.replicas import has_stopped, policy_in
 from pyswarm.model.requests import SetNodeStates
 from pyswarm.model.session import ManagerAddress
 from pyswarm.node.calls import Done
 from pyswarm.node.manager import Manager
 from pyswarm.node.membership import holder
-from pyswarm.node.voters import (
-    HAND_OVER_VOTE_S,
-    REPLICAS_FORMAT,
-    has_stopped,
-    may_vote,
-    policy_in,
-    wanted_voters,
-)
+from pyswarm.node.voters import HAND_OVER_VOTE_S, REPLICAS_FORMAT, may_vote, wanted_voters
 
 STOP_NOTICE_FORMAT = 4  # the format from which managers accept a worker's ``StopNotice``
 STOPPED = "the node was stopped"

@@ -1,8 +1,8 @@
 """Decides which replicas of ``Cluster.form`` vote, and which dead ones are removed.
 
 Every replica is a manager with a copy of the state. ``managers`` of them vote, and the others are
-*spares*: Raft learners that can take a vote at once. Each replica states its :class:`ReplicaPolicy`
-in an engine label. The leader applies these rules, one membership change at a time:
+*spares*: Raft learners that can take a vote at once. Each replica reports its policy
+(:mod:`pyswarm.model.replicas`). The leader applies these rules, one membership change at a time:
 
 1. A voter that has failed gives its vote to a spare. If it returns, it is a spare itself, so a
    replica that keeps failing moves no further votes.
@@ -13,90 +13,26 @@ in an engine label. The leader applies these rules, one membership change at a t
 5. An elastic replica that stays down is removed.
 
 No change is proposed unless the members that answer at this moment are a majority after it. A
-manager without the label, such as one that joined with a token, always keeps its vote.
+manager without a policy, such as one that joined with a token, always keeps its vote.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from functools import lru_cache
 
 import attrs
 
-from pyswarm.model import Availability, Node, NodeDescription, NodeState
-from pyswarm.model.session import OUTAGE_LABEL
+from pyswarm.model import Node, NodeState
+from pyswarm.model.replicas import ReplicaPolicy, has_stopped, policy_in
 from pyswarm.raft import DemoteMember, PromoteMember, Replica
 
-REPLICA_LABEL = "pyswarm.replica"
 REPLICAS_FORMAT = 4  # the format from which a leader lets replicas stay without a vote
 
 REPLACE_AFTER_S = 5.0
 """A voter that is silent for this long has failed. A restart or a pause is usually shorter."""
 
-REMOVE_AFTER_S = 300.0
-"""An elastic replica that has been down for this long is removed. A host can reboot meanwhile."""
-
 HAND_OVER_VOTE_S = 4.0
 """How long a stopping replica waits to hand over its vote; platforms allow at least 10 s."""
-
-
-@attrs.frozen
-class ReplicaPolicy:
-    """The arguments of ``Cluster.form`` that the leader must know."""
-
-    managers: int
-    bootstrap_expect: int
-    is_elastic: bool = False
-    is_listed: bool = True
-    """Whether ``peers`` covers this replica. If not, it gets no vote: the listed replicas could
-    otherwise found a second swarm while this one keeps the first alive."""
-    availability: Availability = Availability.ACTIVE
-    """The availability with which the replica joins again after a removal."""
-    remove_after_s: float = REMOVE_AFTER_S
-
-    @property
-    def label(self) -> str:
-        """The value of :data:`REPLICA_LABEL`."""
-        return (
-            f"managers={self.managers},expect={self.bootstrap_expect},elastic={self.is_elastic:d},"
-            f"listed={self.is_listed:d},availability={self.availability},"
-            f"remove-after={self.remove_after_s:g}"
-        )
-
-
-def policy_in(description: NodeDescription | None) -> ReplicaPolicy | None:
-    """Return the policy that a node reports, or None if ``Cluster.form`` did not start it."""
-    label = description.engine_labels.get(REPLICA_LABEL) if description is not None else None
-    return _parse(label) if label else None
-
-
-@lru_cache(maxsize=16)  # the replicas of a swarm have the same few labels
-def _parse(label: str) -> ReplicaPolicy | None:
-    try:
-        fields = dict(part.split("=") for part in label.split(","))
-        return ReplicaPolicy(
-            max(1, int(fields["managers"])),
-            int(fields["expect"]),
-            fields["elastic"] == "1",
-            fields["listed"] == "1",
-            Availability[fields["availability"].upper()],
-            float(fields["remove-after"]),
-        )
-    except (KeyError, ValueError):
-        return None
-
-
-def is_replica(node: Node | None) -> bool:
-    """Return whether ``Cluster.form`` started a node."""
-    return node is not None and policy_in(node.description) is not None
-
-
-def has_stopped(node: Node) -> bool:
-    """Return whether a node has announced that it stops, or is down for lack of heartbeats. One
-    that is down only because its executor has failed still serves as a manager."""
-    if node.state is NodeState.DOWN:
-        return node.description is None or OUTAGE_LABEL not in node.description.engine_labels
-    return node.state is NodeState.DISCONNECTED
 
 
 def may_vote(node: Node) -> bool:
@@ -150,10 +86,10 @@ class MemberState:
 
 
 def member_states(
-    replica: Replica, nodes: Mapping[int, Node], *, led_s: float, tick_s: float
+    replica: Replica, nodes: Mapping[int, Node], now: float, *, led_s: float, tick_s: float
 ) -> list[MemberState]:
-    """Return the states of the members whose ``nodes`` are given by member id, as seen by a leader
-    that has led for ``led_s`` seconds."""
+    """Return the states of the members whose ``nodes`` are given by member id, as seen at the
+    cluster time ``now`` by a leader that has led for ``led_s`` seconds."""
     status, active = replica.status(), replica.active_members()
     followers = {one.id: one for one in status.followers}
     latest = max((node.version for node in nodes.values()), default=0)
@@ -173,7 +109,8 @@ def member_states(
                 is_active=id in active,
                 is_current=answers and follower.match >= latest,
                 is_caught_up=follower.caught_up,
-                silent_s=led_s if ticks is None else ticks * tick_s,
+                # A member that was never heard may have been added only a moment ago.
+                silent_s=min(led_s, now - node.updated_at) if ticks is None else ticks * tick_s,
             )
         )
     return states

@@ -24,6 +24,7 @@ from pyswarm.model import (
 )
 from pyswarm.model.backoff import ended_by_itself
 from pyswarm.model.objects import UNHEALTHY
+from pyswarm.model.replicas import has_stopped, policy_in
 from pyswarm.orchestrator.approval import waits_for_person
 from pyswarm.orchestrator.event_messages import describe_error, describe_problem
 from pyswarm.orchestrator.schedules import has_never_run
@@ -135,8 +136,12 @@ def service_state(service: Service, summary: ServiceSummary) -> str:
 
 def node_problem(node: Node, *, is_unreachable: bool = False) -> str:
     """Describe what is wrong with a node; "" if nothing is. ``is_unreachable`` says that it is a
-    manager that does not answer. A drained worker is in maintenance, and may be in any state."""
-    name = node.hostname or node.id
+    manager that does not answer. A drained worker is in maintenance, and may be in any state.
+    An elastic replica without a vote may have left for good, as after every deployment."""
+    name, policy = node.hostname or node.id, policy_in(node.description)
+    is_spare = node.manager is not None and not node.manager.is_voter
+    if is_spare and policy is not None and policy.is_elastic and has_stopped(node):
+        return ""
     if is_unreachable:
         return f"manager {name} is unreachable"
     if node.spec.availability is Availability.DRAIN and node.role is Role.WORKER:

@@ -35,6 +35,7 @@ from pyswarm.ipam.pool import check_pools
 from pyswarm.model import Availability, Identity, NodeDescription, Role, Swarm, SwarmSpec
 from pyswarm.model.defaults import DATA_PATH_PORT
 from pyswarm.model.formats import FORMAT, introduced
+from pyswarm.model.replicas import REPLICA_LABEL
 from pyswarm.model.session import NO_OVERLAY_LABEL, OVERLAY_LABEL, TUNNEL_LABEL, ManagerAddress
 from pyswarm.model.strings import trimmed
 from pyswarm.node import NodeConfig, NodeMachine, RecoveredLog
@@ -43,7 +44,6 @@ from pyswarm.node.machine import NEVER_FOUNDED
 from pyswarm.node.messages import JoinReply, JoinRequest
 from pyswarm.node.plugins import PLUGINS_LABEL
 from pyswarm.node.record import RECORD, NodeRecord
-from pyswarm.node.voters import REPLICA_LABEL
 from pyswarm.raft import RaftConfig
 from pyswarm.runtime.custom_parts import check_has_state, check_storage, with_checked_plugins
 from pyswarm.runtime.fips import check_fips, founded_by

@@ -30,6 +30,8 @@ class ManagerState(Serializable):
     reachability: str
     """``reachable``, ``unreachable`` or ``unknown``. A follower does not know about the others, but
     a manager without a leader reports which of them still answer it."""
+    is_voter: bool = True
+    """False for a spare replica of ``Cluster.form``."""
 
 
 @exported_by("pyswarm")

@@ -33,6 +33,7 @@ from pyswarm.model import (
     ServiceSpec,
     TaskSpec,
 )
+from pyswarm.model.replicas import REPLICA_LABEL, ReplicaPolicy
 from pyswarm.model.requests import CreateConfig, CreateService, RemoveNode
 from pyswarm.node import Halted, Observed, Published
 from pyswarm.node.formation import (
@@ -47,7 +48,6 @@ from pyswarm.node.formation import (
     peers_found,
 )
 from pyswarm.node.membership import holder
-from pyswarm.node.voters import REPLICA_LABEL, ReplicaPolicy
 from pyswarm.raft import Configuration
 from pyswarm.sim.faults import Faults
 from pyswarm.sim.workloads.services import Setting, Workload, changed_node, forced
@@ -140,7 +140,7 @@ class ReplicaWorkload(Workload):
 
     def _first_start(self) -> Steps:
         rng = self._platform_rng
-        if rng.chance(0.2):  # a replica is listed for a moment, but never starts
+        if rng.chance(0.35):  # a replica is listed for a moment, but never starts
             self._dns.append((self._world.now, [self._new_address()]))
             self._add_replica(also_listed=self._dns[-1][1])
             yield from self._pause(DNS_LAG_MAX_S + 1.0)

@@ -10,9 +10,10 @@ from __future__ import annotations
 
 from pyswarm.errors import Unavailable
 from pyswarm.model import Node, Request, Role, replace
+from pyswarm.model.replicas import is_replica
 from pyswarm.model.requests import RemoveNode, UpdateNode
 from pyswarm.node.replacement import predecessors
-from pyswarm.node.voters import REPLICAS_FORMAT, is_replica
+from pyswarm.node.voters import REPLICAS_FORMAT
 from pyswarm.runtime.node import RunningNode
 from pyswarm.runtime.tls.forming import Admission
 

@@ -52,7 +52,7 @@ async def leave(node: RunningNode, *, force: bool) -> None:
     if (manager := node.machine.manager) is not None:
         if not force:
             raise ManagerLeaves(_what_is_lost(node))
-        if len(manager.replica.configuration.voters) > 1:
+        if any(id != manager.replica.id for id in manager.replica.configuration.voters):
             await _demote_self(node)
     await node.call(Leave())
     await node.wait_halted()
@@ -83,7 +83,7 @@ def _count_managers(node: RunningNode) -> tuple[int, int] | None:
     heard = {one.id: one.reachability for one in manager.replica.status().followers}
     reachable = lost = 0
     for one in manager.store.nodes():
-        if one.manager is None:
+        if one.manager is None or not one.manager.is_voter:
             continue
         is_lost = one.state is NodeState.DOWN
         if one.manager.member_id in heard and node.machine.is_leader:

@@ -36,6 +36,7 @@ from pyswarm.ioutil.errorgroups import beside, plain_errors
 from pyswarm.ioutil.observe import SafeObserver, log_event
 from pyswarm.ioutil.waiter import checked_timeout
 from pyswarm.model import Identity, Role, Swarm
+from pyswarm.model.replicas import REPLICA_LABEL, ReplicaPolicy, has_stopped
 from pyswarm.node import FromExecutor, NodeRecord
 from pyswarm.node.formation import (
     Formation,
@@ -52,7 +53,6 @@ from pyswarm.node.formation import (
     states_of,
 )
 from pyswarm.node.nodes import TOKEN_ERROR
-from pyswarm.node.voters import REPLICA_LABEL, ReplicaPolicy, has_stopped
 from pyswarm.runtime import bootstrap
 from pyswarm.runtime.bootstrap import Prepared, Settings
 from pyswarm.runtime.location import former_addresses
@@ -114,6 +114,7 @@ class Replica:
         self._reason: SwarmError = PeerUnreachable("waiting for the peers to answer")
         self._own = PeerState("")
         self._is_new = False
+        self._first_survey: Survey = {}  # the last one before the node ran, which names the leader
         self._awaits_promotion = False  # whether it is a worker that no current leader has admitted
         self._member: Member | None = None
         self._admitting = trio.Lock()
@@ -146,6 +147,7 @@ class Replica:
     async def wait(self, member: Member) -> None:
         """Wait until the swarm has a leader and accepts writes, and the node has its role."""
         self._member = member
+        member.node.driver.post(peers_found(self._own, self._first_survey))
         with trio.move_on_at(self._deadline) as scope:
             async with beside(partial(self._explain_delay, member)):
                 await self._get_role(member)
@@ -209,6 +211,7 @@ class Replica:
         survey = {**await self._peers.survey([*addrs, record.addr], own.node_id), **unresolved}
         if (foreign := check_member(own, survey)) is not None:
             self._observe("form.foreign-peer", "warning", reason=foreign.message, **foreign.details)
+        self._first_survey = survey
         members = [one for one in states_of(survey).values() if one.swarm_id == own.swarm_id]
         if any(one.has_removed_caller for one in members):
             return None
@@ -222,13 +225,18 @@ class Replica:
         keeps_port = self.settings.listen_addr is None or former.port == self._listen.port
         if keeps_port and addresses.is_here(record.addr):
             return None
-        if len(own := {addr for addr in listed if self._peers.is_own(addr)}) == 1:
-            return own.pop()
+        if (own := self._own_addr(listed)) is not None:
+            return own
         if former_addresses(disk, record).advertise is not None:
             return record.addr  # this host never had that address, so it is behind a NAT
         host = self._peers.own_host(listed)  # DNS may not list the new address yet
         host = host or addresses.split(addresses.moved_address(record.addr)).host
         return str(addresses.Address(host, self._listen.port))
+
+    def _own_addr(self, listed: Sequence[str]) -> str | None:
+        """Return the listed address at which this replica listens, if there is exactly one."""
+        own = {addr for addr in listed if self._peers.is_own(addr)}
+        return own.pop() if len(own) == 1 else None
 
     async def _decide(self) -> tuple[FoundSwarm | Join, str | None]:
         """Survey the peers until there is a decision; return it with the address to advertise."""
@@ -241,7 +249,8 @@ class Replica:
                 survey = {**await self._peers.survey(formation.own.peers), **unresolved}
                 decision = formation.step(survey, is_first=await self._is_first(survey, formation))
                 if not isinstance(decision, Wait):
-                    found = _find_run(survey, formation.own.run)
+                    self._first_survey = survey
+                    found = _find_run(survey, formation.own.run) or self._own_addr(addrs)
                     self._set_listed(
                         found is not None or self._is_listed(formation.own.addr, addrs)
                     )
@@ -320,9 +329,10 @@ class Replica:
 
     async def _explain_delay(self, member: Member) -> None:
         """Keep looking for the swarm, and reporting why the node is not ready."""
-        pause = 5 * PAUSE_FIRST_S
-        await trio.sleep(PAUSE_MAX_S if self._is_new else 0)  # a new node knows its managers
+        pause = PAUSE_MAX_S / 2
         while True:
+            await trio.sleep(pause)
+            pause = min(pause * 1.5, PAUSE_MAX_S)
             survey, _ = await self._survey(member)
             reason = member.node.machine.agent.reason or "too few managers are running"
             awaited = f"a leader: {reason}"
@@ -333,8 +343,6 @@ class Replica:
                 or explain_silence(survey)
                 or PeerUnreachable(f"waiting for {awaited}")
             )
-            await trio.sleep(pause)
-            pause = min(pause * 1.5, PAUSE_MAX_S)
 
     async def _keep_in_touch(self, member: Member) -> None:
         """Survey the peers while the node has no leader, or lacks the role that it should have."""

@@ -71,7 +71,10 @@ def managers_of(node: RunningNode) -> tuple[ManagerState, ...]:
     raft = manager.replica.status()
     seen = {follower.id: follower.reachability.name.lower() for follower in raft.followers}
     if manager.replica.role is RaftRole.LEADER:
-        seen[manager.replica.id] = "reachable"
+        answering = [one.id for one in raft.followers if one.heard_ticks_ago is not None]
+        for id in manager.replica.active_members():  # Raft's status judges only voters
+            if id == raft.id or id in answering:
+                seen[id] = "reachable"
     elif not leader_id:
         seen = {
             id: "reachable" if id == manager.replica.id or manager.hears(id) else "unreachable"
@@ -81,8 +84,8 @@ def managers_of(node: RunningNode) -> tuple[ManagerState, ...]:
     for one in store.nodes():
         if one.manager is not None:
             state = seen.get(one.manager.member_id, "unknown")
-            is_leader = one.id == leader_id
-            found.append(ManagerState(one.id, one.hostname, one.manager.addr, is_leader, state))
+            addr, is_leader, is_voter = one.manager.addr, one.id == leader_id, one.manager.is_voter
+            found.append(ManagerState(one.id, one.hostname, addr, is_leader, state, is_voter))
     return tuple(found)
 
 
