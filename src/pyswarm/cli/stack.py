@@ -100,6 +100,8 @@ def config(
     from pyswarm.compose import merge_files
 
     sources = _sources(files, env_files, dialect, profiles)
+    if dialect == "compose":
+        sources["env"]["COMPOSE_PROJECT_NAME"] = name
     found = _load(name, {**sources, "require_contents": requests})
     if requests:
         print_document(json.dumps(requests_of(found), ensure_ascii=False))
@@ -164,7 +166,7 @@ def _sources(
     files = files or (_default_file(),)
     env: dict[str, str] = {}
     for path in env_files:
-        env |= parse_dotenv(_read(path), path, {**env, **os.environ}, dialect)
+        env |= parse_dotenv(_read(path), path, os.environ, dialect, env)
     folder = os.path.abspath("" if files[0] == STDIN else os.path.dirname(files[0]))
     return {
         "files": ["<stdin>" if file == STDIN else file for file in files],

@@ -1,4 +1,4 @@
-"""Reads files with variables for stack files (``.env``), as compose and shells do.
+"""Reads files with variables for stack files (``.env``), as ``docker compose`` does.
 
 The ``compose`` dialect reads the files under ``env_file`` this way too. In the ``stack`` dialect,
 quotes in those files are part of the value (:mod:`pyswarm.compose.envfiles`).
@@ -9,26 +9,29 @@ from __future__ import annotations
 import re
 from collections import ChainMap
 from collections.abc import Mapping
+from types import MappingProxyType
 
 from pyswarm.compose.variables import Dialect, Variables
 from pyswarm.document import Place
 from pyswarm.document.reader import decode
 from pyswarm.errors import InvalidArgument
 
+# The next entry may follow a closing quote on the same line.
 _entry = re.compile(
-    r"""[ \t]*(?:
-        (?:export[ \t]+)?(?P<name>[A-Za-z_][A-Za-z0-9_.-]*)[ \t]*
-        (?:=[ \t]*(?:
-            '(?P<single>(?:[^'\\]|\\.)*)'
-            | "(?P<double>(?:[^"\\]|\\.)*)"
-            | (?P<plain>[^'"\s#][^\n]*|)
-        ))?
-    )?[ \t]*(?:\#[^\n]*)?(?:\n|\Z)""",
+    r"""\s+ | \#[^\n]* | (?:export[^\S\n]+(?=[\w.\[\]-]))?(?P<name>[\w.\[\]-]++)[^\S\n]*+(?:
+        [=:](?:
+            [^\S\n]*+'(?P<single>(?:[^'\\]|\\.)*+)'
+            | [^\S\n]*+"(?P<double>(?:[^"\\]|\\.)*+)"
+            | (?![^\S\n]*+['"])(?P<plain>[^\n]*)
+        )
+        | (?=[\n\#]|\Z)
+    )""",
     re.DOTALL | re.VERBOSE,
 )
-_comment = re.compile(r"[ \t]+#.*")
-_escape = re.compile(r"\\(.)", re.DOTALL)
-_escaped = {"n": "\n", "r": "\r", "t": "\t", "$": "$$"}
+_comment = re.compile(r"[ \t]#.*")
+_escape = re.compile(r"\\(0[0-9]{0,3}|.)", re.DOTALL)
+_octal = re.compile(r"[0-3][0-7]{2}")
+_escaped = dict(zip('abfnrtv"\\', '\a\b\f\n\r\t\v"\\', strict=True)) | {"$": "$$"}
 
 
 def read_dotenv(data: str | bytes, file: str, env: Mapping[str, str]) -> dict[str, str]:
@@ -41,12 +44,17 @@ def read_dotenv(data: str | bytes, file: str, env: Mapping[str, str]) -> dict[st
 
 
 def parse_dotenv(
-    data: str | bytes, file: str, env: Mapping[str, str], dialect: Dialect
+    data: str | bytes,
+    file: str,
+    env: Mapping[str, str],
+    dialect: Dialect,
+    earlier: Mapping[str, str] = MappingProxyType({}),
 ) -> dict[str, str]:
-    """Do what :func:`read_dotenv` does, and substitute variables by the rules of ``dialect``."""
-    text = decode(data, file).replace("\r\n", "\n")
+    """Do what :func:`read_dotenv` does, by the rules of ``dialect``. Values can also refer to the
+    variables of ``earlier`` files, unless ``env`` or this file sets them."""
+    text = decode_lines(data, file)
     found: dict[str, str] = {}
-    variables = Variables(ChainMap(dict(env), found), dialect)
+    variables = Variables(ChainMap(dict(env), found, dict(earlier)), dialect)
     place, number = 0, 1
     while place < len(text):
         entry = _entry.match(text, place)
@@ -54,28 +62,46 @@ def parse_dotenv(
             hint = "write NAME=VALUE, or NAME='any text'"
             raise Place(None, file).refuse("this is not a variable", hint, line=number)
         try:
-            value = _value(entry, variables)
+            value = _value(entry, variables, dialect)
         except InvalidArgument as error:
             hint = "use single quotes for a literal $"
             problem = f"{entry['name']}: {error.message}"
             raise Place(None, file).refuse(problem, hint, line=number) from None
         if value is not None:
             found[entry["name"]] = value
-        elif entry["name"] in env:
+        elif entry["name"] and entry["name"] in env:
             found[entry["name"]] = env[entry["name"]]
+        elif entry["name"] and text[place - 1 : place] in ("'", '"'):
+            hint = "put the whole value in quotes"  # Compose drops the rest without a word
+            raise Place(None, file).refuse("text follows a closing quote", hint, line=number)
         number += text.count("\n", place, entry.end())
         place = entry.end()
     return found
 
 
-def _value(entry: re.Match[str], variables: Variables) -> str | None:
+def decode_lines(data: str | bytes, file: str) -> str:
+    """Decode a file whose lines end with LF, CR LF or CR alone, and end them all with LF."""
+    text = decode(data, file)
+    return text.replace("\r\n", "\n") if "\n" in text else text.replace("\r", "\n")
+
+
+def _value(entry: re.Match[str], variables: Variables, dialect: Dialect) -> str | None:
     """Return the value after the ``=``; None without one."""
     single, double, plain = entry["single"], entry["double"], entry["plain"]
     if single is not None:
-        return single.replace("\\'", "'")
+        return re.sub(r"\\(.)", lambda x: "'" if x[1] == "'" else x[0], single, flags=re.DOTALL)
     if double is not None:
-        double = _escape.sub(lambda one: _escaped.get(one[1], one[1]), double)
-        return variables.substitute(double, lambda *_: None)
+        return variables.substitute(_escape.sub(_unescaped, double), lambda *_: None)
     if plain is None:
         return None
-    return variables.substitute(_comment.sub("", plain).rstrip(), lambda *_: None)
+    # For Compose, a comment begins only at a space, and never at the start of a value.
+    plain = plain.lstrip().partition(" #")[0] if dialect == "compose" else _comment.sub("", plain)
+    return variables.substitute(plain.strip(), lambda *_: None)
+
+
+def _unescaped(escape: re.Match[str]) -> str:
+    """Return what an escape in double quotes means. An unknown one keeps its backslash."""
+    if not escape[1].startswith("0"):
+        return _escaped.get(escape[1], escape[0])
+    digits = escape[1][1:]
+    return chr(int(digits, 8)) if _octal.fullmatch(digits) else f"\\{digits}"

@@ -7,17 +7,17 @@ another result than ``docker compose``, there is a warning.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 
 import attrs
 
-from pyswarm.compose.dotenv import parse_dotenv
+from pyswarm.compose.dotenv import decode_lines, parse_dotenv
 from pyswarm.compose.entry import Entry, Severity
 from pyswarm.compose.values import flag, name, pairs, word
 from pyswarm.compose.variables import USE_COMPOSE
 from pyswarm.document import MappingNode, Place, ScalarNode
-from pyswarm.document.reader import decode
 from pyswarm.errors import InvalidArgument
 
 
@@ -68,18 +68,24 @@ def _filled(key: str, value: str | None, place: Entry) -> str | None:
     return notes.env[key]
 
 
-def read_variables(data: bytes, path: str, file: EnvFile) -> dict[str, str]:
+def read_variables(
+    data: bytes, path: str, file: EnvFile, own: Mapping[str, str | None], earlier: Mapping[str, str]
+) -> dict[str, str]:
     """Return the variables of an env file, without those that have no value anywhere.
+
+    For Compose, its values can refer to the service's ``own`` variables and those of ``earlier``
+    files.
 
     Raises :class:`~pyswarm.errors.InvalidArgument` with file and line.
     """
     notes = file.entry.notes
+    env = {**{key: value for key, value in own.items() if value is not None}, **notes.env}
     if notes.dialect == "compose" and not file.is_raw:
-        return parse_dotenv(data, path, notes.env, "compose")
+        return parse_dotenv(data, path, env, "compose", earlier)
     as_compose: dict[str, str] = {}
     if not file.is_raw:
         with suppress(InvalidArgument):  # Compose rejects the file, so there is nothing to compare
-            as_compose = parse_dotenv(data, path, notes.env, "compose")
+            as_compose = parse_dotenv(data, path, env, "compose", earlier)
     found: dict[str, str | None] = {}
     lines = literal_variables(data, path, f"write KEY=VALUE, or {USE_COMPOSE}")
     for key, (written, number) in lines.items():
@@ -99,7 +105,7 @@ def literal_variables(data: bytes, path: str, hint: str) -> dict[str, tuple[str 
     Raises :class:`~pyswarm.errors.InvalidArgument` with file, line and ``hint``.
     """
     found = {}
-    for number, line in enumerate(decode(data, path).split("\n"), 1):
+    for number, line in enumerate(decode_lines(data, path).split("\n"), 1):
         line = line.removesuffix("\r").lstrip()
         if not line or line.startswith("#"):
             continue

@@ -136,9 +136,15 @@ class ProjectFiles:
 
     @classmethod
     def of_project(
-        cls, base: Base, notes: Diagnostics, read: Read, within: tuple[str, ...] = ()
+        cls,
+        base: Base,
+        notes: Diagnostics,
+        read: Read,
+        within: tuple[str, ...] = (),
+        name: str = "",
     ) -> ProjectFiles:
-        """Return an empty project, whose variables include its ``.env`` if the dialect reads it."""
+        """Return an empty project, whose variables include its ``.env`` and its ``name`` if the
+        dialect provides them."""
         path, env = base.path(".env"), notes.env
 
         def dotenv() -> dict[str, str]:
@@ -156,7 +162,8 @@ class ProjectFiles:
 
         if notes.dialect == "compose":
             found = Entry(None, path, "", notes).attempt(lambda _: dotenv()) or {}
-            variables = Variables({**found, **env}, "compose")
+            named = {"COMPOSE_PROJECT_NAME": name} if name else {}
+            variables = Variables({**found, **env, **named}, "compose")
         else:
             variables = Variables(env, "stack", unread)
         return cls(base, notes.with_variables(variables), read, within)
@@ -217,12 +224,12 @@ class ProjectFiles:
             raise entry.refuse(f"{place}larger than {SIZE_MAX >> 20} MiB")
         return data
 
-    def _variables(self, files: Sequence[EnvFile]) -> dict[str, str]:
+    def _variables(self, files: Sequence[EnvFile], own: Mapping[str, str | None]) -> dict[str, str]:
         found: dict[str, str] = {}
         for file in files:
             path = self.base.path(file.path)
             try:
-                found.update(read_variables(self.content(path, file.entry), path, file))
+                found |= read_variables(self.content(path, file.entry), path, file, own, found)
             except InvalidArgument as error:
                 if file.required or error.details["file"] == path:
                     self.notes.mistake(error)
@@ -237,7 +244,8 @@ class ProjectFiles:
         service, origin = dict(services[key]), root.at("services").at(key)
         for files, values in (("env_file", "environment"), ("label_file", "labels")):
             if files in service:
-                service[values] = {**self._variables(service.pop(files)), **service.get(values, {})}
+                own = service.get(values, {})
+                service[values] = {**self._variables(service.pop(files), own), **own}
         parent: ObjectUse | None = service.pop("extends", None)
         if parent is None:
             return service, (origin,)
@@ -268,7 +276,7 @@ class ProjectFiles:
             env: dict[str, str] = {}
             for path in map(self.base.path, include.env_files):
                 data = self.content(path, include.entry)
-                env |= parse_dotenv(data, path, {**env, **self.notes.env}, "compose")
+                env |= parse_dotenv(data, path, self.notes.env, "compose", env)
             variables = Variables({**env, **self.notes.env}, self.notes.dialect)
             other = ProjectFiles(base, self.notes.with_variables(variables), self._read, within)
         else:

@@ -56,7 +56,7 @@ def load_stack(
     by default those in the variable ``COMPOSE_PROFILES``. Without ``require_contents``, a secret or
     config whose content cannot be read is a warning, and the stack cannot be deployed.
     """
-    found = _read(files, env, read, folder, dialect)
+    found = _read(files, env, read, folder, dialect, name)
     as_docker = _as_docker_reads(found)
     normalize(found, _active(profiles, found))
     places = [one.details["at"] for one in found.notes.mistakes.values()]
@@ -124,14 +124,19 @@ def merge_files(
 
 
 def _read(
-    files: Sequence[str], env: Mapping[str, str], read: Read, folder: str, dialect: Dialect
+    files: Sequence[str],
+    env: Mapping[str, str],
+    read: Read,
+    folder: str,
+    dialect: Dialect,
+    name: str = "",
 ) -> ProjectFiles:
     if not files:
         raise InvalidArgument("a stack needs a file")
     if dialect not in get_args(Dialect):
         raise InvalidArgument(f"the dialect must be 'stack' or 'compose', not {dialect!r}")
     base = Base(folder or posixpath.dirname(files[0]), env.get("HOME", ""))
-    found = ProjectFiles.of_project(base, Diagnostics(env, dialect), read)
+    found = ProjectFiles.of_project(base, Diagnostics(env, dialect), read, name=name)
     for file in files:
         found.add(file)
     return found

@@ -17,6 +17,9 @@ from pyswarm.errors import InvalidArgument
         "A= # nothing": "",
         "A=b # comment": "b",
         "A=b#c": "b#c",
+        "A=#fff": "#fff",
+        "A: b": "b",
+        r'A="C:\Users\x ^\d+"': r"C:\Users\x ^\d+",
         "A='b # $X' # comment": "b # $X",
         r"A='it\'s \n'": r"it's \n",
         r'A="a\tb \"c\" \$X \\"': 'a\tb "c" $X \\',
@@ -33,8 +36,12 @@ def test_values(line: str, value: str) -> None:
     assert read_dotenv(text.encode(), ".env", env) == {"BEFORE": "1", "A": value, "AFTER": "2"}
 
 
-@pytest.mark.parametrize("line", ["A B=c", "=c", "A='b", 'A="b', "A='b'c", "A=$5", "5=a", "A b"])
+@pytest.mark.parametrize("line", ["A B=c", "=c", "A='b", 'A="b', "A='b'c", "A=$5", "A b"])
 def test_a_wrong_line_is_named_and_not_shown(line: str) -> None:
     with pytest.raises(InvalidArgument, match=r"^\.env:3: ") as refused:
         read_dotenv(f"A='1\n2'\n{line}\nC=d", ".env", {})
     assert line not in str(refused.value)
+
+
+def test_lines_may_end_with_a_carriage_return_alone() -> None:
+    assert read_dotenv("A=1\rB=2\r", ".env", {}) == {"A": "1", "B": "2"}
