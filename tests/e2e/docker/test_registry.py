@@ -29,7 +29,7 @@ from pyswarm.docker.api.messages import Response
 from pyswarm.docker.registry import Credentials, RegistryClient
 from pyswarm.docker.server.server import Engine
 from pyswarm.errors import InvalidArgument, NotFound, Unauthenticated, Unavailable
-from pyswarm.executors import CallableExecutor
+from pyswarm.executors import CallableExecutor, Image, ProcessExecutor
 from pyswarm.model import ContainerSpec, Platform, ServiceSpec, TaskSpec
 from pyswarm.model.auth import MARK, sealed_auth
 from pyswarm.model.images import ImageReference
@@ -248,6 +248,22 @@ class NoHost:
         return None
 
     executor = member = node
+
+
+async def test_no_registry_is_asked_about_the_names_of_a_nodes_own_programs() -> None:
+    asked = []
+
+    class Recorder:
+        async def resolve(self, image, auth):
+            asked.append(image.path)
+            raise Unavailable("no answer")
+
+    host = NoHost()
+    host.executor = lambda: ProcessExecutor(images={"nginx": Image(command=("sleep", "9"))})
+    engine = Engine(host, images=Recorder())
+    for name in ("host", "nginx:1.27", "docker.io/library/nginx", "redis"):
+        await engine.respond("GET", f"/distribution/{name}/json", {}, b"")
+    assert asked == ["library/redis"]
 
 
 async def log_in(server: str, version: str = "1.50", **fields: str) -> tuple[int, Any]:

@@ -60,6 +60,13 @@ class LocalNode:
         self._clock = clock
         self.execs: Execs = Execs(executor, clock, entropy)
 
+    def defines_image(self, name: str) -> bool:
+        """Return whether the executor knows this image itself, so that no registry has it."""
+        with suppress(SwarmError):
+            find_image(images_of(self._executor()), name)
+            return True
+        return False
+
     async def answer(self, ask: operations.Local) -> Any:
         """Return the answer to ``ask``. Raises the executor's errors."""
         if ask.verb == "networks":

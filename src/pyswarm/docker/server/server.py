@@ -34,7 +34,7 @@ from pyswarm.docker.server.hostinfo import read_facts
 from pyswarm.docker.server.local import LocalNode
 from pyswarm.docker.server.read_only import read_only
 from pyswarm.env import Clock
-from pyswarm.errors import SwarmError, Unavailable
+from pyswarm.errors import NotFound, SwarmError, Unavailable
 from pyswarm.executors.api_socket import ApiSockets, offering
 from pyswarm.ioutil.clock import SystemClock
 from pyswarm.ioutil.httpserver import CONNECTIONS_MAX, Headers, HttpServer, Respond, Streaming
@@ -260,6 +260,8 @@ class Engine:
 
     async def _resolve_image(self, ask: operations.ResolveImage) -> Described:
         image = ImageReference.parse(ask.image)
+        if self._local.defines_image(ask.image):
+            raise NotFound(f"{ask.image} names a program of this node, and not a registry's image")
         if self.images is None:
             raise Unavailable("this node has no image resolver")
         found = await self.images.resolve(image, ask.auth)
