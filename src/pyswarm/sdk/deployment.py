@@ -163,14 +163,20 @@ def _keeping_auth(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
 
 
 async def draft_deployment(
-    member: StoreBackend, stack: Stack, *, prune: bool, resolve_image: ResolveImage = "changed"
+    member: StoreBackend,
+    stack: Stack,
+    *,
+    prune: bool,
+    resolve_image: ResolveImage = "changed",
+    is_preview: bool = False,
 ) -> StackDraft:
     """Return the steps from the swarm's current state to ``stack``. Raises ``NotFound`` for missing
-    external objects, ``InvalidArgument`` for invalid payloads.
+    external objects, ``InvalidArgument`` for invalid payloads. A preview assumes that a secret
+    which it cannot compare is unchanged.
     """
     if resolve_image not in get_args(ResolveImage):
         raise InvalidArgument(f"resolve_image must be always, changed or never: {resolve_image!r}")
-    chosen = await _choose(member, stack)
+    chosen = await _choose(member, stack, is_preview)
     if stack.docker_services:
         stack = await member.read(partial(_keeping_dockers_reading, stack, chosen))
     warnings = [*stack.warnings, *_unordered(member, stack)]
@@ -272,14 +278,18 @@ def _check_external(view: Reader, stack: Stack) -> None:
 # -- which version of each secret and config
 
 
-async def _choose(member: StoreBackend, stack: Stack) -> dict[tuple[Kind, str], ChosenVersion]:
+async def _choose(
+    member: StoreBackend, stack: Stack, is_preview: bool
+) -> dict[tuple[Kind, str], ChosenVersion]:
     chosen = {}
     for kind in PAYLOAD_KINDS:
         specs: Mapping[str, Any] = stack.secrets if kind == "secret" else stack.configs
         payloads = stack.secret_data if kind == "secret" else stack.config_data
         for name, spec in specs.items():
             try:
-                version = await _version(member, kind, spec, payloads.get(name), [*specs])
+                version = await _version(
+                    member, kind, spec, payloads.get(name), [*specs], is_preview
+                )
             except InvalidArgument as error:
                 error.details |= {"kind": kind, "name": name}
                 raise
@@ -288,13 +298,21 @@ async def _choose(member: StoreBackend, stack: Stack) -> dict[tuple[Kind, str], 
 
 
 async def _version(
-    member: StoreBackend, kind: Kind, spec: Any, payload: bytes | None, taken: list[str]
+    member: StoreBackend,
+    kind: Kind,
+    spec: Any,
+    payload: bytes | None,
+    taken: list[str],
+    is_preview: bool,
 ) -> ChosenVersion:
     """Return the latest version with the same payload, or a new version."""
     core.stack_rules.check_content(kind, spec, payload)
-    for one in await member.read(lambda view: versions(view, kind, spec.name, taken)):
+    present = await member.read(lambda view: versions(view, kind, spec.name, taken))
+    for one in present:
         if await _is_same(member, one, spec, payload):
             return ChosenVersion(one.spec.name)
+    if is_preview and kind == "secret" and payload is not None and _cannot_tell(member, present):
+        return ChosenVersion(present[0].spec.name)
     name = await member.read(lambda view: next_name(view, kind, spec.name, taken))
     sealed = None if payload is None else await member.seal(payload)
     return ChosenVersion(name, is_new=True, sealed=sealed)
@@ -324,17 +342,24 @@ async def compare_secrets(member: StoreBackend, stack: Stack) -> None:
 
 async def unknown_secrets(member: StoreBackend, stack: Stack) -> tuple[str, ...]:
     """Return a warning for each secret of which reading cannot tell whether it changes."""
-    if not isinstance(member, ComparesSecrets):
-        return ()
     warnings = []
     for name in stack.secret_data:
         present = await member.read(partial(_secrets, name, [*stack.secrets]))
-        if present and not any(member.is_known(one) for one in present):
+        if _cannot_tell(member, present):
             problem = f"whether secret {name} changes is not known before it is deployed"
             place = stack.places.get(("secret", name))
             description = place.refuse(problem).message if place is not None else problem
-            warnings.append(f"{description}; Docker never returns secret data")
+            warnings.append(
+                f"{description}; Docker never returns secret data, so it is assumed not to"
+            )
     return tuple(warnings)
+
+
+def _cannot_tell(member: StoreBackend, present: Sequence[Any]) -> bool:
+    """Return whether a secret has versions, and reading cannot compare any of them."""
+    if not present or not isinstance(member, ComparesSecrets):
+        return False
+    return not any(member.is_known(one) for one in present)
 
 
 def _secrets(name: str, taken: Sequence[str], view: Reader) -> list[Any]:

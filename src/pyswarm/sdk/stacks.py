@@ -393,7 +393,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
         stack = await read_stack(trimmed(name), files, env, dialect, profiles)
         if with_registry_auth:
             stack = await with_credentials(stack)
-        draft = await self._drafted(stack, prune, resolve_image)
+        draft = await self._drafted(stack, prune, resolve_image, is_preview=True)
         rng = Rng(int.from_bytes(loop_entropy(8), "big"))
         now, make = SystemClock().realtime(), self._member.make_scheduler
         is_own, admission = supports(self._backend, "own_store"), self._member.admission
@@ -442,11 +442,16 @@ class Stacks(Collection[StackHandle], target="stacks"):
         )
 
     async def _drafted(
-        self, stack: core.Stack, prune: bool, resolve_image: ResolveImage
+        self,
+        stack: core.Stack,
+        prune: bool,
+        resolve_image: ResolveImage,
+        *,
+        is_preview: bool = False,
     ) -> StackDraft:
         try:
             return await draft_deployment(
-                self._member, stack, prune=prune, resolve_image=resolve_image
+                self._member, stack, prune=prune, resolve_image=resolve_image, is_preview=is_preview
             )
         except SwarmError as error:
             raise _placed(error, stack) from None

@@ -385,6 +385,7 @@ async def test_the_docker_cli_and_we_go_on_with_each_other_s_stack(
         before = {task.id for task in await mixed.tasks()}
         unsure = await swarm.stacks.diff("mixed", [file], resolve_image="never")
         assert "is not known before it is deployed" in unsure.warnings[-1]
+        assert not unsure, "a secret that could not be compared predicts no restart"
         for _ in range(2):
             await swarm.stacks.deploy("mixed", [file], resolve_image="never")
             assert not await swarm.stacks.diff("mixed", [file], resolve_image="never")
