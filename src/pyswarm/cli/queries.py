@@ -240,7 +240,7 @@ def export(folder: Path, name: str, control: str, as_json: bool) -> None:
     secrets, which cannot be read.
     """
     with connected(control) as cluster:
-        found = cluster.stacks.export(name, everything=True)
+        found = cluster.stacks.export(name, everything=True).for_docker()
     by_hand = "".join(f"{line}\n" for line in found.by_hand)
     files = {f"{name}.yml": yaml_of(found.data).encode(), **found.files}
     files["BY-HAND.txt"] = by_hand.encode()

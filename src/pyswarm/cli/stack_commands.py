@@ -238,16 +238,18 @@ def _states(outcome: StackOutcome | None) -> Mapping[str, str]:
     "--output",
     type=click.Path(file_okay=False, path_type=Path),
     metavar="FOLDER",
-    help="Write NAME.yml and the binary configs to this directory.",
+    help="Write NAME.yml and the configs to this directory.",
 )
 @CONTROL
 def export(name: str, everything: bool, output: Path | None, control: str) -> None:
     """Print the compose file of the stack NAME, even if the docker CLI deployed it.
 
-    Anything that must be added by hand, such as the contents of secrets, is reported on stderr.
+    `docker stack deploy` accepts the file too. Anything that must be added by hand, such as the
+    contents of secrets, is reported on stderr.
     """
     with connected(control) as cluster:
         found = cluster.stacks.export(name, everything=everything)
+    found = found.for_docker(with_files=output is not None)
     text = yaml_of(found.data)
     if output is None:
         print_document(text)

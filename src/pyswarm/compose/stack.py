@@ -11,6 +11,7 @@ from typing import Literal
 
 import attrs
 
+from pyswarm.compose.docker_form import docker_form
 from pyswarm.document import Place
 from pyswarm.model.labels import NAMESPACE as NAMESPACE, FrozenDict
 from pyswarm.model.serializable import Json
@@ -79,3 +80,12 @@ class ExportedStack:
     """The contents of configs that are not text, by the paths that ``data`` has for them."""
     by_hand: tuple[str, ...] = ()
     """A sentence for each thing that the file lacks."""
+
+    def for_docker(self, *, with_files: bool = True) -> ExportedStack:
+        """Return the same stack in a form that ``docker stack deploy`` accepts as well as pyswarm.
+
+        Docker cannot read a config's content from the file itself. With ``with_files``, all configs
+        are in ``files``. Otherwise Docker expects them to exist, and ``by_hand`` says so.
+        """
+        data, files, notes = docker_form(self.data, self.name, with_files=with_files)
+        return ExportedStack(self.name, data, {**self.files, **files}, (*self.by_hand, *notes))

@@ -145,6 +145,6 @@ async def test_a_stack_is_exported_and_deployed_again(tmp_path: Path) -> None:
         same = await stack("diff", "-c", "$DIR/out/shop.yml", "shop")
         assert same.stdout == "shop: nothing would change\n"
         copy = await stack("export", "--all", "copy")
-        assert copy.stdout.startswith("services:\n  shop_web:\n")
+        assert copy.stdout.startswith('version: "3.9"\nservices:\n  shop_web:\n')
         assert "By hand: service shop_web is called copy_shop_web in a stack" in copy.stderr
         assert (await stack("export", "copy")).exit_code == 1
