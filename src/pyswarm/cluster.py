@@ -256,7 +256,7 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         ``url`` is ``unix:///path`` of a daemon's control socket (see docs/daemon.md) or of a Docker
         engine, ``tcp://`` (with ``certificates``, a directory with ``ca.pem``, ``cert.pem`` and
         ``key.pem``) or ``ssh://`` of an engine, a docker context's name, or ``"docker"`` for the
-        engine that the docker CLI would use (see docs/docker-swarm.md). ``write`` allows changes to
+        engine that the docker CLI would use (see docs/docker.md). ``write`` allows changes to
         the swarm. By default a connection to pyswarm is writable, and one to Docker is read-only.
 
         This process does not become a member. Leaving the block disconnects. Raises ``Unavailable``
@@ -444,11 +444,11 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         token: str | None = None,
         certificate: tuple[str | os.PathLike[str], str | os.PathLike[str]] | None = None,
     ) -> Startable[sdk.Dashboard]:
-        """Serve the web dashboard during the block, at its ``url``. Needs the extra ``web``.
+        """Serve the web dashboard during the block, at its ``url``.
 
         The dashboard is read-only. On a loopback address, programs of this host can read it. On
         others, it is served over TLS with ``certificate`` (PEM files of certificate and key), and
-        its address contains a secret ``token``. See docs/web.md. Raises ``InvalidArgument``,
+        its address contains a secret ``token``. See docs/monitoring.md. Raises ``InvalidArgument``,
         ``AlreadyExists`` and ``Unavailable`` for the address.
         """
         if certificate is not None:

@@ -88,3 +88,13 @@ def test_every_example_is_run() -> None:
     """By a test that names it, and looks at what it prints."""
     tests = "".join(path.read_text() for path in (ROOT / "tests" / "e2e").rglob("test_*.py"))
     assert [path.name for path in (ROOT / "examples").glob("*.py") if path.name not in tests] == []
+
+
+def test_the_source_names_only_pages_that_exist() -> None:
+    named = {
+        page
+        for path in (ROOT / "src").rglob("*.py*")
+        if path.suffix in (".py", ".pyi")
+        for page in re.findall(r"\bdocs/[\w-]+\.md", path.read_text(encoding="utf-8"))
+    }
+    assert named and [page for page in named if not (ROOT / page).exists()] == []

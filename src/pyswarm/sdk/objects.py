@@ -202,6 +202,7 @@ class ObjectChange(ObjectHandle[S]):
     """An object as it was after a change, or just before its removal."""
 
     action: Literal["create", "update", "remove"]
+    """What happened to the object."""
     after_gap: bool = False
     """Whether earlier changes may be missing, because the swarm no longer had them. The watch has
     then resynchronized: it reports the net change of each object that differed, with this flag.
