@@ -26,8 +26,8 @@ class Excluding:
     service: str
     name: str = "excluding"
 
-    def __call__(self, task, node) -> bool:
-        return task.service_name != self.service
+    def __call__(self, node, group) -> bool:
+        return group.task.service_name != self.service
 
 
 class KillsItsReader:

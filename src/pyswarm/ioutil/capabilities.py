@@ -7,6 +7,7 @@ some or all of them; ``capability_add`` restores dropped ones.
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Sequence
 
 from pyswarm.agent.executor import TaskRejected
@@ -38,7 +39,7 @@ def effective() -> int:
 
 def can_make_namespaces() -> bool:
     """Return whether this node may create mount namespaces: it is root and not confined itself."""
-    return os.geteuid() == 0 and bool(effective() >> SYS_ADMIN & 1)
+    return sys.platform == "linux" and os.geteuid() == 0 and bool(effective() >> SYS_ADMIN & 1)
 
 
 def numbers(names: Sequence[str], what: str = "CapDrop") -> frozenset[int]:

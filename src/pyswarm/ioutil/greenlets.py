@@ -2,13 +2,16 @@
 
 There, a thread is a greenlet, and ``select.epoll`` is removed because it would block all greenlets.
 trio runs well in a greenlet if it gets an epoll that waits through gevent, and if it leaves signals
-alone. A node cannot run there: it needs real threads for its disk and its routing mesh.
+alone. trio has no options for that, so this module replaces four of its private names. A node
+cannot run there: it needs real threads for its disk and its routing mesh.
 """
 
 from __future__ import annotations
 
+import _thread
 import select
 import sys
+from functools import cache
 from importlib import import_module
 from typing import Any
 
@@ -54,6 +57,20 @@ def adapt_trio() -> None:
     if are_greenlets:  # they all run in the main thread, whose signals belong to the application
         for name in ("_ki", "_wakeup_socketpair"):
             _trio(name).is_main_thread = lambda: False
+        _give_entry_queues_a_native_lock()
+
+
+@cache
+def _give_entry_queues_a_native_lock() -> None:
+    """trio insists on one. It never waits while it holds that lock, so greenlets cannot block."""
+    queue, native = _trio("_entry_queue").EntryQueue, _thread.RLock  # type: ignore[attr-defined]
+    initialize = queue.__init__
+
+    def with_native_lock(self: Any) -> None:
+        initialize(self)
+        self.lock = native()
+
+    queue.__init__ = with_native_lock
 
 
 def _trio(module: str) -> Any:

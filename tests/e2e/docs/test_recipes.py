@@ -5,10 +5,11 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from urllib.error import HTTPError, URLError
 from urllib.request import Request, urlopen
@@ -84,6 +85,39 @@ def test_a_web_application(page: Path, framework: str, tmp_path: Path) -> None:
         status, body = post(f"{url}/workers/scale/3")
         assert status == 200
         assert [psutil.Process(pid).cmdline() for pid in body["pids"]] == [["sleep", "3600"]] * 3
+
+
+@pytest.mark.parametrize("worker_class", ["sync", "gevent"])
+def test_reloading_and_recycling_workers_keeps_the_tasks(
+    page: Path, worker_class: str, tmp_path: Path
+) -> None:
+    pytest.importorskip("gevent", reason=NEEDED)
+    program = BLOCK.findall(section(page, "Flask"))[0]
+    if "own_process" not in program:
+        pytest.skip("this release has no own_process")
+    (tmp_path / "app.py").write_text(program)
+    (port,) = free_ports(1)
+    server = ["-m", "gunicorn", "app:app", "--bind", f"127.0.0.1:{port}", "-k", worker_class]
+    answers = []
+
+    def ask() -> bool:
+        with suppress(OSError):
+            answers.append(post(f"http://127.0.0.1:{port}/services/workers/scale/1"))
+            return True
+        return False
+
+    def boots() -> int:
+        return (tmp_path / "stderr").read_text().count("Booting worker")
+
+    with running([*server, "--max-requests", "2"], tmp_path) as process:
+        trio.run(until, lambda: ask() and boots() > 1, DEADLINE_S)
+        before = boots()
+        process.send_signal(signal.SIGHUP)
+        trio.run(until, lambda: boots() > before and ask(), DEADLINE_S)
+        trio.run(until, ask, DEADLINE_S)
+        task = psutil.Process(answers[0][1]["pids"][0])
+    assert all(one == (200, {"pids": [task.pid]}) for one in answers)
+    trio.run(until, lambda: not task.is_running(), DEADLINE_S)
 
 
 def test_a_script(page: Path, tmp_path: Path) -> None:

@@ -76,7 +76,7 @@ class Application:
         command = [sys.executable, script, directory / "state"]
         self.process = subprocess.Popen(command, stdin=-1, stdout=-1, text=True)
         self.lines: list[str] = []
-        self.node_id = self.read("ready")
+        self.node_id = ""
 
     def read(self, prefix: str) -> str:
         for line in self.process.stdout:
@@ -101,6 +101,7 @@ def start(tmp_path: Path) -> Iterator[Callable[..., Application]]:
             application = Application(tmp_path, **options)
             stack.enter_context(application.process)
             stack.callback(application.process.kill)
+            application.node_id = application.read("ready")
             return application
 
         yield start
