@@ -6,6 +6,7 @@ system's entropy here; the machine gets it as values. In virtual time, seeds rep
 
 from __future__ import annotations
 
+import contextlib
 import os
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -29,6 +30,7 @@ from pyswarm.executors.ownership import check_free
 from pyswarm.ids import new_id
 from pyswarm.ioutil.clock import SystemClock, loop_entropy
 from pyswarm.ioutil.observe import Observer
+from pyswarm.ioutil.outcomes import TrackedWrites, write_attempt
 from pyswarm.ioutil.paths import checked_path
 from pyswarm.ipam import IpamDriver
 from pyswarm.ipam.pool import check_pools
@@ -442,24 +444,25 @@ async def ask_to_join(
 
     endpoint = network.attach(addr, lambda: None, receive)
     last: SwarmError = Unavailable(f"no manager answers at {', '.join(remotes)}")
-    try:
+    with contextlib.closing(endpoint), TrackedWrites():
         async with endpoint.serving(lambda _: None):
             with trio.move_on_after(JOIN_TIMEOUT_S):
                 while isinstance(last, Unavailable):
                     for remote in remotes:
                         if not endpoint.send(remote, request):
                             continue
-                        with trio.move_on_after(JOIN_ANSWER_S):
-                            reply = await answers.receive()
-                            if reply.error is None:
-                                return reply
-                            if not isinstance(last := reply.error, Unavailable):
+                        try:
+                            with trio.move_on_after(JOIN_ANSWER_S), write_attempt():
+                                reply = await answers.receive()
+                                if reply.error is None:
+                                    return reply
+                                raise reply.error
+                        except SwarmError as error:
+                            if not isinstance(last := error, Unavailable):
                                 break
                     else:
                         await trio.sleep(JOIN_PAUSE_S)
-    finally:
-        endpoint.close()
-    raise last
+        raise last
 
 
 # -- starting again

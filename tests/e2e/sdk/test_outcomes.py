@@ -21,7 +21,7 @@ from pyswarm.errors import (
 )
 from pyswarm.ioutil import clock
 from pyswarm.model.requests import ReleaseLock
-from pyswarm.node.messages import ForwardReply, ForwardRequest
+from pyswarm.node.messages import ForwardReply, ForwardRequest, JoinReply
 from pyswarm.store import records
 from pyswarm.testing import LocalSwarm
 
@@ -324,3 +324,15 @@ async def test_apply_is_refused_at_once_if_the_owner_is_gone():
             with pytest.raises(NotFound):
                 await fenced[0].objects(Text, kind="Child").apply("child", Text(""))
             assert len(swarm.history) < commits + 10
+
+
+async def test_a_join_without_an_answer_has_an_unknown_outcome():
+    async with managers(1) as swarm:
+        deliver = swarm.network.deliver
+        swarm.network.deliver = lambda sender, addr, message: (
+            isinstance(message, JoinReply) or deliver(sender, addr, message)
+        )
+        with pytest.raises(Unavailable) as raised:
+            await swarm.join("late")
+        assert len(await (await swarm.leader()).nodes.list()) == 2
+        assert raised.value.outcome == "unknown"
