@@ -137,7 +137,9 @@ async def test_a_network_that_comes_back_after_a_failure_is_made_again(
         networks.learn(NetworksChanged((NetworkNews("n", is_gone=True),)))
         await failed.wait()
         networks.learn(NetworksChanged((here,)))
-        await networks._applied.wait()
+        with trio.move_on_after(60):
+            while not kernel.bridges:  # the failure wakes those who wait, too
+                await networks._applied.wait()
         assert kernel.bridges == {"n": "b1"}
         life.cancel_scope.cancel()
     networks._thread.stop()
@@ -184,3 +186,28 @@ async def test_a_kernel_that_cannot_encrypt_says_so_and_gets_no_task() -> None:
     with pytest.raises(TaskRejected, match="network bank is encrypted, and the kernel"):
         await networks.attach(task)
     networks._thread.stop()
+
+
+async def test_a_node_that_stops_while_its_fabric_is_created_removes_it(monkeypatch) -> None:
+    began, may_end, closed = threading.Event(), threading.Event(), []
+
+    def open_kernel(*_):
+        began.set()
+        may_end.wait()
+        return SimpleNamespace(apply=lambda *_: None, close=lambda: closed.append(True))
+
+    module = "pyswarm.dataplane.overlay.task_networks"
+    monkeypatch.setattr(f"{module}._open", open_kernel)
+    monkeypatch.setattr(f"{module}._clean_up_after_killed_nodes", lambda: None)
+    monkeypatch.setattr(f"{module}.has_overlay_networking", lambda _: True)
+    monkeypatch.setattr(f"{module}.keys.lacks_wireguard", lambda: True)
+    networks = TaskNetworks(
+        SimpleNamespace(node_id="n1", networks=(), managers=()), NetworksView(), print
+    )
+    network = Network("n", NetworkSpec("back"), driver_state={VXLAN_OPTION: "4097"})
+    here = NetworkNews("n", network, members=(NetworkMember("n1", "n1", "10.9.0.1"),))
+    async with networks.running(None):
+        networks.learn(NetworksChanged((here,), full=True))
+        await trio.to_thread.run_sync(began.wait)
+        may_end.set()
+    assert closed == [True]

@@ -149,7 +149,8 @@ class TaskNetworks:
             finally:
                 nursery.cancel_scope.cancel()
                 with trio.CancelScope(shield=True):
-                    await self._close()
+                    async with self._opening:  # a kernel that is being opened must be closed too
+                        await self._close()
 
     def problems(self) -> list[str]:
         """Describe what keeps the tasks of this node from reaching those of other nodes."""
