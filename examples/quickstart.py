@@ -50,7 +50,7 @@ async def main() -> None:
         print("5. Roll out a new version that reads a secret, two tasks at a time")
         await cluster.secrets.create("greeting", "good morning")
         script = 'echo "$(cat "$PYSWARM_SECRETS_DIR/greeting")"; exec sleep 3600'
-        await web.update(command=["sh", "-c", script], secrets=["greeting"], parallelism=2)
+        await web.update(command=["sh", "-c", script], secrets=["greeting"], update_parallelism=2)
         await show(cluster, web)
         async with web.logs(follow=True) as lines:
             print("   a task logs:", (await anext(lines)).data.decode())

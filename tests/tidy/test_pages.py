@@ -79,9 +79,9 @@ def test_benchmarks_are_there() -> None:
     assert listed <= {path.name for path in (ROOT / "benchmarks").glob("*.py")}
 
 
-def test_the_program_of_the_readme_is_short() -> None:
-    (program,) = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.S)
-    assert len(program.splitlines()) <= 15
+def test_the_readme_shows_each_of_the_three_uses_in_a_short_program() -> None:
+    programs = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.S)
+    assert [len(one.splitlines()) <= 20 for one in programs] == [True] * 3
 
 
 def test_every_example_is_run() -> None:
