@@ -30,11 +30,7 @@ Names = Iterable[str] | None
 Selector = Callable[..., Names | Awaitable[Names]]
 """Takes the handle of a watched thing, and names the objects that depend on it. None means all."""
 
-Watches = (
-    Mapping[str, Selector | None]
-    | Mapping[type, Selector | None]
-    | Mapping[object, Selector | None]
-)
+Watches = Mapping[object, Selector | None]
 """The keys are ``"node"``, ``"service"``, classes of objects, or collections of objects."""
 
 _HANDLES: dict[str, Callable[[Backend, Any], object]] = {

@@ -38,6 +38,7 @@ class DashboardSource(Protocol):
     """The part of :class:`pyswarm.Cluster` that the dashboard needs."""
 
     _backend: Backend
+    _controllers: list[Any]
 
     @property
     def nodes(self) -> Any: ...

@@ -302,6 +302,48 @@ def test_objects_and_transactions(caller: Caller) -> None:
     caller.run(behaviour)
 
 
+def test_a_controller_watches_nodes_and_services(caller: Caller) -> None:
+    calls = []
+
+    def reconcile(db, cluster) -> dict:
+        calls.append(db.name)
+        return {"calls": len(calls), "is_young": 0 <= cluster.now() - db.created_at + 1 < WAIT_S}
+
+    async def behaviour(cluster) -> None:
+        async def called(times: int) -> None:
+            while (change := await first(changes)).status.get("calls", 0) < times:
+                assert not change.error
+            assert change.status["is_young"]
+
+        databases = cluster.objects(Database)
+        await done(databases.create("orders", Database("16")))
+        watches = {"node": None, "service": lambda service: [service.name]}
+        async with (
+            entered(cluster.controller(Database, reconcile, timeout="10m", watches=watches)),
+            entered(databases.watch(name="orders")) as changes,
+        ):
+            await called(1)
+            await done(cluster.services.create("orders", image="greeter", replicas=0))
+            await called(2)
+            await done(cluster.node.update(labels={"rack": "1"}))
+            await called(3)
+
+    caller.run(behaviour)
+
+
+def test_a_lock_with_a_limit_is_shared_until_an_operator_releases_it(caller: Caller) -> None:
+    async def behaviour(cluster) -> None:
+        with pytest.raises(pyswarm.LeaseLost, match="operator"):
+            async with (
+                entered(cluster.lock("crawler", limit=2)),
+                entered(cluster.lock("crawler", limit=2, timeout=0)),
+            ):
+                await done(cluster.locks.release("crawler"))
+        assert await done(cluster.locks.list()) == []
+
+    caller.run(behaviour)
+
+
 def test_a_controller_owns_what_it_creates(caller: Caller) -> None:
     def plain(db, cluster) -> dict:
         service = cluster.services.apply(db.name, image="greeter")
