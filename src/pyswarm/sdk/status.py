@@ -30,7 +30,7 @@ class ManagerState(Serializable):
     reachability: str
     """``reachable``, ``unreachable`` or ``unknown``. A follower does not know about the others, but
     a manager without a leader reports which of them still answer it."""
-    is_voter: bool = True
+    is_voter: bool = attrs.field(default=True, metadata=since(4))
     """False for a spare replica of ``Cluster.form``."""
 
 

@@ -329,15 +329,18 @@ class Replica:
 
     async def _explain_delay(self, member: Member) -> None:
         """Keep looking for the swarm, and reporting why the node is not ready."""
-        pause = PAUSE_MAX_S / 2
+        machine, pause = member.node.machine, PAUSE_MAX_S / 2
         while True:
             await trio.sleep(pause)
             pause = min(pause * 1.5, PAUSE_MAX_S)
-            survey, _ = await self._survey(member)
-            reason = member.node.machine.agent.reason or "too few managers are running"
-            awaited = f"a leader: {reason}"
-            if _is_forming(member) and not lacks_leader(member.node.machine):
+            if lacks_leader(machine):
+                awaited = f"a leader: {machine.agent.reason or 'too few managers are running'}"
+            elif _is_forming(member):
                 awaited = f"{self._policy.bootstrap_expect} replicas to join the new swarm"
+            else:
+                self._note_waiting(Unavailable("waiting for this replica to catch up"))
+                continue
+            survey, _ = await self._survey(member)
             self._note_waiting(
                 check_member(self._own, survey)
                 or explain_silence(survey)
