@@ -524,18 +524,26 @@ class Cluster(Block[Cluster]):
         *,
         write: bool | None = None,
         certificates: str | PathLike[str] | None = None,
+        secret: str | Sequence[str] | None = None,
     ) -> Self:
-        """Connect to a swarm that another process runs: pyswarm's daemon, or Docker.
+        """Connect to a swarm that other processes run: replicas, pyswarm's daemon, or Docker.
 
-        ``url`` is ``unix:///path`` of a daemon's control socket (see docs/daemon.md) or of a Docker
-        engine, ``tcp://`` (with ``certificates``, a directory with ``ca.pem``, ``cert.pem`` and
-        ``key.pem``) or ``ssh://`` of an engine, a docker context's name, or ``"docker"`` for the
-        engine that the docker CLI would use (see docs/docker.md). ``write`` allows changes to
-        the swarm. By default a connection to pyswarm is writable, and one to Docker is read-only.
+        ``url`` is one of these:
+
+        - ``pyswarm://app.internal`` or ``pyswarm://10.0.0.5,10.0.0.6:2378``: the replicas of
+          :meth:`form`, with their ``secret``. The client fails over between them (see
+          docs/replicas.md).
+        - ``unix:///path`` of a daemon's control socket (see docs/daemon.md).
+        - ``unix://``, ``tcp://`` (with ``certificates``, a directory with ``ca.pem``, ``cert.pem``
+          and ``key.pem``) or ``ssh://`` of a Docker engine, a docker context's name, or
+          ``"docker"`` for the engine that the docker CLI would use (see docs/docker.md).
+
+        ``write`` allows changes to the swarm. By default a connection to pyswarm is writable, and
+        one to Docker is read-only.
 
         This process does not become a member. Leaving the block disconnects. Raises ``Unavailable``
-        if nothing answers, and ``FailedPrecondition`` or ``Locked`` if the server is not a running
-        manager (:class:`Daemon` can make pyswarm's daemon one).
+        if nothing answers, ``WrongSecret``, and ``FailedPrecondition`` or ``Locked`` if the server
+        is not a running manager (:class:`Daemon` can make pyswarm's daemon one).
         """
     @property
     def node_id(self) -> str:

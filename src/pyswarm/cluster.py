@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, overload
 import trio
 
 from pyswarm import sdk
+from pyswarm.errors import InvalidArgument
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.paths import absolute_path, absolute_url
 from pyswarm.ioutil.startable import Closeable, Startable
@@ -250,22 +251,30 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         *,
         write: bool | None = None,
         certificates: str | os.PathLike[str] | None = None,
+        secret: str | Sequence[str] | None = None,
     ) -> Startable[Cluster]:
-        """Connect to a swarm that another process runs: pyswarm's daemon, or Docker.
+        """Connect to a swarm that other processes run: replicas, pyswarm's daemon, or Docker.
 
-        ``url`` is ``unix:///path`` of a daemon's control socket (see docs/daemon.md) or of a Docker
-        engine, ``tcp://`` (with ``certificates``, a directory with ``ca.pem``, ``cert.pem`` and
-        ``key.pem``) or ``ssh://`` of an engine, a docker context's name, or ``"docker"`` for the
-        engine that the docker CLI would use (see docs/docker.md). ``write`` allows changes to
-        the swarm. By default a connection to pyswarm is writable, and one to Docker is read-only.
+        ``url`` is one of these:
+
+        - ``pyswarm://app.internal`` or ``pyswarm://10.0.0.5,10.0.0.6:2378``: the replicas of
+          :meth:`form`, with their ``secret``. The client fails over between them (see
+          docs/replicas.md).
+        - ``unix:///path`` of a daemon's control socket (see docs/daemon.md).
+        - ``unix://``, ``tcp://`` (with ``certificates``, a directory with ``ca.pem``, ``cert.pem``
+          and ``key.pem``) or ``ssh://`` of a Docker engine, a docker context's name, or
+          ``"docker"`` for the engine that the docker CLI would use (see docs/docker.md).
+
+        ``write`` allows changes to the swarm. By default a connection to pyswarm is writable, and
+        one to Docker is read-only.
 
         This process does not become a member. Leaving the block disconnects. Raises ``Unavailable``
-        if nothing answers, and ``FailedPrecondition`` or ``Locked`` if the server is not a running
-        manager (:class:`Daemon` can make pyswarm's daemon one).
+        if nothing answers, ``WrongSecret``, and ``FailedPrecondition`` or ``Locked`` if the server
+        is not a running manager (:class:`Daemon` can make pyswarm's daemon one).
         """
         if certificates is not None:
             certificates = absolute_path(certificates, "certificates")
-        return Startable("Cluster", _connect(cls, absolute_url(url), write, certificates))
+        return Startable("Cluster", _connect(cls, absolute_url(url), write, certificates, secret))
 
     # -- this node
 
@@ -740,8 +749,28 @@ async def _connect(
     url: str | os.PathLike[str],
     write: bool | None,
     certificates: str | os.PathLike[str] | None,
+    secret: str | Sequence[str] | None,
 ) -> AsyncIterator[Cluster]:
-    """Connect to a Docker engine or to a daemon, whichever answers at ``url``."""
+    """Connect to replicas, to a Docker engine or to a daemon, whichever answers at ``url``."""
+    from pyswarm.ioutil.addresses import is_swarm_url
+
+    if is_swarm_url(url):
+        from pyswarm.sdk.backends.network import open_connection
+
+        if secret is None or certificates is not None:
+            raise InvalidArgument(
+                "a pyswarm:// URL needs a secret, and takes no certificates",
+                hint="pass as secret= what the replicas pass to Cluster.form",
+            )
+        connection = open_connection(str(url), secret, write=write is not False)
+        async with _as_cluster(cls, connection) as cluster:
+            yield cluster
+        return
+    if secret is not None:
+        raise InvalidArgument(
+            "a secret is only for a pyswarm:// URL",
+            hint="write the replicas' address as pyswarm://HOST, or leave the secret out",
+        )
     from pyswarm.sdk.backends import docker, remote
 
     engine = await docker.engine_at(url, certificates)

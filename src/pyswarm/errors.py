@@ -222,7 +222,7 @@ class ForeignPeer(FailedPrecondition):
 
 
 class PeerUnreachable(Unavailable):
-    """``Cluster.form`` timed out while it waited for the peers in ``details["peers"]``."""
+    """``Cluster.form`` or ``Cluster.connect`` waited in vain for those in ``details["peers"]``."""
 
 
 class DuplicateIdentity(FailedPrecondition):

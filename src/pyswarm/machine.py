@@ -49,9 +49,10 @@ class Caller:
     """That manager's id."""
     node_name: str = ""
     via: str = "unknown"
-    """The entry point: ``"python"`` (the program that runs the manager), ``"control-socket"`` or
-    ``"engine-api"``; ``"swarm"`` for an automatic rollback, which has no other fields. A forwarded
-    request has none while some managers run an older version."""
+    """The entry point: ``"python"`` (the program that runs the manager), ``"control-socket"``,
+    ``"network"`` (a client of ``pyswarm://``) or ``"engine-api"``; ``"swarm"`` for an automatic
+    rollback, which has no other fields. A forwarded request has none while some managers run an
+    older version."""
     user: str = ""
     """The common name in the client's verified certificate, or the name of the user who connected
     to the Unix socket, if the system reports it."""

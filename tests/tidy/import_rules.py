@@ -79,9 +79,12 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "runner": IO,
     # The SDK knows the backends only by their protocols. Its table of names is the exception.
     "sdk": IO | {"runner", "runtime", "dataplane", "docker.registry"},
-    "sdk.backends.local": FACADE | {"dataplane", "storage", "docker.registry", "opentelemetry"},
+    # A replica serves the control protocol on its port.
+    "sdk.backends.local": FACADE
+    | {"control", "dataplane", "storage", "docker.registry", "opentelemetry"},
     "sdk.backends.child": VOCABULARY | {"control", "ioutil", "sdk", "sdk.backends.remote", "trio"},
     "sdk.backends.remote": VOCABULARY | {"control", "ioutil", "model", "sdk"},
+    "sdk.backends.network": VOCABULARY | {"control", "ioutil", "sdk", "sdk.backends.remote"},
     "control": FACADE | {"storage"},
     "sdk.backends.docker": FACADE | {"docker.client", "docker.registry"},
     "docker.server": FACADE
@@ -99,7 +102,14 @@ MAY_IMPORT: dict[str, set[str] | None] = {
         "web",
     },
     "cluster": FACADE
-    | {"prometheus_client", "daemon", "sdk.backends.docker", "sdk.backends.remote", "web"},
+    | {
+        "prometheus_client",
+        "daemon",
+        "sdk.backends.docker",
+        "sdk.backends.network",
+        "sdk.backends.remote",
+        "web",
+    },
     "daemon_client": VOCABULARY | {"cluster", "daemon", "ioutil", "sdk.backends.remote"},
     "blocking": {"cluster", "daemon_client", "ioutil", "sdk"},
     "testing": None,

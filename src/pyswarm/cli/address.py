@@ -2,23 +2,25 @@
 
 The address is the last ``--on`` of the command line, else ``$PYSWARM_ON``, else
 ``$PYSWARM_CONTROL``, else the default state directory. A state directory stands for the control
-socket of its daemon.
+socket of its daemon. The secret for ``pyswarm://`` comes from a file or from the environment, never
+from an argument, which other users of the host could read.
 """
 
 from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from pyswarm.cli.waiting import WaitNotices, lacks_leader
 from pyswarm.daemon.paths import CONTROL as SOCKET, LOCK, api_socket, control_socket
 from pyswarm.errors import InvalidArgument, SwarmError, Unavailable
+from pyswarm.ioutil.addresses import is_swarm_url
 
 if TYPE_CHECKING:
     from pyswarm.blocking import Cluster, Daemon
@@ -27,9 +29,15 @@ if TYPE_CHECKING:
 TYPED_ADDRESS = "pyswarm.on"
 """The key in ``Context.meta`` of the last ``--on`` so far."""
 
+SECRET_FILE = "pyswarm.secret-file"
+"""The key in ``Context.meta`` of the last ``--secret-file`` so far."""
+
+SECRET_FILE_BYTES_MAX = 64 * 1024
+
 HELP = (
-    "The swarm: a daemon's state directory or control socket, an engine (unix://, tcp://, ssh://), "
-    "a docker context, or `docker` (default: $PYSWARM_ON, then ~/.local/state/pyswarm)."
+    "The swarm: a daemon's state directory or control socket, replicas (pyswarm://), an engine "
+    "(unix://, tcp://, ssh://), a docker context, or `docker` (default: $PYSWARM_ON, then "
+    "~/.local/state/pyswarm)."
 )
 
 
@@ -52,13 +60,28 @@ def _choose(ctx: click.Context, param: click.Parameter, value: str | None) -> st
     return address or str(default_state_dir())
 
 
-ON = click.option("--on", metavar="ADDRESS", callback=_remember, expose_value=False, help=HELP)
-"""The option of a group, which applies to its commands."""
+def _remember_secret_file(ctx: click.Context, param: click.Parameter, value: str | None) -> None:
+    if value is not None:
+        ctx.meta[SECRET_FILE] = value
 
-CONTROL = click.option(
-    "--on", "--control", "control", metavar="ADDRESS", callback=_choose, help=HELP
-)
-"""The option of a command, whose parameter ``control`` receives the chosen address."""
+
+def _address_options(*names: str, **settings: Any) -> Callable[[Any], Any]:
+    address = click.option(*names, metavar="ADDRESS", help=HELP, **settings)
+    secret_file = click.option(
+        "--secret-file",
+        metavar="FILE",
+        callback=_remember_secret_file,
+        expose_value=False,
+        help="The file with the secret for pyswarm:// (default: the value of $PYSWARM_SECRET).",
+    )
+    return lambda command: address(secret_file(command))
+
+
+ON = _address_options("--on", callback=_remember, expose_value=False)
+"""The options of a group, which apply to its commands."""
+
+CONTROL = _address_options("--on", "--control", "control", callback=_choose)
+"""The options of a command, whose parameter ``control`` receives the chosen address."""
 
 STALE = click.option(
     "--stale",
@@ -90,16 +113,51 @@ def _socket_of(state_dir: str) -> Path:
     return path
 
 
+def _secret_for(address: str) -> list[str] | None:
+    """Return the secrets for a ``pyswarm://`` address, one from each line; None for any other."""
+    from pyswarm.document.reader import decode
+
+    ctx = click.get_current_context(silent=True)
+    path: str | None = None if ctx is None else ctx.meta.get(SECRET_FILE)
+    if not is_swarm_url(address):
+        if path is not None:
+            raise click.UsageError("--secret-file is only for a pyswarm:// address")
+        return None
+    if path is None:
+        text = os.environ.get("PYSWARM_SECRET", "")
+    else:
+        try:
+            with open(path, "rb") as file:
+                text = decode(file.read(SECRET_FILE_BYTES_MAX), path)
+        except OSError as problem:  # the path is not shown, in case it is the secret itself
+            raise InvalidArgument(f"cannot read the --secret-file: {problem.strerror}") from None
+    if secrets := [line for line in text.splitlines() if line.strip()]:
+        return secrets
+    raise InvalidArgument(
+        "a pyswarm:// address needs a secret" + ("" if path is None else f", but {path} is empty"),
+        hint="put the secret of Cluster.form in $PYSWARM_SECRET, or in a file for --secret-file",
+    )
+
+
+def _refuse_replicas(address: str) -> None:
+    if is_swarm_url(address):
+        raise click.UsageError(
+            "this command acts on one daemon, so it needs a state directory or a socket, not "
+            "pyswarm://"
+        )
+
+
 @contextmanager
 def connected(address: str, *, write: bool = False) -> Iterator[Cluster]:
     """Connect to the swarm at ``address`` for the duration of the block."""
     from pyswarm.blocking import Cluster
 
     url = _socket_of(address) if _is_state_dir(address) else address
+    secret = _secret_for(address)
     with ExitStack() as stack:
         notices = stack.enter_context(WaitNotices(f"an answer from {address}").running())
         try:
-            cluster = stack.enter_context(Cluster.connect(url, write=write))
+            cluster = stack.enter_context(Cluster.connect(url, write=write, secret=secret))
         except InvalidArgument as error:
             if "/" not in address and address != "docker":  # it was taken for a docker context
                 error.hint = f"{address} is not a daemon's state directory either; check --on"
@@ -125,6 +183,7 @@ def engine_of(address: str) -> EngineAddress:
     """Return the Engine API of the daemon or engine at ``address``."""
     from pyswarm.docker.client.addresses import find_engine
 
+    _refuse_replicas(address)
     if _is_state_dir(address):
         return find_engine(f"unix://{api_socket(_socket_of(address).absolute())}")
     beside = api_socket(Path(address.removeprefix("unix://") or ".").absolute())
@@ -136,6 +195,7 @@ def connected_daemon(address: str) -> Iterator[Daemon]:
     """Connect to the daemon at ``address``, which need not be in a swarm."""
     from pyswarm.blocking import Daemon
 
+    _refuse_replicas(address)
     if address == "docker":
         raise click.UsageError("this command manages a pyswarm daemon, not a Docker engine")
     is_socket = "://" in address or Path(address).is_socket()

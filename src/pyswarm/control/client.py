@@ -1,7 +1,8 @@
 """The client side of the control protocol: numbered calls and their answers, as plain data.
 
 A connection outlives its socket. :meth:`Connection.run_on_demand` dials again when the next call is
-made, and :mod:`pyswarm.daemon.shared` as soon as another process has taken over the node.
+made, :mod:`pyswarm.daemon.shared` as soon as another process has taken over the node, and
+:mod:`.failover` as soon as it has found another replica.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from pyswarm.control.frames import (
     Frames,
     Op,
 )
-from pyswarm.errors import InvalidArgument, Unavailable, decode_error
+from pyswarm.errors import InvalidArgument, Outcome, Unavailable, decode_error
 from pyswarm.ioutil import fork
 from pyswarm.ioutil.clock import boot_time
 from pyswarm.ioutil.outcomes import doubted
@@ -49,6 +50,7 @@ class _Question:
         self.formats: list[int] = []  # of the daemons that it was sent to
         self.answered = trio.Event()
         self.answer: list[Any] | None = None
+        self.failure: Unavailable | None = None  # why there is no answer, if that is known
 
 
 class Connection:
@@ -58,7 +60,8 @@ class Connection:
     ``Unavailable``. So do the calls without an answer, unless ``repeats_calls`` is set.
     """
 
-    def __init__(self, *, repeats_calls: bool = False) -> None:
+    def __init__(self, *, repeats_calls: bool = False, lost: str = BROKEN) -> None:
+        self._lost = lost
         self._repeats_calls = repeats_calls
         self._questions: dict[int, _Question] = {}
         self._streams: set[int] = set()  # that the present or the next daemon knows
@@ -73,6 +76,8 @@ class Connection:
         self.about: list[Any] | None = None
         """The node as the server last described it; None outside a swarm."""
         self.peer_format: int = FORMAT
+        self.leaderless_pulses: int = 0
+        """How many times in a row the server has reported that it has no leader."""
 
     @property
     def is_closed(self) -> bool:
@@ -87,9 +92,9 @@ class Connection:
         Raises ``InvalidArgument`` for a call that cannot be sent; the connection stays usable.
         """
         if self._is_closed:
-            raise Unavailable(BROKEN, hint="connect again")
+            raise Unavailable(self._lost, hint="connect again")
         if op == Op.TAKE and number not in self._streams:
-            raise Unavailable(BROKEN, hint="open the stream again")
+            raise Unavailable(self._lost, hint="open the stream again")
         if not number:
             self._next += 1
             number = self._next
@@ -110,6 +115,7 @@ class Connection:
         else:
             if question.sent_at is None:
                 question.sent_at = boot_time()
+            question.answer = None  # a deferred error says nothing about this attempt
             question.formats.append(self.peer_format)
             self._out.send_nowait(question.data)
 
@@ -125,11 +131,11 @@ class Connection:
             raise
         self._questions.pop(number, None)
         if question.answer is None:
-            raise Unavailable(
-                BROKEN,
-                outcome="not_applied" if question.sent_at is None else "unknown",
-                hint="connect again" if self._is_closed else "retry when the daemon runs again",
-            )
+            outcome: Outcome = "not_applied" if question.sent_at is None else "unknown"
+            if (why := question.failure) is not None:
+                raise Unavailable(why.message, outcome=outcome, hint=why.hint)
+            hint = "connect again" if self._is_closed else "retry when the node runs again"
+            raise Unavailable(self._lost, outcome=outcome, hint=hint)
         op, _, *content = question.answer
         if op == Op.FAIL:
             # An older daemon neither records a call's requests nor recognizes a repetition.
@@ -149,7 +155,10 @@ class Connection:
 
     async def run_at(self, path: str) -> None:
         """Connect, and run until the socket closes. Raises ``Unavailable`` if nothing answers."""
-        frames = await _dial(path)
+        await self.run_on(await _dial(path))
+
+    async def run_on(self, frames: Frames) -> None:
+        """Run until this socket closes. Raises ``Unavailable`` if the handshake fails."""
         try:
             await self._handshake(frames)
             await self._exchange(frames)
@@ -194,6 +203,7 @@ class Connection:
 
     def _disconnected(self) -> None:
         self._out = None
+        self.leaderless_pulses = 0
         self._streams.clear()
         if not self._repeats_calls:
             self.fail_calls()
@@ -203,11 +213,24 @@ class Connection:
             elif question.op == Op.OPEN and not question.answered.is_set():
                 self._streams.add(number)
 
-    def fail_calls(self) -> None:
+    def fail_calls(self, reason: Unavailable | None = None) -> None:
         """Make the calls that are waiting raise ``Unavailable``."""
         self._needs_socket = trio.Event()
         for question in self._questions.values():
+            question.failure = reason
             question.answered.set()
+
+    @property
+    def has_deferred_errors(self) -> bool:
+        """Whether calls have failed because the server has no leader. Their callers keep waiting,
+        so that the calls can be repeated on the next socket."""
+        return any(one.answer and not one.answered.is_set() for one in self._questions.values())
+
+    def deliver_deferred_errors(self) -> None:
+        """Raise the deferred errors to their callers, because there is no better server."""
+        for question in self._questions.values():
+            if question.answer is not None:
+                question.answered.set()
 
     def close(self) -> None:
         """End the connection permanently."""
@@ -218,10 +241,13 @@ class Connection:
         op, number, *content = frame
         if op == Op.DONE and len(content) == 3 and content[2] is not None:
             self.about = content[2]
-        question = self._questions.get(number)
-        if question is not None:
+        if op == Op.PULSE:
+            self.leaderless_pulses = 0 if content[0] else self.leaderless_pulses + 1
+        elif (question := self._questions.get(number)) is not None:
             question.answer = frame
-            question.answered.set()
+            is_deferred = op == Op.FAIL and content[1:] == [True] and question.op == Op.CALL
+            if not is_deferred:
+                question.answered.set()
 
     def _repeated_writes(self) -> list[Any]:
         """Return the end of the greeting: the number and age of each write that is sent again.
@@ -271,7 +297,8 @@ def socket_path(url: str | os.PathLike[str]) -> str:
     elif "://" in text:
         raise InvalidArgument(
             f"a daemon is reached at unix:///path, not at {text}",
-            hint="the control socket is local; over the network, run a node and join",
+            hint="the control socket is local; Cluster.connect reaches the replicas of "
+            "Cluster.form at pyswarm://HOST",
         )
     checked_path(text, "the daemon's socket")
     return text

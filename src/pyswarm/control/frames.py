@@ -14,6 +14,9 @@ the sender knows. Then the client makes numbered calls, and the daemon answers t
 A client that repeats unanswered calls after it has connected again adds its id to its handshake.
 The id and a call's number then identify the call on every connection.
 
+On a swarm's port, the server also sends ``[PULSE, 0, has_leader]`` every second. It appends
+``True`` to a ``FAIL`` that is due to its lack of a leader, since another server may answer.
+
 A stream's items are sent only on request (``TAKE``), so a slow reader delays nobody else. A frame
 that is too large, late or not an array ends the connection.
 """
@@ -48,6 +51,7 @@ ANSWER_BYTES_MAX = 1024 * 1024 * 1024
 
 FRAME_S = 30.0  # how long it may take to receive a frame that has begun, or to send one
 HANDSHAKE_S = 10.0  # how long the other end may take for its handshake
+PULSE_S = 1.0
 CHUNK_BYTES = 64 * 1024
 
 
@@ -61,6 +65,7 @@ class Op(IntEnum):
     CLOSE = 5
     DONE = 6
     FAIL = 7
+    PULSE = 8
 
 
 class BadFrame(Exception):
@@ -82,7 +87,8 @@ class Frames:
 
     def __init__(self, stream: ByteStream, *, bytes_max: int) -> None:
         self._stream = stream
-        self._bytes_max = bytes_max
+        self.bytes_max: int = bytes_max  # of a frame that is read
+        self.heard_at: float = trio.current_time()  # when bytes last arrived
         self.size: int = 0  # of the frame that was read last, in bytes
         self._buffer = bytearray()
 
@@ -94,8 +100,8 @@ class Frames:
             head = await self._take(HEAD.size)
             (size,) = HEAD.unpack(head)
             self.size = size
-            if size > self._bytes_max:
-                raise BadFrame(f"a frame of {size} bytes; at most {self._bytes_max} are read")
+            if size > self.bytes_max:
+                raise BadFrame(f"a frame of {size} bytes; at most {self.bytes_max} are read")
             return _unpacked(await self._take(size))
         raise BadFrame(f"a frame took more than {FRAME_S:g} s")
 
@@ -126,6 +132,7 @@ class Frames:
 
     async def _more(self) -> bool:
         data = await self._stream.receive_some(CHUNK_BYTES)
+        self.heard_at = trio.current_time()
         self._buffer += data
         return bool(data)
 

@@ -12,21 +12,30 @@ from typing import Any, Protocol
 
 import trio
 
-from pyswarm import sdk
 from pyswarm.control.codec import Wire, peer_format
 from pyswarm.control.frames import (
     HANDSHAKE_S,
     MAGIC,
+    PULSE_S,
     QUESTION_BYTES_MAX,
     VERSION,
     BadFrame,
     Frames,
     Op,
 )
-from pyswarm.errors import Internal, InvalidArgument, ResourceExhausted, SwarmError, encode_error
+from pyswarm.errors import (
+    Cancelled,
+    Internal,
+    InvalidArgument,
+    ResourceExhausted,
+    SwarmError,
+    Unavailable,
+    encode_error,
+)
 from pyswarm.ioutil.errorgroups import leaves
 from pyswarm.ioutil.listener import SocketStream
 from pyswarm.ioutil.observe import log_event
+from pyswarm.machine import Caller
 from pyswarm.model import Node
 from pyswarm.model.formats import FORMAT
 from pyswarm.model.requests import RequestScope
@@ -36,6 +45,8 @@ from pyswarm.sdk.backends.protocols import Backend
 from pyswarm.sdk.events import EVENT_KINDS
 from pyswarm.sdk.handles import Handle
 from pyswarm.sdk.operations import ApiObject, has_state, remote_methods, target_class
+from pyswarm.sdk.streams import Stream
+from pyswarm.sdk.swarm import own_node
 
 CALLS_MAX = 1024  # calls and streams on one connection; a web application has one per viewer
 # the total size of the calls in flight on one connection
@@ -55,21 +66,30 @@ MakeCluster = Callable[[Backend], Any]
 class NodeSource(Protocol):
     """The owner of the node behind a socket: a daemon's host, or a process that shares its node."""
 
-    def node(self) -> sdk.Member | None:
+    def node(self) -> Backend | None:
         """Return the running node, whatever its role, or None."""
         ...
 
-    def member(self) -> sdk.Member:
+    def member(self) -> Backend:
         """Return the node if it can answer for the swarm; else raise the reason."""
         ...
 
 
 class ControlServer:
-    """Serves the connections to one node. ``host_methods`` are those of the node's owner."""
+    """Serves the connections to one node. ``host_methods`` are those of the node's owner.
+
+    With ``has_leader``, clients are kept informed of its result, so that they can fail over.
+    """
 
     def __init__(
-        self, host: NodeSource, make_cluster: MakeCluster, host_methods: ApiObject | None = None
+        self,
+        host: NodeSource,
+        make_cluster: MakeCluster,
+        host_methods: ApiObject | None = None,
+        *,
+        has_leader: Callable[[], bool] | None = None,
     ) -> None:
+        self._has_leader = has_leader
         self._host = host
         self._host_methods = host_methods
         self._make_cluster = make_cluster
@@ -77,11 +97,17 @@ class ControlServer:
         """While this is false, only clients that had a connection before are served."""
 
     async def serve(self, stream: SocketStream) -> None:
-        """Serve one connection to its end."""
-        callers.client.set(stream.caller("control-socket"))
+        """Serve one connection of a Unix socket to its end."""
         frames = Frames(stream, bytes_max=QUESTION_BYTES_MAX)
+        await self.serve_frames(frames, stream.caller("control-socket"))
+
+    async def serve_frames(self, frames: Frames, caller: Caller) -> None:
+        """Serve one connection of an authenticated caller to its end."""
+        callers.client.set(caller)
         try:
-            client = _Client(self._host, self._make_cluster, self._host_methods, frames)
+            client = _Client(
+                self._host, self._make_cluster, self._host_methods, self._has_leader, frames
+            )
             await client.run(only_if_known=not self.accepts_new_clients)
         except* (BadFrame, *GONE) as problems:
             reasons = [str(problem) or type(problem).__name__ for problem in leaves(problems)]
@@ -98,8 +124,10 @@ class _Client:
         host: NodeSource,
         make_cluster: MakeCluster,
         host_methods: ApiObject | None,
+        has_leader: Callable[[], bool] | None,
         frames: Frames,
     ) -> None:
+        self._has_leader = has_leader
         self._host = host
         self._host_methods = host_methods
         self._client_id = ""  # of a client that repeats its calls on the next connection
@@ -111,7 +139,7 @@ class _Client:
         self._calls: dict[int, trio.CancelScope] = {}
         self._running = 0
         self._bytes = 0
-        self._streams: dict[int, sdk.Stream[Any]] = {}
+        self._streams: dict[int, Stream[Any]] = {}
         self._last_about: Any = None
 
     async def run(self, *, only_if_known: bool) -> None:
@@ -130,6 +158,8 @@ class _Client:
         if handshake[:2] != [MAGIC, VERSION]:
             raise BadFrame("the handshake is for a different protocol version")
         async with trio.open_nursery() as nursery:
+            if self._has_leader is not None:
+                nursery.start_soon(self._send_pulses, self._has_leader)
             try:
                 while (frame := await self._frames.read()) is not None:
                     self._take(nursery, frame)
@@ -137,6 +167,12 @@ class _Client:
                 nursery.cancel_scope.cancel()
                 for stream in self._streams.values():
                     await stream.aclose()
+
+    async def _send_pulses(self, has_leader: Callable[[], bool]) -> None:
+        while True:
+            await trio.sleep(PULSE_S)
+            async with self._writing:
+                await self._frames.write([Op.PULSE, 0, has_leader()])
 
     def _take(self, nursery: trio.Nursery, frame: list[Any]) -> None:
         if len(frame) < 2 or not isinstance(frame[1], int):
@@ -183,6 +219,9 @@ class _Client:
                     answer = [Op.DONE, number, *await job(number, *rest)]
             except SwarmError as error:
                 answer = [Op.FAIL, number, encode_error(error)]
+                is_cut_off = self._has_leader is not None and not self._has_leader()
+                if is_cut_off and isinstance(error, Unavailable | Cancelled):
+                    answer.append(True)
             except Exception as problem:  # a bug fails this call, not the daemon
                 log_event("daemon", "control.failed", "error", {"exc": problem})
                 internal = Internal(f"{type(problem).__name__}: {problem}")
@@ -237,7 +276,7 @@ class _Client:
                 # An older client cannot decode a lock.
                 options["kinds"] = [kind for kind in EVENT_KINDS if kind != "lock"]
             stream = method(*self._wire.decode(args), **options)
-            if not isinstance(stream, sdk.Stream):
+            if not isinstance(stream, Stream):
                 raise InvalidArgument(f"{target}.{verb} gives no stream")
         except Exception as problem:
             return problem
@@ -318,7 +357,7 @@ class _Client:
         member = self._host.node()
         if member is None:
             return None
-        own: Node = sdk.own_node(member).value
+        own: Node = own_node(member).value
         return [
             *(member.node_id, member.addr, member.is_manager, member.is_leader),
             self._wire.encode(own),

@@ -15,9 +15,12 @@ import attrs
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil.interfaces import interfaces
+from pyswarm.model.strings import trimmed
 
 DEFAULT_PORT = 2377
 DEFAULT_LISTEN = f"0.0.0.0:{DEFAULT_PORT}"
+SWARM_SCHEME = "pyswarm://"
+HOST_NAME = re.compile(r"([\w-]{1,63}\.)*[\w-]{1,63}\.?", re.ASCII)
 
 BAD_LISTEN = "listen address must be an IP address or network interface (with optional port number)"
 BAD_ADVERTISE = (
@@ -59,6 +62,34 @@ def split(text: str, default_port: int = DEFAULT_PORT) -> Address:
     if not host or not (port.isascii() and port.isdigit() and int(port) < 65536):
         raise InvalidArgument(f"{text!r} is not an address")
     return Address(host.removeprefix("[").removesuffix("]"), int(port))
+
+
+def peer_address(text: str, default_port: int) -> Address | None:
+    """Return the canonical form of an IP address or host name with an optional port, or None if
+    nothing could be reached there. Raises ``InvalidArgument`` for a malformed port."""
+    address = split(trimmed(text), default_port)
+    if not address.port:
+        return None
+    if is_ip(address.host):
+        address = Address(str(ipaddress.ip_address(address.host)), address.port)
+        return None if address.is_any else address
+    return (
+        Address(address.host.lower(), address.port) if HOST_NAME.fullmatch(address.host) else None
+    )
+
+
+def is_ip(host: str) -> bool:
+    """Return whether ``host`` is an IP address, not a name."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def is_swarm_url(url: object) -> bool:
+    """Return whether ``url`` names the replicas of a swarm, as ``pyswarm://app.internal`` does."""
+    return isinstance(url, str) and trimmed(url).lower().startswith(SWARM_SCHEME)
 
 
 def listen_address(text: str | None, preferred: str | None = None) -> Address:

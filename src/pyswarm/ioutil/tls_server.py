@@ -88,8 +88,6 @@ class TlsStream:
         assert channel.tls is not None
         self._channel = channel
         self._unread = b""
-        self._poll = select.poll()
-        self._poll.register(channel.sock, 0)
         subject = (channel.tls.getpeercert() or {}).get("subject", ())
         self._subject = [(pair[0], printable(pair[1])) for part in subject for pair in part]
 
@@ -101,7 +99,11 @@ class TlsStream:
 
     def has_gone(self) -> bool:
         """Whether the peer has closed both directions, as in :meth:`SocketStream.has_gone`."""
-        return bool(self._poll.poll(0))
+        if self._channel.sock.fileno() < 0:
+            return True
+        poll = select.poll()  # only servers need it, and Windows has none
+        poll.register(self._channel.sock, 0)
+        return bool(poll.poll(0))
 
     async def receive_some(self, max_bytes: int) -> bytes:
         """Return the available data; b"" at the end."""

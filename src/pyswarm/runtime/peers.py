@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
-import re
 import socket
 from collections.abc import Iterable, Sequence
 
@@ -11,17 +9,24 @@ import attrs
 import trio
 
 from pyswarm.errors import InvalidArgument, shown
-from pyswarm.ioutil.addresses import Address, is_here, is_loopback, source_host, split
-from pyswarm.model.strings import trimmed
+from pyswarm.ioutil.addresses import (
+    Address,
+    is_here,
+    is_ip,
+    is_loopback,
+    peer_address,
+    source_host,
+    split,
+)
+from pyswarm.ioutil.shared_secret import derive_keys
 from pyswarm.node.formation import NoAnswer, PeerState
-from pyswarm.runtime.tls.forming import ask_peer, derive_keys
+from pyswarm.runtime.tls.forming import ask_peer
 
 RESOLVE_S = 5.0  # the timeout of resolving one name: the resolver's own for one attempt
 STRAGGLERS_S = 1.0
 """How long a survey waits for the other peers once a manager has answered. DNS may still list
 replicas that are gone, and connections to those only time out."""
 SURVEYED_AT_ONCE = 32  # half of the unauthenticated connections that a node accepts
-HOST_NAME = re.compile(r"([\w-]{1,63}\.)*[\w-]{1,63}\.?", re.ASCII)
 EXAMPLE = 'pass a list such as ["10.0.0.5", "10.0.0.6:2377"], or one DNS name'
 
 
@@ -66,7 +71,7 @@ class PeerList:
     @property
     def is_one_name(self) -> bool:
         """Whether one DNS name stands for all replicas."""
-        return len(self.entries) == 1 and not _is_ip(self.entries[0].host)
+        return len(self.entries) == 1 and not is_ip(self.entries[0].host)
 
     async def resolve(self) -> tuple[list[str], dict[str, NoAnswer]]:
         """Return the peers' present addresses, and the names that have none."""
@@ -88,7 +93,7 @@ class PeerList:
 
         async with trio.open_nursery() as nursery:
             for entry in self.entries:
-                if _is_ip(entry.host):
+                if is_ip(entry.host):
                     addrs.append(str(entry))
                 else:
                     nursery.start_soon(resolve, entry)
@@ -118,7 +123,7 @@ class PeerList:
     def has_host(self, name: str) -> bool:
         """Return whether an entry names this host, as ``web-0.app`` does the host ``web-0``."""
         names = (one.host for one in self.entries if one.port == self.listen.port)
-        return any(not _is_ip(one) and f"{one}.".startswith(f"{name.lower()}.") for one in names)
+        return any(not is_ip(one) and f"{one}.".startswith(f"{name.lower()}.") for one in names)
 
     async def survey(
         self, addrs: Iterable[str], node_id: str = ""
@@ -143,20 +148,6 @@ class PeerList:
 
 
 def _entry(text: object, default_port: int) -> Address:
-    if isinstance(text, str):
-        address = split(trimmed(text), default_port)
-        if _is_ip(address.host):
-            address = Address(str(ipaddress.ip_address(address.host)), address.port)
-            if address.port and not address.is_any:
-                return address
-        elif address.port and HOST_NAME.fullmatch(address.host):
-            return Address(address.host.lower(), address.port)
+    if isinstance(text, str) and (address := peer_address(text, default_port)) is not None:
+        return address
     raise InvalidArgument(f"{shown(text)} is not the address of a peer", hint=EXAMPLE)
-
-
-def _is_ip(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True

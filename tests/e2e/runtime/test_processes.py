@@ -23,6 +23,7 @@ import trio
 
 from pyswarm import Cluster
 from pyswarm.ca import RootCA
+from pyswarm.ioutil.shared_secret import blind_context
 from pyswarm.model import Identity, NodeDescription, Role
 from pyswarm.model.requests import CreateNetwork, Request
 from pyswarm.model.session import Heartbeat, OpenSession
@@ -31,7 +32,7 @@ from pyswarm.node.messages import ForwardRequest, JoinRequest, RaftPacket
 from pyswarm.raft.message import VoteRequest
 from pyswarm.runtime import TlsNetwork
 from pyswarm.runtime.tls import Credentials, connection, endpoint, frames, wire
-from pyswarm.runtime.tls.credentials import blind_context, trusting_context
+from pyswarm.runtime.tls.credentials import trusting_context
 from pyswarm.runtime.tls.exchange import Hello, RootRequest, RootResponse
 from swarms import WAIT_S, executor, until
 

@@ -17,8 +17,9 @@ import pyswarm
 from pyswarm import Cluster, InvalidArgument, MemoryNetwork
 from pyswarm.ca import RootCA
 from pyswarm.ioutil.channel import Channel
+from pyswarm.ioutil.shared_secret import blind_context
 from pyswarm.model import Identity, Role
-from pyswarm.runtime.tls.credentials import Credentials, blind_context
+from pyswarm.runtime.tls.credentials import Credentials
 from swarms import WAIT_S, executor, free_ports, until
 
 SECRET = pyswarm.new_secret()

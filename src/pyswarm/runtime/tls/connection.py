@@ -12,7 +12,9 @@ from collections.abc import Callable
 from typing import Any
 
 import trio
+from cryptography.hazmat.primitives.serialization import Encoding
 
+from pyswarm.ca.certificate import load_bundle
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil.channel import Channel
 from pyswarm.model import Identity
@@ -69,6 +71,11 @@ class Connection:
         self._reader = FrameReader(wire.ANONYMOUS_BYTES_MAX)
         self._scope = trio.CancelScope()
         self._early: list[bytes] = []
+
+    @property
+    def own_certificate(self) -> bytes:
+        """The first certificate of ``own_chain``, in DER, as the caller has received it."""
+        return load_bundle(self.own_chain)[0].public_bytes(Encoding.DER)
 
     # -- beginning
 

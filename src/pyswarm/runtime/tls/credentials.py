@@ -22,6 +22,7 @@ from pyswarm.ca.keys import load_key, public_der, public_key_of
 from pyswarm.env import Entropy, system_entropy
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.ioutil.paths import as_private_file
+from pyswarm.ioutil.shared_secret import CONTROL_PROTOCOL
 from pyswarm.model import Identity, TLSInfo
 from pyswarm.model.session import Trust
 
@@ -164,7 +165,9 @@ class Credentials:
         context = _context(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_OPTIONAL
         context.num_tickets = 0  # no session resumption: every peer presents its certificate
-        context.set_alpn_protocols([TRAFFIC])  # without ALPN, a peer sends messages
+        context.set_alpn_protocols(
+            [TRAFFIC, CONTROL_PROTOCOL]
+        )  # without ALPN, a peer sends messages
         return self._with_own(context)
 
     def client_context(self, *, for_traffic: bool = False) -> ssl.SSLContext:
@@ -197,14 +200,6 @@ def trusting_context(root_pem: bytes) -> ssl.SSLContext:
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
     context.load_verify_locations(cadata=root_pem.decode())
-    return context
-
-
-def blind_context() -> ssl.SSLContext:
-    """Return the context for the first contact, which only asks for the root: see ``joining``."""
-    context = _context(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
     return context
 
 

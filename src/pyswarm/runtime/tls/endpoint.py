@@ -17,7 +17,7 @@ import socket
 import ssl
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
@@ -29,6 +29,7 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil.addresses import split
 from pyswarm.ioutil.channel import Channel
 from pyswarm.ioutil.errorgroups import cause_of
+from pyswarm.ioutil.shared_secret import CONTROL_PROTOCOL
 from pyswarm.model import Identity
 from pyswarm.model.session import Heartbeat, OpenSession, ReportStatus, SessionRefused
 from pyswarm.node import SessionBroken
@@ -120,6 +121,9 @@ class TlsEndpoint:
         node that opened it; it takes over the connection."""
         self.on_formation: OnFormation | None = None
         """Answers the peers of a node that ``Cluster.form`` started."""
+        self.on_client: Callable[[Connection], Awaitable[None]] | None = None
+        """Authenticates a client of ``pyswarm://`` and takes over its connection, or raises
+        ``Refused``. Until it returns, the connection counts as a handshake."""
         self._listener = listener
         self._addr = addr
         self._receive = receive
@@ -415,7 +419,7 @@ class TlsEndpoint:
             await trio.serve_listeners(self._accept, [listener], handler_nursery=nursery)
 
     async def _accept(self, tcp: trio.SocketStream) -> None:
-        """Serve an incoming connection, of a member or of a node that wants to join."""
+        """Serve an incoming connection, of a member, a client or a node that wants to join."""
         _tune(tcp)
         try:
             connection = Connection(Channel(tcp, self._server, server=True), dialed=False)
@@ -433,6 +437,10 @@ class TlsEndpoint:
         try:
             with scope:
                 await connection.begin(Hello(self._addr, self.identity.node_id), now=time.time())
+                if is_client := connection.channel.protocol == CONTROL_PROTOCOL:
+                    if self.on_client is None:
+                        raise Refused("this node serves no clients")
+                    await self.on_client(connection)
                 begun = True
         except UNREACHED as problem:
             self._refuse("handshake", error=str(problem) or type(problem).__name__)
@@ -440,7 +448,7 @@ class TlsEndpoint:
             self._handshakes.pop(connection, None)
             if not begun:
                 connection.close()
-        if begun:
+        if begun and not is_client:
             await self._welcome(connection)
 
     async def _welcome(self, connection: Connection) -> None:

@@ -22,12 +22,13 @@ from pyswarm.errors import InvalidArgument, Outcome, SwarmError, Unauthenticated
 from pyswarm.ioutil.addresses import split
 from pyswarm.ioutil.channel import Channel
 from pyswarm.ioutil.outcomes import TrackedWrites, write_attempt
+from pyswarm.ioutil.shared_secret import blind_context
 from pyswarm.node.manager import MANAGERS
 from pyswarm.node.messages import JoinReply, JoinRequest
 from pyswarm.runtime.tls import wire
 from pyswarm.runtime.tls.clocks import ClockRefused, check_clock
 from pyswarm.runtime.tls.connection import Broken, Connection, Refused
-from pyswarm.runtime.tls.credentials import Credentials, blind_context, trusting_context
+from pyswarm.runtime.tls.credentials import Credentials, trusting_context
 from pyswarm.runtime.tls.endpoint import why_broken
 from pyswarm.runtime.tls.exchange import Hello, RootRequest, RootResponse
 

@@ -77,6 +77,23 @@ REMOTE: Unsupported = {
     "node": None,
 }
 
+
+def _not_for_clients(method: str, hint: str) -> Refusal:
+    return Refusal(
+        f"{method}() acts on one node, and a client of pyswarm:// is not tied to any",
+        hint,
+        FailedPrecondition,
+    )
+
+
+NETWORK: Unsupported = {
+    **REMOTE,
+    "backup": _not_for_clients("backup", "run `pyswarm backup` on a replica's host"),
+    "crash": _not_for_clients("crash", _CALL_IT_THERE),
+    "leave": _not_for_clients("leave", "to disconnect, leave the block of Cluster.connect"),
+    "wait_stopped": _not_for_clients("wait_stopped", _CALL_IT_THERE),
+}
+
 _IN_THE_NODE = "this function must run in the node: start it without own_process=True"
 
 CHILD: Unsupported = {

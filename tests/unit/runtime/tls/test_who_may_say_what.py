@@ -11,6 +11,7 @@ import trio
 import pyswarm.sdk  # noqa: F401 - registers the messages about logs
 from pyswarm.errors import Unavailable
 from pyswarm.ioutil.channel import Channel
+from pyswarm.ioutil.shared_secret import blind_context
 from pyswarm.model import Identity, Node, NodeDescription, Request, Role, service_spec
 from pyswarm.model.requests import CreateService, SetAttachments
 from pyswarm.model.session import (
@@ -38,7 +39,6 @@ from pyswarm.raft.message import VoteRequest
 from pyswarm.runtime.location import refusals
 from pyswarm.runtime.log_broker import LogQuery, LogsCancel, LogsRequest, LogsResponse
 from pyswarm.runtime.tls import connection, wire
-from pyswarm.runtime.tls.credentials import blind_context
 from pyswarm.runtime.tls.exchange import (
     CertificateRequest,
     CertificateResponse,

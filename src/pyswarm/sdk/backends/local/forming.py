@@ -64,6 +64,7 @@ from pyswarm.runtime.tls.endpoint import TlsEndpoint
 from pyswarm.runtime.tls.forming import Admission, Responder, ask_peer
 from pyswarm.runtime.tls.network import open_listener
 from pyswarm.sdk.backends.local.admission import admit, remove_former_selves
+from pyswarm.sdk.backends.local.clients import ClientServer
 from pyswarm.sdk.backends.local.member import Member
 from pyswarm.sdk.backends.local.readiness import wait_ready
 from pyswarm.storage import FileDirectory
@@ -147,6 +148,7 @@ class Replica:
     async def wait(self, member: Member) -> None:
         """Wait until the swarm has a leader and accepts writes, and the node has its role."""
         self._member = member
+        member.nursery.start_soon(ClientServer(member, self._peers.keys).run)
         member.node.driver.post(peers_found(self._own, self._first_survey))
         with trio.move_on_at(self._deadline) as scope:
             async with beside(partial(self._explain_delay, member)):

@@ -1,0 +1,270 @@
+"""Keeps a client of ``pyswarm://`` connected to a working replica.
+
+The client leaves a replica that closes the connection. It also leaves one that is silent or has no
+leader, but only for a replica that has a leader. :class:`~.client.Connection` then repeats the
+unanswered calls, and the swarm applies each of them once.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import socket
+import ssl
+from collections.abc import Sequence
+
+import attrs
+import trio
+
+from pyswarm.backoff import backoffs
+from pyswarm.control.authentication import DESCRIPTION_BYTES_MAX, Description, authenticate_replica
+from pyswarm.control.client import Connection
+from pyswarm.control.frames import ANSWER_BYTES_MAX, PULSE_S, BadFrame, Frames
+from pyswarm.errors import InvalidArgument, PeerUnreachable, Unavailable, WrongSecret, shown
+from pyswarm.ioutil.addresses import DEFAULT_PORT, SWARM_SCHEME, Address, is_ip, peer_address, split
+from pyswarm.ioutil.channel import Channel
+from pyswarm.ioutil.errorgroups import beside, cause_of
+from pyswarm.ioutil.observe import log_event
+from pyswarm.ioutil.shared_secret import CONTROL_PROTOCOL, blind_context, derive_keys
+from pyswarm.ioutil.tls_server import TlsStream
+from pyswarm.model.strings import trimmed
+
+RESOLVE_S = 5.0  # the resolver's own timeout for one attempt
+CONNECT_S = 5.0  # the timeout of connecting and authenticating, which is also the replica's
+STAGGER_S = 0.25  # how long one attempt runs before the next address is tried too (RFC 8305)
+RETRY_FIRST_S, RETRY_MAX_S = 0.05, 1.0  # the pauses between two rounds through all addresses
+
+FIRST_S = 5.0
+"""How long the first connection is retried, since DNS may lag behind a deployment."""
+
+FAILOVER_S = 20.0  # how long calls wait for another replica: the timeout of a request
+SILENT_S = 3 * PULSE_S  # the client looks for another replica after a silence this long
+GONE_S = 10.0  # after a silence this long, it closes the connection even if there is no other
+LEADERLESS_PULSES = 2  # an ordinary election is over before the second one
+
+WRONG_SECRET = "it has another secret"
+EXAMPLE = "the form is pyswarm://NAME or pyswarm://10.0.0.5,10.0.0.6:2378"
+
+
+def parse_url(url: str) -> tuple[Address, ...]:
+    """Return the addresses in a ``pyswarm://`` URL. Raises ``InvalidArgument``."""
+    text = trimmed(url)[len(SWARM_SCHEME) :].removesuffix("/")
+    if any(mark in text for mark in "@?#/"):  # the URL is not shown, as it may contain the secret
+        raise InvalidArgument(
+            "a pyswarm:// URL has only hosts and ports, and never the secret", hint=EXAMPLE
+        )
+    addresses = []
+    for entry in text.split(","):
+        if (address := peer_address(entry, DEFAULT_PORT)) is None:
+            raise InvalidArgument(f"{shown(entry)} is not the address of a replica", hint=EXAMPLE)
+        addresses.append(address)
+    return tuple(addresses)
+
+
+@attrs.frozen
+class _Replica:
+    """An authenticated connection, on which the control protocol has not begun yet."""
+
+    address: Address
+    description: Description
+    channel: Channel
+    frames: Frames
+
+
+class Failover:
+    """Finds the replicas behind a URL, and runs a connection on one after another."""
+
+    def __init__(self, url: str, secret: str | Sequence[str]) -> None:
+        """Check the arguments. Raises ``InvalidArgument``."""
+        self._entries = parse_url(url)
+        self._keys = derive_keys(secret)
+        self._context = blind_context()
+        self._context.set_alpn_protocols([CONTROL_PROTOCOL])
+        self._last: Description | None = None
+        self._successor: _Replica | None = None
+        self._reasons: dict[str, str] = {}  # why each address failed in the last round
+        self._random = random.Random()  # the application may have seeded the global one
+        self.url: str = SWARM_SCHEME + ",".join(map(str, self._entries))
+
+    async def run(self, connection: Connection) -> None:
+        """Keep ``connection`` connected until cancelled.
+
+        Raises ``WrongSecret`` or ``PeerUnreachable`` if the first connection fails. Later, only the
+        calls fail.
+        """
+        deadline = trio.current_time() + FIRST_S
+        pauses = backoffs(RETRY_FIRST_S, RETRY_MAX_S)
+        try:
+            while True:
+                replica, self._successor = self._successor or await self._find(), None
+                if replica is not None and await self._use(replica, connection):
+                    deadline = trio.current_time() + FAILOVER_S
+                    pauses = backoffs(RETRY_FIRST_S, RETRY_MAX_S)
+                elif not connection.established.is_set():
+                    self._check_secret()
+                    if trio.current_time() >= deadline:
+                        raise self._unreachable()
+                elif trio.current_time() >= deadline:
+                    connection.fail_calls(self._unreachable())
+                if self._successor is None:
+                    await trio.sleep(next(pauses))
+        finally:
+            if self._successor is not None:
+                self._successor.channel.close()
+
+    async def _use(self, replica: _Replica, connection: Connection) -> bool:
+        """Run the connection on this replica until it is left. Return whether it served at all."""
+        self._last = replica.description
+        log_event("client", "client.connected", "debug", {"addr": str(replica.address)})
+
+        async def watch() -> None:
+            await self._watch(replica, connection)
+            scope.cancel()
+
+        with replica.channel, trio.CancelScope() as scope:
+            try:
+                async with beside(watch):
+                    await connection.run_on(replica.frames)
+            except Unavailable as error:
+                self._reasons[str(replica.address)] = error.message
+                return False
+        return True
+
+    async def _watch(self, replica: _Replica, connection: Connection) -> None:
+        """Return when the client should leave this replica."""
+
+        def silence() -> float:
+            return trio.current_time() - replica.frames.heard_at
+
+        def is_failing() -> bool:
+            is_cut_off = connection.leaderless_pulses >= LEADERLESS_PULSES
+            return is_cut_off or connection.has_deferred_errors or silence() > SILENT_S
+
+        while True:
+            await trio.sleep(PULSE_S / 2)
+            if not is_failing():
+                continue
+            other = await self._find(instead_of=replica.address)
+            if other is not None and is_failing():
+                self._successor = other
+                return
+            if other is not None:
+                other.channel.close()
+            connection.deliver_deferred_errors()
+            await trio.sleep(PULSE_S / 2)  # if this process was paused, it now reads what arrived
+            if silence() > GONE_S:
+                return
+
+    # -- finding a replica
+
+    async def _find(self, instead_of: Address | None = None) -> _Replica | None:
+        """Return a replica that has a leader. Unless it is to replace the one at ``instead_of``, a
+        replica without a leader is the second choice: it can report its state."""
+        self._reasons = {}
+        found: list[_Replica] = []
+        best = None
+
+        async def attempt(address: Address, finished: trio.Event) -> None:
+            if (replica := await self._connect(address)) is not None:
+                found.append(replica)
+                if replica.description.has_leader:
+                    nursery.cancel_scope.cancel()
+            finished.set()
+
+        addresses = [one for one in await self._addresses() if one != instead_of]
+        try:
+            async with trio.open_nursery() as nursery:
+                for address in addresses:
+                    nursery.start_soon(attempt, address, finished := trio.Event())
+                    with trio.move_on_after(STAGGER_S):
+                        await finished.wait()
+            usable = [one for one in found if one.description.has_leader or instead_of is None]
+            best = max(usable, key=lambda one: one.description.has_leader, default=None)
+            return best
+        finally:
+            for replica in found:
+                if replica is not best:
+                    replica.channel.close()
+
+    async def _addresses(self) -> list[Address]:
+        """Return the URL's present addresses in random order, then the other known managers."""
+        listed = [entry for entry in self._entries if is_ip(entry.host)]
+
+        async def resolve(entry: Address) -> None:
+            try:
+                with trio.fail_after(RESOLVE_S):
+                    infos = await trio.socket.getaddrinfo(entry.host, None, type=socket.SOCK_STREAM)
+            except (OSError, trio.TooSlowError):
+                self._reasons[str(entry)] = "the name does not resolve"
+            else:
+                listed.extend(Address(str(info[4][0]), entry.port) for info in infos)
+
+        async with trio.open_nursery() as nursery:
+            for entry in self._entries:
+                if not is_ip(entry.host):
+                    nursery.start_soon(resolve, entry)
+        self._random.shuffle(listed)
+        known = () if self._last is None else self._last.managers
+        return list(dict.fromkeys([*listed, *map(split, known)]))
+
+    async def _connect(self, address: Address) -> _Replica | None:
+        """Connect to one address. If no replica of this swarm answers there, note the reason."""
+        try:
+            with trio.fail_after(CONNECT_S):
+                tcp = await trio.open_tcp_stream(address.host, address.port)
+                channel = Channel(tcp, self._context)
+                try:
+                    return await self._authenticate(address, channel)
+                except BaseException:
+                    channel.close()
+                    raise
+        except Unavailable as error:
+            reason = error.message
+        except trio.TooSlowError:
+            reason = "timed out"
+        except (BadFrame, trio.BrokenResourceError):
+            reason = "it is starting or stopping, or was not started with Cluster.form"
+        except OSError as problem:
+            reason = _describe(cause_of(problem))
+        self._reasons[str(address)] = reason
+        return None
+
+    async def _authenticate(self, address: Address, channel: Channel) -> _Replica:
+        await channel.handshake()
+        if channel.protocol != CONTROL_PROTOCOL:
+            raise Unavailable("it is not a pyswarm node, or runs a version that serves no clients")
+        frames = Frames(TlsStream(channel), bytes_max=DESCRIPTION_BYTES_MAX)
+        description = await authenticate_replica(frames, self._keys, channel.peer_certificate)
+        if description is None:
+            raise Unavailable(WRONG_SECRET)
+        if self._last is not None and description.swarm_id != self._last.swarm_id:
+            raise Unavailable("it belongs to another swarm than before, so connect again")
+        frames.bytes_max = ANSWER_BYTES_MAX
+        return _Replica(address, description, channel, frames)
+
+    # -- errors
+
+    def _check_secret(self) -> None:
+        if peers := sorted(one for one, why in self._reasons.items() if why == WRONG_SECRET):
+            raise WrongSecret(
+                f"the replicas at {', '.join(peers)} do not accept this secret",
+                hint="use the secret that they were given for Cluster.form, and connect without a "
+                "proxy that terminates TLS",
+                details={"peers": peers},
+            )
+
+    def _unreachable(self) -> PeerUnreachable:
+        reasons = "; ".join(f"{addr}: {why}" for addr, why in sorted(self._reasons.items()))
+        return PeerUnreachable(
+            f"no replica answers at {self.url} ({reasons})",
+            hint="check that the replicas run, and that this host can reach their port",
+            details={"peers": sorted(self._reasons)},
+        )
+
+
+def _describe(cause: BaseException) -> str:
+    if isinstance(cause, ssl.SSLError):
+        return f"TLS: {cause.reason}"
+    if isinstance(cause, OSError) and cause.errno:
+        return os.strerror(cause.errno)
+    return str(cause) or type(cause).__name__
