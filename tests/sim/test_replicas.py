@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from pyswarm.model import Role
+from pyswarm.model.replicas import REPLICA_LABEL, ReplicaPolicy
+from pyswarm.model.requests import AcquireLock, ReleaseLock, RenewLock
 from pyswarm.sim import Simulation
+from pyswarm.sim.world import World
 
 
 def check(seed: int) -> None:
@@ -22,3 +26,28 @@ def test_the_swarm_survives_a_platform(seed: int) -> None:
 @pytest.mark.parametrize("seed", range(4, 8))
 def test_the_swarm_survives_more_histories(seed: int) -> None:
     check(seed)
+
+
+def test_a_spare_gets_a_lock_without_waiting_for_its_batch() -> None:
+    world = World(1)
+    hosts = [world.add_host(f"replica-{number}") for number in range(2)]
+    for host in hosts:
+        host.labels = {REPLICA_LABEL: ReplicaPolicy(managers=1, bootstrap_expect=1).label}
+    leader, spare = hosts
+    world.found(leader)
+    world.run(1.0)
+    world.join(spare, Role.MANAGER, leader)
+    world.run(2.0)
+    for number in range(5):  # at different moments between two heartbeats
+        world.request(leader, AcquireLock(f"first-{number}", f"lock-{number}", 60.0), ignore)
+        waiter = AcquireLock(f"second-{number}", f"lock-{number}", 60.0, spare.node_id)
+        world.request(spare, waiter, ignore)
+        world.run(1.04)
+        world.request(leader, RenewLock(f"first-{number}"), ignore)  # uses up the batch
+        world.request(leader, ReleaseLock(f"first-{number}"), ignore)
+        world.run(0.05)
+        assert spare.machine.store.get("lock", waiter.id).is_held
+
+
+def ignore(value: object, error: object) -> None:
+    assert error is None

@@ -446,9 +446,7 @@ class NodeMachine:
         else:
             assert self.manager is not None
             self.manager.notices.forwarded(self._now)
-            node = self.manager.store.node(identity.node_id)
-            if node is not None and node.manager is not None:
-                self.manager.replica.expedite(node.manager.member_id)
+            self.manager.expedite(identity.node_id)
             leadership.submit(request, answer)
 
     # -- the agent --------------------------------------------------------------------------

@@ -397,10 +397,20 @@ class Manager:
             self.out.add(Published(commit))
             leadership.settled(commit, self._now)
             self.notices.committed(self._now)
+            if self._timings.batch_learners:
+                for kind, _, new, _ in commit.changes:
+                    if kind == "lock" and new is not None and new.is_held:
+                        self.expedite(new.node_id)  # its caller may be waiting for the grant
         else:
             commit = self.store.apply(entry.index, entry.data)
             self.out.add(Published(commit))
         self._lock_timers.note(commit.changes, self._now)
+
+    def expedite(self, node_id: str) -> None:
+        """Send a spare replica its entries at once for a moment, since a caller there waits."""
+        node = self.store.node(node_id)
+        if node is not None and node.manager is not None:
+            self.replica.expedite(node.manager.member_id)
 
     # -- leadership -----------------------------------------------------------------------------
 

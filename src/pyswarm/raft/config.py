@@ -74,8 +74,8 @@ class RaftConfig:
     ``lease_ticks`` ago (6.4.1). This is safe only if the members' clocks advance at the same rate
     within ``1 / 8``, and the driver calls ``Replica.forget_lease`` whenever it skips ticks."""
     batch_learners: bool = False
-    """Send learners the committed entries at most once in a tick, so that many learners do not
-    slow writes. A learner that reads, or that ``Replica.expedite`` names, is served at once."""
+    """Send learners the committed entries at most once per heartbeat, so that many learners do
+    not slow writes. A learner that reads, or that ``Replica.expedite`` names, is served at once."""
 
     def __attrs_post_init__(self) -> None:
         if self.election_timeout_ticks < 3 * self.heartbeat_ticks:

@@ -132,7 +132,7 @@ class Progress:
         self.round_target: int = next - 1
         self.round_start: int = now
         self.caught_up: bool = False  # see :meth:`note_catching_up`
-        self.batch_tick: int = -1  # when a learner got its last batch
+        self.batch_tick: int = -1  # the tick of the heartbeat before a learner's last batch
         self.prompt_until: int = 0  # before this tick, nothing is held back for a batch
 
     def probe(self) -> None:

@@ -255,7 +255,7 @@ class Replica:
         s = self._s
         every = s.config.heartbeat_ticks
         if s.role is LEADER:
-            due = 1 if s.holds_batch else every - s.heartbeat_elapsed
+            due = every - s.heartbeat_elapsed
         else:
             due = s.election_timeout - s.election_elapsed
             if s.forwarded_reads:

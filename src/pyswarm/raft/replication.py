@@ -29,17 +29,14 @@ def pump(s: State) -> None:
     """Send each follower the entries or snapshot chunks that it lacks, as far as its window
     allows."""
     last, commit = s.log.last_index, s.log.commit_index
-    s.has_news = s.holds_batch = False
+    s.has_news = False
     batched, now = s.batched, s.now
     for p in s.progress.values():
         if p.state is REPLICATE:
             if batched and p.id in batched and now >= p.prompt_until:
-                if p.commit_sent >= commit:
+                if p.commit_sent >= commit or p.batch_tick == now - s.heartbeat_elapsed:
                     continue
-                if p.batch_tick == now:
-                    s.holds_batch = True
-                    continue
-                p.batch_tick = now
+                p.batch_tick = now - s.heartbeat_elapsed
             while p.next <= last and len(p.inflight) < s.config.max_inflight_appends:
                 if not send_append(s, p):
                     break

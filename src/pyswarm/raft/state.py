@@ -153,8 +153,6 @@ class State:
 
         self.keeps_news = self.has_news = False
         """See ``Replica.keeps_news``."""
-        self.holds_batch = False
-        """Whether committed entries wait for the next tick to be sent to a learner."""
         self.messages: list[Message] = []
         self.after_sync: list[Message] = []
         self.snapshot_to_save: Snapshot | None = None

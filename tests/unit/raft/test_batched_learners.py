@@ -1,8 +1,8 @@
-"""With ``batch_learners``, a learner costs the leader one append in a tick, however busy it is."""
+"""With ``batch_learners``, a learner costs even a busy leader one append per heartbeat."""
 
 from __future__ import annotations
 
-from pyswarm.raft.message import Message
+from pyswarm.raft.message import AppendEntries, Message
 from pyswarm.testing.raft.cluster import LocalRaft
 
 LEARNER = 4
@@ -25,16 +25,15 @@ def write(cluster: LocalRaft, command: bytes) -> None:
     cluster.stabilize()
 
 
-def test_writes_and_reads_of_one_tick_cost_a_learner_one_append() -> None:
+def test_writes_and_reads_between_heartbeats_cost_a_learner_one_append() -> None:
     cluster, sent = busy_group()
     for number in range(20):
         write(cluster, b"%d" % number)
         cluster[1].read_index(number)
         cluster.stabilize()
     assert len(cluster.nodes[1].reads) == 20 and not sent
-    assert cluster[1].quiet_ticks() == 0
-    cluster.tick_all()
-    assert len(sent) == 1
+    cluster.tick_all(3)
+    assert sum(isinstance(one, AppendEntries) for one in sent) == 1
     assert cluster.nodes[LEARNER].commands == cluster.nodes[1].commands
 
 
