@@ -501,6 +501,8 @@ class World:
                 host.disk.drop_log()
             case Halted():
                 host.machine = host.executor = None
+                if host.disk.pending:
+                    host.disk.crash()  # nobody waits for these writes any more
                 host.life += 1
                 host.wake_at = None
             case _:

@@ -354,7 +354,7 @@ class ReplicaWorkload(Workload):
         if error is not None or value is None:
             return
         holders = sum(host.disk.last_index > 0 for host in self._world.hosts.values())
-        if not self._acknowledged and holders < self._policy.bootstrap_expect:
+        if not self.steps_taken and holders < self._policy.bootstrap_expect:
             self._violate("the expected replicas hold a new swarm", f"only {holders} do")
         self._acknowledged.append(value.spec.name)
 
