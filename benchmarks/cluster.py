@@ -1,14 +1,17 @@
 """Writes and linearizable reads through Cluster, beside etcd through aetcd.
 
 Three managers with state directories run as processes on loopback, over mutual TLS. The callers run
-in the leader's process, under trio or asyncio. A write is ``configs.create`` with 256 bytes, and a
-read is ``configs.get``.
+in each of these processes in turn, under asyncio or, with ``--systems``, under trio. A write is
+``configs.create`` with 256 bytes, and a read is ``configs.get``.
 
 Three members of Debian's ``etcd-server`` run with TLS between them. The asyncio client aetcd (the
-extra ``bench``) puts and gets 256 bytes on their leader, without TLS, which it does not support.
+extra ``bench``) puts and gets 256 bytes through each of them in turn, without TLS, which it does
+not support.
 
-The systems take turns, and the figures are medians. ``cpu_us`` is the CPU time of all processes for
-one operation, callers included. ``times_etcd`` compares operations per second.
+The systems take turns. The figure of each member is the median of its rounds, and the main figure
+is the mean of the three members. ``times_etcd`` compares these means; ``on_leader`` and
+``on_followers`` compare members in the same role. ``cpu_us`` is the CPU time of all processes for
+one operation, callers included.
 """
 
 from __future__ import annotations
@@ -16,13 +19,14 @@ from __future__ import annotations
 import asyncio
 import importlib.util
 import json
+import os
 import sys
 import tempfile
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from itertools import count, product
 from pathlib import Path
-from statistics import median
+from statistics import mean, median
 from time import perf_counter
 from typing import Any, NamedTuple
 
@@ -35,14 +39,15 @@ from harness.raft.etcd import Etcd
 from pyswarm import CallableExecutor, Cluster
 
 PAYLOAD = bytes(256)
-SYSTEMS = ("etcd", "trio", "asyncio")
-FIRST = "config-0"
+SYSTEMS = ("etcd", "asyncio", "trio")
+FIRST = "first"
 
 Operations = dict[str, Callable[[], Awaitable[object]]]
 
 
 class Running(NamedTuple):
-    caller: Child
+    callers: list[Child]
+    """One for each member; the leader's comes first."""
     pids: list[int]
 
 
@@ -81,7 +86,9 @@ async def manager(state_dir: str, *join: str) -> None:
         "tune_gc": True,
     }
     async with Cluster.join(*join, **options) if join else Cluster.init(**options) as cluster:
-        names = map("config-{}".format, count())
+        names = (f"config-{os.getpid()}-{number}" for number in count())
+        if not join:
+            await cluster.configs.create(FIRST, PAYLOAD)
         answer([cluster.addr, await cluster.join_token("manager")])
         await serve(
             {
@@ -91,16 +98,17 @@ async def manager(state_dir: str, *join: str) -> None:
         )
 
 
-def asyncio_manager(state_dir: str) -> None:
-    asyncio.run(manager(state_dir))
+def asyncio_manager(*args: str) -> None:
+    asyncio.run(manager(*args))
 
 
 def etcd_client(port: int) -> None:
     import aetcd
 
     async def run() -> None:
-        keys = (b"config-%d" % number for number in count())
+        keys = (b"config-%d-%d" % (port, number) for number in count())
         async with aetcd.Client("127.0.0.1", port) as client:
+            await client.put(FIRST.encode(), PAYLOAD)
             await serve(
                 {
                     "write": lambda: client.put(next(keys), PAYLOAD),
@@ -112,53 +120,78 @@ def etcd_client(port: int) -> None:
 
 
 @contextmanager
-def running(system: str) -> Iterator[Running]:
+def three_managers(manager: Any, *args: Any) -> Iterator[list[Child]]:
+    """Run ``manager(*args, state_dir, *join)`` three times. Each answers how to join it."""
     with ExitStack() as stack:
         directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="pyswarm-cluster-"))
-        if system == "etcd":
-            if importlib.util.find_spec("aetcd") is None:
-                raise Unavailable("aetcd is not installed")
-            etcd = stack.enter_context(Etcd(Path(directory)))
-            caller = stack.enter_context(Child(etcd_client, etcd.plain_clients[etcd.leader]))
-            others: list[Any] = etcd.processes
-        else:
-            first = manager if system == "trio" else asyncio_manager
-            caller = stack.enter_context(Child(first, f"{directory}/1"))
-            join, others = caller.read(), []
-            for number in (2, 3):
-                others.append(stack.enter_context(Child(manager, f"{directory}/{number}", *join)))
-                others[-1].read()
-        caller.ask(["write", 1, 0.5])  # a warm-up, which also creates the object that is read
-        yield Running(caller, [one.pid for one in (caller, *others)])
+        members = [stack.enter_context(Child(manager, *args, f"{directory}/1"))]
+        join = members[0].read()
+        for number in (2, 3):
+            state_dir = f"{directory}/{number}"
+            members.append(stack.enter_context(Child(manager, *args, state_dir, *join)))
+            members[-1].read()
+        yield members
 
 
-def turn(system: Running, *job: object) -> tuple[float, float]:
-    """Return operations per second, and CPU microseconds for each."""
+@contextmanager
+def running(system: str, program: Any) -> Iterator[Running]:
+    """Start a system. ``program`` is that of a manager, or of a client for one member of etcd."""
+    if system != "etcd":
+        with three_managers(program) as members:
+            yield Running(members, [one.pid for one in members])
+        return
+    if importlib.util.find_spec("aetcd") is None:
+        raise Unavailable("aetcd is not installed")
+    with ExitStack() as stack:
+        directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="pyswarm-cluster-"))
+        etcd = stack.enter_context(Etcd(Path(directory)))
+        ports = etcd.plain_clients[etcd.leader :] + etcd.plain_clients[: etcd.leader]
+        callers = [stack.enter_context(Child(program, port)) for port in ports]
+        yield Running(callers, [one.pid for one in (*callers, *etcd.processes)])
+
+
+def turn(system: Running, member: int, *job: object) -> tuple[float, float]:
+    """Return operations per second through one member, and CPU microseconds for each."""
     before = sum(map(cpu_seconds, system.pids))
-    done, seconds = system.caller.ask(job)
+    done, seconds = system.callers[member].ask(job)
     return done / seconds, (sum(map(cpu_seconds, system.pids)) - before) / done * 1e6
 
 
+def compare(
+    started: dict[str, Running], workload: str, job: tuple[str, int, float], rounds: int
+) -> Iterator[Row]:
+    """Run a job (operation, calls in flight, seconds) through every member of every system."""
+    places = list(product(range(3), started))
+    for member, name in places:  # a warm-up
+        turn(started[name], member, *job[:2], job[2] / 4)
+    turns = [{(m, name): turn(started[name], m, *job) for m, name in places} for _ in range(rounds)]
+
+    def figure(name: str, members: Sequence[int] = range(3), column: int = 0) -> float:
+        return mean(median(one[member, name][column] for one in turns) for member in members)
+
+    for name in started:
+        roles = {"times_etcd": (0, 1, 2), "on_leader": (0,), "on_followers": (1, 2)}
+        ratios = {
+            label: figure(name, members) / figure("etcd", members)
+            for label, members in roles.items()
+            if "etcd" in started
+        }
+        what = "etcd through aetcd" if name == "etcd" else f"Cluster under {name}"
+        yield row(what, figure(name), "1/s", workload, cpu_us=figure(name, column=1), **ratios)
+
+
 def measure(
-    systems: tuple[str, ...] = SYSTEMS,
+    systems: tuple[str, ...] = SYSTEMS[:2],
     inflight: tuple[int, ...] = (1, 64),
-    seconds: float = 1.0,
+    seconds: float = 0.5,
     rounds: int = 5,
 ) -> Iterator[Row]:
+    programs = {"etcd": etcd_client, "asyncio": asyncio_manager, "trio": manager}
     with ExitStack() as stack:
-        started = {name: stack.enter_context(running(name)) for name in systems}
+        started = {name: stack.enter_context(running(name, programs[name])) for name in systems}
         for callers, operation in product(inflight, ("write", "read")):
-            turns = [
-                {name: turn(one, operation, callers, seconds) for name, one in started.items()}
-                for _ in range(rounds)
-            ]
-            rates = {name: median(one[name][0] for one in turns) for name in started}
-            for name, rate in rates.items():
-                cpu_us = median(one[name][1] for one in turns)
-                ratio = {"times_etcd": rate / rates["etcd"]} if "etcd" in rates else {}
-                what = "etcd through aetcd" if name == "etcd" else f"Cluster under {name}"
-                workload = f"{operation}s, {callers} in flight"
-                yield row(what, rate, "1/s", workload, cpu_us=cpu_us, **ratio)
+            workload = f"{operation}s, {callers} in flight"
+            yield from compare(started, workload, (operation, callers, seconds), rounds)
 
 
 if __name__ == "__main__":
