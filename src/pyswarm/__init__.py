@@ -9,11 +9,10 @@ program loads only the parts that it needs.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from pyswarm import moved
 from pyswarm.exports import on_first_use
 
+TYPE_CHECKING = False  # importing ``typing`` would slow down every ``cluster.call``
 if TYPE_CHECKING:
     from pyswarm.cluster import Cluster as Cluster, run_in_asyncio as run_in_asyncio
     from pyswarm.daemon_client import Daemon as Daemon

@@ -196,6 +196,9 @@ class Rotation(SyncProxy):
     def progress_after(self, known: RotationProgress) -> RotationProgress:
         """Return the next progress that differs from ``known``."""
 
+class JobRequests(SyncProxy):
+    """Starts jobs, in the node or in a daemon."""
+
 class FunctionCaller(SyncProxy):
     """``cluster.call``, which runs a Python function on some node and returns its result."""
     def options(

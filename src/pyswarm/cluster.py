@@ -12,16 +12,8 @@ swarm until ``await cluster.leave()``. Without a block, use ``await Cluster.init
 from __future__ import annotations
 
 import os
-from collections.abc import (
-    AsyncIterator,
-    Awaitable,
-    Callable,
-    Collection,
-    Iterator,
-    Mapping,
-    Sequence,
-)
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, overload
 
@@ -729,17 +721,19 @@ def _start_node(constructor: str, parameters: Mapping[str, Any]) -> Startable[Cl
 async def _as_cluster(
     cls: type[Cluster], block: AbstractAsyncContextManager[Backend]
 ) -> AsyncIterator[Cluster]:
-    async with block as member:
-        with _closing(cls(member)) as cluster:
-            yield cluster
+    async with block as member, _closing(cls(member)) as cluster:
+        yield cluster
 
 
-@contextmanager
-def _closing(cluster: Cluster) -> Iterator[Cluster]:
-    """End the cluster's leases at the end of this block, before its node stops."""
+@asynccontextmanager
+async def _closing(cluster: Cluster) -> AsyncIterator[Cluster]:
+    """At the end of this block, before the node stops, finish the cluster's clean-ups and end its
+    leases."""
     try:
         yield cluster
     finally:
+        with trio.CancelScope(shield=True):
+            await cluster._backend.wait_cleaned_up()
         cluster._closed.set()
 
 
@@ -782,7 +776,7 @@ async def _connect(
         cluster = cls(backend)
         if not backend.is_in_swarm:
             await cluster.status()  # raises why
-        with _closing(cluster):
+        async with _closing(cluster):
             yield cluster
 
 

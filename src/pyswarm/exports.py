@@ -11,17 +11,21 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from functools import cache
 from importlib import import_module
-from typing import Any, ForwardRef, TypeVar
 
 from pyswarm.moved import released_names
 
-C = TypeVar("C", bound=type)
+TYPE_CHECKING = False  # importing ``typing`` would slow down every ``cluster.call``
+if TYPE_CHECKING:
+    from typing import Any, ForwardRef, TypeVar
+
+    C = TypeVar("C", bound=type)
 
 _defining_modules: dict[type, str] = {}
 
 
 def exported_by(module: str) -> Callable[[C], C]:
     """Return a class decorator that makes ``module`` the public module of the class."""
+    from typing import ForwardRef
 
     def export(cls: C) -> C:
         source = _defining_modules[cls] = defining_module(cls)
@@ -54,6 +58,8 @@ def defining_module(cls: type) -> str:
 
 @cache
 def _reference(annotation: str, module: str) -> ForwardRef:
+    from typing import ForwardRef
+
     return ForwardRef(annotation, is_argument=False, module=module, is_class=True)
 
 

@@ -14,8 +14,8 @@ import sys
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import ModuleType
-from typing import TYPE_CHECKING, cast
 
+TYPE_CHECKING = False  # importing ``typing`` would slow down every ``cluster.call``
 if TYPE_CHECKING:
     from collections.abc import Callable
     from importlib.abc import Loader
@@ -369,7 +369,7 @@ class MovedModules:
         if (current := _spec_of(fullname)) is None:
             return None
         is_package = current.submodule_search_locations is not None
-        loader = cast("Loader", self)
+        loader: Loader = self  # type: ignore[assignment]
         return ModuleSpec(fullname, loader, origin=current.origin, is_package=is_package)
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:

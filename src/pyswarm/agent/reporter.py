@@ -5,7 +5,8 @@ for the next one. An unanswered report is sent again unchanged, so that a late a
 copy is still valid. A new session reports every status again.
 
 A task that is being prepared or started reports that only if it takes a while. Usually the next
-status comes first, and the managers have one commit less to store.
+status comes first, and the managers have one commit less to store. The job of a ``run`` or ``call``
+often ends at once, so its running state is treated in the same way.
 """
 
 from __future__ import annotations
@@ -38,9 +39,10 @@ class Reporter:
         self.due_at: float | None = None
         """When there is a report to send, or to send again, if nothing happens before."""
 
-    def add(self, task_id: str, status: TaskStatus | None) -> None:
+    def add(self, task_id: str, status: TaskStatus | None, is_brief: bool = False) -> None:
         """Report a new status, unless it is lower than the last. None if the task is no longer
-        assigned to this node, so that nothing more is reported."""
+        assigned to this node, so that nothing more is reported. ``is_brief`` marks a status as
+        transient whatever its state."""
         if status is None:
             self._latest.pop(task_id, None)
             self._waiting.pop(task_id, None)
@@ -51,7 +53,7 @@ class Reporter:
             return
         self._latest[task_id] = status
         self._waiting[task_id] = status
-        if status.state in PASSING:
+        if is_brief or status.state in PASSING:
             self._urgent.pop(task_id, None)
         else:
             self._urgent[task_id] = None

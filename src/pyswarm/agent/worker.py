@@ -13,7 +13,8 @@ whatever its exit code, so it is FAILED with "node restarted" too.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
+from typing import Protocol
 
 import attrs
 
@@ -45,6 +46,7 @@ from pyswarm.agent.vocabulary import (
 from pyswarm.errors import SwarmError
 from pyswarm.machine import Effect
 from pyswarm.model.backoff import NODE_RESTARTED
+from pyswarm.model.limits import KEEP_OUTPUT
 from pyswarm.model.objects import NodeDescription, Task, TaskStatus
 from pyswarm.model.session import Assignments
 from pyswarm.model.specs import PortConfig
@@ -58,8 +60,11 @@ FILES_TIMEOUT_SECONDS = 20.0
 PROGRESSING = (Operation.PREPARE, Operation.START)
 """Operations that can take long, and so report their progress."""
 
-Report = Callable[[str, TaskStatus | None], None]
-"""Called with a task's new status, or with None when the task is no longer reported."""
+
+class Report(Protocol):
+    """Called with a task's new status, or with None when the task is no longer reported."""
+
+    def __call__(self, task_id: str, status: TaskStatus | None, is_brief: bool = False) -> None: ...
 
 
 @attrs.define(eq=False)
@@ -409,7 +414,9 @@ class Worker:
         if work.status is not before:
             assert work.status.state >= before.state
             out.append(SaveTask(work.task.id, work.task, work.status))
-            self._report(work.task.id, work.status)
+            is_running = work.status.state is TaskState.RUNNING
+            is_brief = is_running and KEEP_OUTPUT in work.task.service_labels
+            self._report(work.task.id, work.status, is_brief)
 
     # -- removal
 

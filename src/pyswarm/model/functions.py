@@ -10,20 +10,11 @@ from pyswarm.errors import InvalidArgument, shown
 RUNNER = ("python3", "-m", "pyswarm.runner")
 """A process executor replaces ``python3`` with the node's own interpreter."""
 
-CALL = "call"
-"""The runner calls the function once, with stored arguments, and reports its result."""
-
 SERVE = "serve"
 """The runner passes the function its task's context, and exits with the code that it returns."""
 
 CONTEXT_FILE = ".pyswarm-task"
 """The name of the secret file from which the runner rebuilds that context."""
-
-ARGUMENTS_FILE = ".pyswarm-arguments"
-"""The name of the secret file that holds the arguments of a call."""
-
-ARGUMENT_TYPES_FILE = ".pyswarm-argument-types"
-"""The name of the secret file that holds the type tags of those arguments, if they have any."""
 
 
 def service_command(function: object) -> tuple[str, ...]:

@@ -414,6 +414,9 @@ class Together:
     back: tuple[Step, ...] = attrs.field(default=(), metadata=since(2))
     expect: tuple[tuple[str, str, int], ...] = attrs.field(default=(), metadata=since(3))
     """Objects that must be unchanged before the first step, as (kind, id, version)."""
+    lock: AcquireLock | None = attrs.field(default=None, metadata=since(4))
+    """A lock that is acquired before the first step and owns what the steps create. It is the
+    result of the request."""
 
 
 # -- requests of the managers themselves

@@ -13,7 +13,7 @@ from typing import Any
 import attrs
 
 from pyswarm.errors import Internal, PermissionDenied, SwarmError
-from pyswarm.model import Identity, Request, Role, replace, requests
+from pyswarm.model import Identity, Lock, Request, Role, replace, requests
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.limits import REQUEST_BYTES, STEPS, check_spec, size_of
 from pyswarm.node import (
@@ -40,18 +40,29 @@ STEPS_PER_SLICE = 32
 work."""
 
 
-def together(tx: Transaction, request: requests.Together, context: Context) -> None:
+def together(tx: Transaction, request: requests.Together, context: Context) -> Lock | None:
     """Carry out all steps at once; see :func:`in_slices`."""
-    for _ in in_slices(tx, request, context):
-        pass
+    slices = in_slices(tx, request, context)
+    try:
+        while True:
+            next(slices)
+    except StopIteration as end:
+        lock: Lock | None = end.value
+        return lock
 
 
-def in_slices(tx: Transaction, request: requests.Together, context: Context) -> Generator[None]:
+def in_slices(
+    tx: Transaction, request: requests.Together, context: Context
+) -> Generator[None, None, Lock | None]:
     """Carry out the steps in order, with a pause (``yield``) after every :data:`STEPS_PER_SLICE`.
     The first error ends the whole request; its ``details`` have the ``kind`` and ``name`` of the
     step's object."""
     check_size(payload_size(request))
     check_expected(tx, request.expect)
+    lock = None
+    if request.lock is not None:
+        lock = locks.acquire_lock(tx, request.lock, context)
+        context = attrs.evolve(context, scope=requests.RequestScope(owner=lock.id))
     mark = tx.mark()
     later: dict[str, None] = {}
     context = attrs.evolve(context, later=later)
@@ -81,6 +92,7 @@ def in_slices(tx: Transaction, request: requests.Together, context: Context) -> 
         mark = tx.mark()
         remember(tx, request.stack, request.back, context.rng)
         _adopt(tx, mark, context)
+    return lock
 
 
 CONTROL: dict[type, Callable[[Transaction, Any, Context], Any]] = {

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import sys
 
-from pyswarm.model.functions import CALL
+from pyswarm.runner.calls import CALL, answer
 
 
 def main(mode: str, name: str) -> int:
     """Run the function, and return the exit code."""
     if mode == CALL:
-        from pyswarm.runner.calls import answer
-
         answer(name)
     from pyswarm.runner.services import serve
 

@@ -8,16 +8,26 @@ from __future__ import annotations
 
 import os
 import sys
-import traceback
-from base64 import b64decode, b64encode
+from binascii import a2b_base64, b2a_base64
+from collections.abc import Callable
 from contextlib import suppress
-from pathlib import Path
-from typing import NoReturn
 
-from pyswarm.model.functions import ARGUMENT_TYPES_FILE, ARGUMENTS_FILE
-from pyswarm.model.round_trip import ConversionError
 from pyswarm.runner.functions import finish, load
-from pyswarm.runner.values import pack, pack_result, unpack_arguments
+from pyswarm.runner.packing import pack, unpack
+from pyswarm.runner.plain import are_plain_arguments, is_plain_result
+
+TYPE_CHECKING = False  # importing ``typing`` would slow down every ``cluster.call``
+if TYPE_CHECKING:
+    from typing import Any, NoReturn
+
+CALL = "call"
+"""The runner calls the function once, with stored arguments, and reports its result."""
+
+ARGUMENTS_FILE = ".pyswarm-arguments"
+"""The name of the secret file that holds the arguments of a call."""
+
+ARGUMENT_TYPES_FILE = ".pyswarm-argument-types"
+"""The name of the secret file that holds the type tags of those arguments, if they have any."""
 
 RESULT_BYTES_MAX = 8 * 1024 * 1024
 """In base64, a result must fit into the part of a task's log that survives rotation."""
@@ -40,7 +50,7 @@ def answer(name: str) -> NoReturn:
     for stream in (sys.stdout, sys.stderr):
         with suppress(OSError, ValueError):
             stream.flush()
-    text = b64encode(reply).decode()
+    text = b2a_base64(reply, newline=False).decode()
     output.write("\n")  # an interpreter's start-up code may have left a line open
     for at in range(0, len(text), LINE_CHARACTERS):
         output.write(f"{MARK}{text[at : at + LINE_CHARACTERS]}\n")
@@ -49,16 +59,16 @@ def answer(name: str) -> NoReturn:
 
 
 def _call(name: str) -> bytes:
-    secrets = Path(os.environ["PYSWARM_SECRETS_DIR"])
-    packed, types = (secrets / ARGUMENTS_FILE).read_bytes(), secrets / ARGUMENT_TYPES_FILE
-    tags = types.read_bytes() if types.exists() else b""
+    packed, tags = _read_secret(ARGUMENTS_FILE), b""
+    with suppress(FileNotFoundError):
+        tags = _read_secret(ARGUMENT_TYPES_FILE)
     function = load(name)
-    args, kwargs = unpack_arguments(function, packed, tags)
-    result = finish(function, function(*args, **kwargs))
-    try:
-        reply = pack_result(function, result)
-    except ConversionError as error:
-        raise TypeError(f"the result cannot be sent: {error}") from None
+    args, kwargs = unpack(packed)
+    if tags or not are_plain_arguments(function, args, kwargs):
+        from pyswarm.runner.values import unpack_arguments
+
+        args, kwargs = unpack_arguments(function, packed, tags)
+    reply = _reply(function, finish(function, function(*args, **kwargs)))
     if len(reply) > RESULT_BYTES_MAX:
         raise ValueError(
             f"the result has {len(reply)} bytes, which is above the limit of {RESULT_BYTES_MAX}; "
@@ -67,8 +77,27 @@ def _call(name: str) -> bytes:
     return reply
 
 
+def _read_secret(name: str) -> bytes:
+    with open(os.path.join(os.environ["PYSWARM_SECRETS_DIR"], name), "rb") as file:
+        return file.read()
+
+
+def _reply(function: Callable[..., Any], result: object) -> bytes:
+    if is_plain_result(function, result):
+        return pack({"result": result, "types": {}})
+    from pyswarm.model.round_trip import ConversionError
+    from pyswarm.runner.values import pack_result
+
+    try:
+        return pack_result(function, result)
+    except ConversionError as error:
+        raise TypeError(f"the result cannot be sent: {error}") from None
+
+
 def _described(error: BaseException) -> list[str]:
     """Return an exception's class, message and traceback, whatever its own methods do."""
+    import traceback
+
     cls = type(error)
     name = f"{cls.__module__}.{cls.__qualname__}".removeprefix("builtins.")
     try:
@@ -87,4 +116,4 @@ def _described(error: BaseException) -> list[str]:
 def reply_in(stdout: str) -> bytes:
     """Return the reply in a task's output; it is empty if there is none."""
     lines = (line.removeprefix(MARK) for line in stdout.split("\n") if line.startswith(MARK))
-    return b64decode("".join(lines))
+    return a2b_base64("".join(lines))

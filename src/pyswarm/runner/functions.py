@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-import inspect
 import sys
 from collections.abc import Callable, Coroutine
 from functools import reduce
 from importlib import import_module
-from typing import Any
+from types import ModuleType
+
+TYPE_CHECKING = False  # importing ``typing`` would slow down every ``cluster.call``
+if TYPE_CHECKING:
+    from typing import Any
 
 
 def load(name: str) -> Callable[..., Any]:
@@ -24,6 +27,8 @@ def uses_trio(function: Callable[..., Any]) -> bool:
     A coroutine does not say which loop it needs. The names in the function's body decide, and if it
     names neither library, the imports of its module.
     """
+    import inspect
+
     function = inspect.unwrap(function)
     names = set(getattr(getattr(function, "__code__", None), "co_names", ()))
     if not names & {"trio", "asyncio"} and "trio" in sys.modules:
@@ -32,7 +37,7 @@ def uses_trio(function: Callable[..., Any]) -> bool:
 
 
 def _package_of(value: object) -> str:
-    module = value.__name__ if inspect.ismodule(value) else getattr(value, "__module__", "")
+    module = value.__name__ if isinstance(value, ModuleType) else getattr(value, "__module__", "")
     return str(module).partition(".")[0]
 
 

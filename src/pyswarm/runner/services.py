@@ -22,7 +22,7 @@ from pyswarm.model.references import SECRETS_ROOT
 from pyswarm.model.resources import Platform
 from pyswarm.model.wire import decode, encode
 from pyswarm.runner.functions import load, uses_trio
-from pyswarm.runner.values import pack, unpack
+from pyswarm.runner.packing import pack, unpack
 
 STOPPED = 128 + signal.SIGTERM  # the exit code of a function that was interrupted
 

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from pyswarm.ioutil.observe import Observer as Observer
     from pyswarm.ipam import IpamDriver as IpamDriver
     from pyswarm.model import Availability as Availability, Node as Node
+    from pyswarm.model.formats import FORMAT as FORMAT
     from pyswarm.model.strings import trimmed as trimmed
     from pyswarm.network import (
         Asker as Asker,
@@ -133,7 +134,7 @@ if TYPE_CHECKING:
     )
     from pyswarm.orchestrator.work_queue import WorkQueue as WorkQueue
     from pyswarm.raft import RaftConfig as RaftConfig
-    from pyswarm.runner import calls as calls, values as values
+    from pyswarm.runner import values as values
     from pyswarm.runtime.backup_info import Backup as Backup
     from pyswarm.runtime.bootstrap import StateDir as StateDir
     from pyswarm.runtime.log_broker import (
@@ -191,6 +192,7 @@ else:
             "pyswarm.ioutil.observe": "Observer",
             "pyswarm.ipam": "IpamDriver",
             "pyswarm.model": "Availability Node",
+            "pyswarm.model.formats": "FORMAT",
             "pyswarm.model.strings": "trimmed",
             "pyswarm.network": "Asker Names NetworksView answer",
             "pyswarm.network.answers": "TASKS",
@@ -226,7 +228,7 @@ else:
             """,
             "pyswarm.orchestrator.work_queue": "WorkQueue",
             "pyswarm.raft": "RaftConfig",
-            "pyswarm.runner": "calls values",
+            "pyswarm.runner": "values",
             "pyswarm.runtime.backup_info": "Backup",
             "pyswarm.runtime.bootstrap": "StateDir",
             "pyswarm.runtime.log_broker": "Lines LogQuery LogSource",

@@ -2,6 +2,10 @@
 
 Each attempt holds a lock of its own, and that lock owns the job. So the swarm removes the job when
 the caller releases the lock, and also when the caller dies and its lease expires.
+
+A short job takes three commits. The first acquires the lock and creates the job, and the second
+records how the task ended. The third releases the lock and removes the job, after the caller has
+its result.
 """
 
 from __future__ import annotations
@@ -9,12 +13,14 @@ from __future__ import annotations
 import inspect
 import os
 import sys
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from math import inf
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
 
 import attrs
+import trio
 
 from pyswarm.errors import (
     DeadlineExceeded,
@@ -22,6 +28,7 @@ from pyswarm.errors import (
     InvalidArgument,
     LeaseLost,
     RemoteError,
+    SwarmError,
     TaskLost,
     Unavailable,
     shown,
@@ -29,17 +36,24 @@ from pyswarm.errors import (
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.outcomes import with_unknown_outcome
 from pyswarm.keywords import checks_keywords
-from pyswarm.model import Task, TaskState
+from pyswarm.model import Lock, SecretReference, SecretSpec, ServiceSpec, Task, TaskState
 from pyswarm.model.backoff import NODE_RESTARTED
 from pyswarm.model.build import ServiceOptions
-from pyswarm.model.functions import ARGUMENT_TYPES_FILE, ARGUMENTS_FILE, CALL, RUNNER, function_name
+from pyswarm.model.functions import RUNNER, function_name
 from pyswarm.model.limits import KEEP_OUTPUT, KIB, OUTPUT_BYTES_MAX, Limit
 from pyswarm.model.parse import parse_bytes
+from pyswarm.model.references import with_container
+from pyswarm.model.requests import AcquireLock, CreateSecret, CreateService, Step, Together
 from pyswarm.model.serializable import Serializable
+from pyswarm.runner.calls import ARGUMENT_TYPES_FILE, ARGUMENTS_FILE, CALL, reply_in
+from pyswarm.runner.packing import unpack
 from pyswarm.sdk import core
-from pyswarm.sdk.backends.protocols import StoreBackend, require, with_timeout
-from pyswarm.sdk.locks import held
-from pyswarm.sdk.operations import ApiObject, local
+from pyswarm.sdk.backends.protocols import Backend, StoreBackend, require, with_timeout
+from pyswarm.sdk.locks import RETRY_S, Lease, Locks, held, holding, release, unfenced_locks
+from pyswarm.sdk.object_requests import check_not_worker
+from pyswarm.sdk.operations import ApiObject, local, writes
+from pyswarm.sdk.pinning import pin_image
+from pyswarm.sdk.services import given_spec, resolve_references
 from pyswarm.sdk.tasks import TaskHandle
 
 if TYPE_CHECKING:
@@ -51,6 +65,8 @@ T = TypeVar("T")
 
 LEASE_S = 30.0
 """How long a job outlives a caller that has died. It is long enough for several elections."""
+
+ONE_COMMIT_FORMAT = 4  # the format that can acquire a lock and create a job in one request
 
 ARGUMENT_BYTES = Limit(
     "bytes in the arguments of a call", 128 * KIB, "store the data elsewhere and pass its location"
@@ -130,6 +146,7 @@ async def run_job(cluster: Cluster, job: Job) -> CompletedRun:
     attempt = _Attempt(cluster, job)
 
     async def insist() -> CompletedRun:
+        await cluster._backend.wait_cleaned_up()  # an earlier job may still hold a port or a quota
         for _ in range(job.retries):
             try:
                 return await attempt.run()
@@ -159,42 +176,126 @@ class _Attempt:
         options |= {"mode": "replicated-job", "restart_condition": "none"}
         if isinstance(labels := options.get("labels", {}), Mapping):  # others are refused below
             options["labels"] = {**labels, KEEP_OUTPUT: ""}
-        service = None
-        try:
-            async with held(self.cluster, name, LEASE_S, None) as lease:
-                owned = lease._cluster_for(lease._id)
-                for number, (target, data) in enumerate(job.files.items(), 1):
-                    secret = await owned.secrets.create(f"{name}-{number}", data)
-                    file = {"id": secret.id, "source": secret.name, "target": target}
-                    options["secrets"] = [*options.get("secrets", ()), file]
-                service = await owned.services.create(name, **options)
-                return await self._wait(owned, service.id, service.version)
-        except (Unavailable, LeaseLost) as error:
-            if service is not None:
-                with_unknown_outcome(error)  # the job may have run
-            raise
+        spec, locks = given_spec(name, "", options), unfenced_locks(self.cluster)
+        if backend.peer_format < ONE_COMMIT_FORMAT or not (
+            started := await self._start(locks, spec)
+        ):
+            return await self._run_stepwise(spec)
+        lease, version = started
+        with _may_have_run():
+            async with holding(locks, lease, releases_later=True):
+                return await self._wait(name, version)
 
-    async def _wait(self, owned: Cluster, service_id: str, version: int) -> CompletedRun:
+    async def _start(self, locks: Locks, spec: ServiceSpec) -> tuple[Lease, int] | None:
+        """Acquire the lock and create the job, as soon as the swarm has a leader. Return the lease
+        and the version of that commit, or None if some manager is too old for this."""
+        cluster, jobs = self.cluster, JobRequests(self.cluster._backend)
+        while not cluster._closed.is_set():
+            lease = Lease(cluster, spec.name, LEASE_S)
+            try:
+                lock = await jobs._start(lease._id, lease.ttl, os.getpid(), spec, self.job.files)
+            except SwarmError as error:
+                if error.details.get("outcome") == "unknown":  # the job may be running
+                    await release(locks, lease)
+                    raise
+                # An error of a step, such as an admission function's, names the kind of its object.
+                is_refused = not isinstance(error, Unavailable) or "kind" in error.details
+                if is_refused or cluster._backend.has_stopped:
+                    raise
+                await trio.sleep(RETRY_S)
+            except BaseException:
+                await release(locks, lease)
+                raise
+            else:
+                if lock is None:
+                    return None
+                lease._token = lock.token
+                return lease, lock.version
+        raise Unavailable("the job was not started, because its cluster was closed")
+
+    async def _run_stepwise(self, spec: ServiceSpec) -> CompletedRun:
+        """Run the job with the requests that daemons and managers of earlier releases know."""
+        with ExitStack() as stack:
+            async with held(self.cluster, spec.name, LEASE_S, None) as lease:
+                owned = lease._cluster_for(lease._id)
+                spec, secrets = _with_files(spec, self.job.files)
+                for name, data in secrets.items():
+                    await owned.secrets.create(name, data)
+                service = await owned.services.create(spec)
+                stack.enter_context(_may_have_run())
+                return await self._wait(service.id, service.version)
+
+    async def _wait(self, service: str, version: int) -> CompletedRun:
         while True:
-            task, node = await owned._wait_for_job(service_id, version, self.obstacle)
+            task, node = await self.cluster._wait_for_job(service, version, self.obstacle)
             if _is_over(task):
                 self.obstacle = ""
                 return await _result(TaskHandle(self.cluster._backend, task), node)
             self.obstacle = task.err
 
 
+@contextmanager
+def _may_have_run() -> Iterator[None]:
+    """Mark the errors of this block as having an unknown outcome, because the job exists."""
+    try:
+        yield
+    except (Unavailable, LeaseLost) as error:
+        with_unknown_outcome(error)
+        raise
+
+
+def _with_files(
+    spec: ServiceSpec, files: Mapping[str, bytes]
+) -> tuple[ServiceSpec, dict[str, bytes]]:
+    """Return a spec that refers by name to one new secret for each file, and those secrets."""
+    if not files:
+        return spec, {}
+    assert spec.task.container is not None
+    names = {target: f"{spec.name}-{number}" for number, target in enumerate(files, 1)}
+    added = [SecretReference("", name, target) for target, name in names.items()]
+    spec = with_container(spec, secrets=(*spec.task.container.secrets, *added))
+    return spec, {names[target]: data for target, data in files.items()}
+
+
+class JobRequests(ApiObject, target="jobs"):
+    """Starts jobs, in the node or in a daemon."""
+
+    def __init__(self, member: Backend) -> None:
+        self._backend = member
+
+    @writes
+    async def _start(
+        self, lock_id: str, ttl: float, pid: int, spec: ServiceSpec, files: Mapping[str, bytes]
+    ) -> Lock | None:
+        """Create a job, its secrets and the lock that owns them in one commit. Return None, and
+        change nothing, unless all managers can do that."""
+        member = self._member
+        check_not_worker(member, "locks")
+        if not member.store.has_swarm or member.store.swarm.format < ONE_COMMIT_FORMAT:
+            return None
+        spec, _ = await pin_image(member, await resolve_references(member, spec))
+        spec, secrets = _with_files(spec, files)
+        steps: list[Step] = [
+            CreateSecret(SecretSpec(name=name), await member.seal(data))
+            for name, data in secrets.items()
+        ]
+        lock = AcquireLock(lock_id, spec.name, ttl, member.node_id, pid, wait=False)
+        granted: Lock = await member.request(Together((*steps, CreateService(spec)), lock=lock))
+        return granted
+
+
 async def wait_for_task(
-    member: StoreBackend, service_id: str, version: int, error: str
+    member: StoreBackend, service: str, version: int, error: str
 ) -> tuple[Task, str]:
     """Wait until the task of the job that ``version`` created is over, or has an error other than
-    ``error``. Return the task and the name of its node."""
+    ``error``. ``service`` is the job's id or name. Return the task and the name of its node."""
 
     def look(store: Store) -> tuple[Task, str] | None:
         if store.version < version:
             return None
-        if store.service(service_id) is None:
+        if (job := store.by_name("service", service) or store.service(service)) is None:
             raise FailedPrecondition("the job's service was removed before it had finished")
-        task = min(store.tasks_of_service(service_id), key=attrgetter("created_at"), default=None)
+        task = min(store.tasks_of_service(job.id), key=attrgetter("created_at"), default=None)
         if task is None or (not _is_over(task) and task.err == error):
             return None
         node = store.node(task.node_id)
@@ -353,11 +454,11 @@ def _returned(name: str, function: core.values.Function, done: CompletedRun) -> 
     """Return the result in the reply of a call, or raise its exception."""
     place = f"{name} on node {done.node}"
     try:
-        packed = core.calls.reply_in(done.stdout)
+        packed = reply_in(done.stdout)
         if done.exit_code or not packed:
             why, end = done.error or "exit code 0", done.stderr[-ERROR_CHARACTERS:]
             raise RemoteError.of(f"{place} ended without a result: {why}", traceback=end)
-        reply = core.values.unpack(packed)
+        reply = unpack(packed)
         if "error" not in reply:
             return core.values.result_in(function, reply)
         kind, message, traceback = map(str, reply["error"])

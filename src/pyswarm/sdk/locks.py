@@ -284,15 +284,31 @@ async def held(
 ) -> AsyncIterator[Lease]:
     """Hold a lock during this block; see :meth:`Cluster.lock`. With ``reports_errors``, the event
     of the release names the exception that ended the block."""
-    # Renewals and the release must also work after an enclosing lease has been lost.
-    backend = cluster._backend
-    locks = Locks(backend if backend.scope is None else backend.scoped(None))
+    locks = unfenced_locks(cluster)
     lease = await _acquire(cluster, locks, name, ttl, limit, timeout)
-    block, error = trio.CancelScope(), ""
+    async with holding(locks, lease, reports_errors=reports_errors):
+        yield lease
+
+
+def unfenced_locks(cluster: Cluster) -> Locks:
+    """Return locks that can be renewed and released after an enclosing lease has been lost."""
+    backend = cluster._backend
+    return Locks(backend if backend.scope is None else backend.scoped(None))
+
+
+@asynccontextmanager
+async def holding(
+    locks: Locks, lease: Lease, *, reports_errors: bool = False, releases_later: bool = False
+) -> AsyncIterator[None]:
+    """Renew a granted lease during this block, and release it at the end. With ``releases_later``,
+    a block that ends normally does not wait for the release."""
+    backend, name = locks._backend, lease.name
+    block, error, is_complete = trio.CancelScope(), "", False
     async with _renewing(locks, lease, block) as renewing:
         try:
             with plain_errors(), block:
-                yield lease
+                yield
+                is_complete = True
         except Exception as problem:
             if lease._has_expired() and prevailing(problem, lost := lease._lost_error()) is lost:
                 raise lost from problem
@@ -307,9 +323,11 @@ async def held(
                 # A caller in another thread may still be in its block, so the lease must expire.
                 fields = {"lock": name, "token": lease.token}
                 log_event(backend.node_id, "lock.lost", "warning", fields)
+            elif is_complete and releases_later:
+                backend.clean_up_later(partial(release, locks, lease))
             else:
                 is_interrupted = not isinstance(sys.exception(), Exception | None)
-                await _release(locks, lease, error, is_patient=not is_interrupted)
+                await release(locks, lease, error, is_patient=not is_interrupted)
     if is_lost or lease._is_revoked:
         raise lease._lost_error()
 
@@ -330,15 +348,15 @@ async def _acquire(
                     return lease
             except (Unavailable, DeadlineExceeded) as error:
                 if error.details.get("outcome") == "unknown":
-                    await _release(locks, lease)
+                    await release(locks, lease)
                 if not wait or locks._backend.has_stopped:
                     raise
                 await trio.sleep(RETRY_S)
             except BaseException:
-                await _release(locks, lease)
+                await release(locks, lease)
                 raise
             else:
-                await _release(locks, lease)
+                await release(locks, lease)
 
     def late() -> DeadlineExceeded:
         return DeadlineExceeded(f"lock {name} was not acquired within {timeout:g} s")
@@ -361,9 +379,7 @@ async def _queue(locks: Locks, lease: Lease, *, wait: bool) -> bool:
     return bool(lease.token) and lease.is_held
 
 
-async def _release(
-    locks: Locks, lease: Lease, error: str = "", *, is_patient: bool = False
-) -> None:
+async def release(locks: Locks, lease: Lease, error: str = "", *, is_patient: bool = False) -> None:
     """Release a lock or leave its queue, and continue in the background if that does not succeed
     soon. Only if it ``is_patient`` does the caller wait for more than one attempt."""
     with trio.move_on_after(min(lease.ttl, RELEASE_TIMEOUT_S), shield=True):

@@ -48,7 +48,7 @@ TARGETS: dict[str, type[ApiObject]] = {}
 
 _TARGET_MODULES = (
     *("nodes", "tasks", "services", "networks", "payloads", "locks", "object_requests"),
-    *("transactions", "authority", "stacks"),
+    *("transactions", "authority", "stacks", "jobs"),
 )
 
 
@@ -181,11 +181,15 @@ def in_caller(function: A, /) -> A:
 def _dispatching(operation: Operation) -> Callable[..., Any]:
     function, is_local = operation.function, operation.kind == "local"
     is_write = operation.kind == "writes"
+    # Private methods are steps of other calls, such as a lease's renewal or the clean-up itself.
+    is_public = not operation.name.startswith("_")
 
     @functools.wraps(function)
     async def method(self: ApiObject, /, *args: Any, **kwargs: Any) -> Any:
         _check(self, operation, kwargs)
         backend = self._backend
+        if is_public and backend.cleanups:
+            await backend.loop.run(backend.wait_cleaned_up)
         if forwards(backend) and not is_local:
             return await backend.loop.run(backend.call, operation, self, args, kwargs)
         if is_write:

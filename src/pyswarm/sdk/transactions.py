@@ -304,6 +304,7 @@ async def transaction(member: Backend) -> AsyncIterator[ClusterTransaction]:
         tx._is_open = False
     changes = [await _with_payload(write) for write in tx._writes]
     if changes:
+        await member.wait_cleaned_up()
         tx._is_sent = True
         await TransactionRequests(tx._fenced_backend())._commit(changes)
 

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import math
 import os
+import signal
 import sys
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import partial
 
+import psutil
 import pytest
 import trio
 import trio.testing
@@ -24,8 +26,10 @@ from pyswarm import (
     RemoteError,
     SwarmError,
     TaskLost,
+    Unavailable,
     blocking,
 )
+from pyswarm.model.formats import FORMAT
 from swarms import until
 
 
@@ -54,6 +58,64 @@ def test_run_returns_the_exit_code_and_output(cluster) -> None:
 def test_run_refuses_invalid_arguments(cluster, command, options) -> None:
     with pytest.raises(InvalidArgument):
         cluster.run(command, **options)
+
+
+async def test_a_short_job_takes_three_commits(monkeypatch) -> None:
+    monkeypatch.setattr("pyswarm.agent.reporter.PASSING_SECONDS", 60.0)
+    async with Cluster.init() as cluster:
+        await cluster.wait_ready()
+        before = await cluster.configs.create("before", b"x")
+        assert await cluster.call(math.sqrt, 4) == 2
+        after = await cluster.configs.create("after", b"x")
+    assert after.version - before.version - 1 == 3
+
+
+def test_what_a_job_used_can_be_removed_as_soon_as_it_returns(cluster) -> None:
+    secret = cluster.secrets.create("token", b"x")
+    assert cluster.run(["true"], secrets=["token"]).exit_code == 0
+    secret.remove()
+
+
+async def test_closing_a_cluster_finishes_the_removal_of_its_job(tmp_path) -> None:
+    async with Cluster.init(state_dir=tmp_path) as cluster:
+        await cluster.run(["true"])
+    async with Cluster.open(state_dir=tmp_path) as cluster:
+        assert await cluster.services.list() == await cluster.locks.list() == []
+
+
+def test_a_job_that_is_refused_leaves_neither_a_lock_nor_its_arguments() -> None:
+    def busy(spec, request):
+        raise Unavailable("try again tomorrow")
+
+    with blocking.Cluster.init(admission=[busy]) as cluster:
+        with pytest.raises(Unavailable, match="tomorrow"):
+            cluster.call(math.sqrt, 4)
+        assert cluster.secrets.list() == cluster.locks.list() == []
+
+
+def test_jobs_run_in_a_swarm_that_cannot_start_them_in_one_commit(cluster, monkeypatch) -> None:
+    monkeypatch.setattr("pyswarm.sdk.jobs.ONE_COMMIT_FORMAT", FORMAT + 1)
+    assert cluster.call(math.sqrt, 4) == 2
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reuses supervisors")
+def test_jobs_share_a_supervisor_and_nothing_else(cluster) -> None:
+    script = ["sh", "-c", 'echo $PPID "[$WORD]"; sleep 1000 &']
+    pid, word = cluster.run(script, env={"WORD": "first"}).stdout.split()
+    descriptors = os.listdir(f"/proc/{pid}/fd")
+    assert (word, cluster.run(script).stdout) == ("[first]", f"{pid} []\n")
+    assert os.listdir(f"/proc/{pid}/fd") == descriptors
+    assert psutil.Process(int(pid)).children() == []
+    os.kill(int(pid), signal.SIGKILL)
+    other, _ = cluster.run(script).stdout.split()
+    assert other != pid and not psutil.pid_exists(int(pid))
+
+
+def test_a_call_with_plain_values_loads_no_converters(cluster) -> None:
+    loaded = cluster.call("light_functions:loaded_modules", {"pyswarm": [1]}, strict=None)
+    assert "pyswarm.runner.calls" in loaded
+    assert not {"pyswarm.model", "inspect", "attrs"} & set(loaded)
+    assert cluster.call("light_functions:class_names", 1, [2], {"a": 3}) == ["float"] * 3
 
 
 def test_cancelling_a_run_ends_its_process() -> None:

@@ -4,6 +4,8 @@ That process (:mod:`pyswarm.executors.process.zygote`) is started with the first
 that lives as long as the executor: its parent-death signal is bound to the *thread* that started
 it. If it is killed, the next start creates another; on Linux its supervisors and their tasks end
 with it, except under live restore.
+
+A few supervisors whose jobs have ended are kept, so that the next tasks need no new ones.
 """
 
 from __future__ import annotations
@@ -13,7 +15,6 @@ import socket
 import subprocess
 from collections.abc import Sequence
 from contextlib import suppress
-from functools import cache
 
 from pyswarm.agent.executor import TaskFailed
 from pyswarm.executors.process.execution import encode_frame
@@ -37,7 +38,10 @@ ATTEMPTS = 2
 """The first zygote may have been killed. If a new one is gone at once, another would not help."""
 
 
-@cache
+IDLE_MAX = 16  # the most supervisors that wait for another task; each uses about 1.5 MB
+READY_S = 1.0  # an idle supervisor that does not answer within this time is replaced
+
+
 class ZygoteGone(OSError):
     """The zygote does not answer: it was killed."""
 
@@ -64,6 +68,11 @@ class ZygoteClient:
         restore_limit(self._process.pid)
         with suppress(OSError):  # it ended at once: the first request will fail
             ours.sendall(encode_frame([source(module) for module in PROGRAMS]))
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the process still runs. Its supervisors end with it."""
+        return self._process.poll() is None
 
     def start(self, frame: bytes, given: Sequence[int] = ()) -> tuple[int, socket.socket]:
         """Start a supervisor; return its process id and our end of its socket.
@@ -121,6 +130,7 @@ class Launcher:
     def __init__(self, python: str) -> None:
         self._python = python
         self._zygote: ZygoteClient | None = None
+        self._idle: list[tuple[ZygoteClient, int, socket.socket]] = []
         self.thread: OwnThread = OwnThread("pyswarm launcher")
 
     async def start(
@@ -132,14 +142,28 @@ class Launcher:
         """
         return await self.thread.run(self._start, frame, given)
 
+    def keep(self, zygote: ZygoteClient, pid: int, line: socket.socket) -> bool:
+        """Take over an idle supervisor and its socket. Return False if there are enough."""
+        if len(self._idle) >= IDLE_MAX:
+            return False
+        self._idle.append((zygote, pid, line))
+        return True
+
     async def aclose(self) -> None:
         """End all processes and threads. All tasks must have ended or been detached."""
+        while self._idle:
+            await self.thread.run(_discard, *self._idle.pop())
         if self._zygote is not None:
             await self.thread.run(self._zygote.close)
             self._zygote = None
         self.thread.stop()
 
     def _start(self, frame: bytes, given: Sequence[int]) -> tuple[ZygoteClient, int, socket.socket]:
+        while self._idle and not given:  # only a new supervisor can receive descriptors
+            zygote, pid, line = idle = self._idle.pop()
+            if zygote.is_running and _resume(line, frame):
+                return idle
+            _discard(zygote, pid, line)
         for _ in range(ATTEMPTS):
             if self._zygote is None:
                 self._zygote = ZygoteClient(self._python)
@@ -149,3 +173,23 @@ class Launcher:
                 self._zygote.close()
                 self._zygote = None
         raise TaskFailed("starting container failed: its supervisor was killed")
+
+
+def _resume(line: socket.socket, frame: bytes) -> bool:
+    """Send an idle supervisor its next task. Return False if it has ended or does not answer."""
+    try:
+        line.settimeout(READY_S)
+        line.sendall(b"\nnext\n")
+        if line.recv(100) != b"ready\n":
+            return False
+        line.sendall(frame)
+    except OSError:
+        return False
+    line.setblocking(False)
+    return True
+
+
+def _discard(zygote: ZygoteClient, pid: int, line: socket.socket) -> None:
+    line.close()
+    zygote.kill(pid)
+    zygote.bury(pid)

@@ -63,11 +63,14 @@ class Log:
     def path(self, generation: int) -> str:
         return f"{self.directory}/log.{generation:06d}"
 
-    def rotate(self) -> None:
-        """Begin the next file, and delete the oldest one if there are too many."""
+    def close(self) -> None:
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
+
+    def rotate(self) -> None:
+        """Begin the next file, and delete the oldest one if there are too many."""
+        self.close()
         restore_directory(self.directory)
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND
         self._fd = os.open(self.path(self.generation + 1), flags, 0o600)

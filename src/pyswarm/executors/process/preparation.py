@@ -33,7 +33,7 @@ from pyswarm.ioutil.capabilities import numbers
 from pyswarm.ioutil.signals import stop_signal
 from pyswarm.ioutil.temporary import PREFIX
 from pyswarm.model.engine import Command, Image
-from pyswarm.model.limits import kept_output_bytes
+from pyswarm.model.limits import KEEP_OUTPUT, kept_output_bytes
 
 INHERITED = ("PATH", "LANG", "LC_ALL", "LC_CTYPE", "TZ")
 """The variables that a task inherits from the host's environment. Others may hold secrets."""
@@ -106,6 +106,7 @@ class Preparer:
             plan=around.plan,
             cgroups=cgroups,
             tty=container.tty,
+            is_reusable=KEEP_OUTPUT in task.task.service_labels and not self._live_restore,
         )
         launch.frame()  # refuses here what cannot be encoded for a supervisor
         seen = tuple(filter(None, paths))

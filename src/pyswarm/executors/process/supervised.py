@@ -96,6 +96,8 @@ class Launch:
     """How the supervisor stops a task that no later node can find."""
     log_stream_bytes: int = 0
     """If set, the log keeps this much of each stream, in as many files as that takes."""
+    is_reusable: bool = False
+    """Whether the supervisor stays for another task. That pays for jobs, which are often short."""
 
     def frame(self) -> bytes:
         """Encode the values for the supervisor."""
@@ -120,6 +122,7 @@ class Launch:
             self.record,
             str(self.stop_signal),
             str(self.grace_s),
+            "1" if self.is_reusable else "0",
             str(len(self.argv)),
             *self.argv,
             str(len(self.check)),
@@ -152,7 +155,7 @@ class Supervised:
     ) -> None:
         """Begin to read from the supervisor ``pid``. An adopted one has no ``zygote``."""
         self._outlives_node = zygote is None or bool(launch.live_dir)
-        self._is_detached = False
+        self._is_detached = self._is_idle = False
         self._at_end = at_end
         self._zygote = zygote
         self._line = line
@@ -280,6 +283,8 @@ class Supervised:
         This closes our half of the socket, as the end of the node does too. It works whatever the
         supervisor is doing. One that outlives its node needs a command as well.
         """
+        if self._is_idle:
+            return
         if self._outlives_node:
             self._send_command("kill\n")
         with suppress(OSError):
@@ -314,6 +319,8 @@ class Supervised:
         return self._log_grew
 
     def _send_command(self, line: str) -> None:
+        if self._is_idle:  # it may be running another task by now
+            return
         # The supervisor may be ending, or may not read its full socket.
         with suppress(OSError):
             self._line.send(line.encode())
@@ -322,7 +329,7 @@ class Supervised:
         """Read the supervisor's messages to the end; then ensure that no process is left."""
         rest = b""
         try:
-            while chunk := await self._stream.receive_some(4096):
+            while not self._is_idle and (chunk := await self._stream.receive_some(4096)):
                 *lines, rest = (rest + chunk).split(b"\n")
                 for line in lines:
                     self._on_message(line.decode().split(), directory)
@@ -332,7 +339,11 @@ class Supervised:
             self._is_detached = self._outlives_node
             raise
         finally:
-            self._line.close()
+            pid, zygote = self.supervisor_pid, self._zygote
+            if self._is_idle and zygote is not None and launcher.keep(zygote, pid, self._line):
+                self.supervisor_pid, self._zygote = NO_PROCESS, None
+            else:
+                self._line.close()
             if not self._is_detached and self.supervisor_pid != NO_PROCESS:
                 with trio.CancelScope(shield=True):
                     await launcher.thread.run(self._bury)
@@ -359,6 +370,8 @@ class Supervised:
                 self._executions.pop(int(number)).ended(int(code))
             case ["exit", code, *reason]:
                 self.exited = Exited(int(code), OUT_OF_MEMORY if reason else "")
+            case ["idle"]:
+                self._is_idle = True
             case _:
                 self._log_grew.set()
 

@@ -29,6 +29,9 @@ fields with NUL between, see :func:`read_frame`), then commands, one a line:
 
 The supervisor also sends ``pid N`` or ``error STEP ERRNO`` once, and ``exit CODE`` when all
 processes have ended and the log is complete.
+
+A *reusable* supervisor then sends ``idle`` and stays, which saves the next task a fork of Python.
+It ignores all commands but ``next``, answers that with ``ready``, and reads a new frame.
 """
 
 import ctypes
@@ -94,6 +97,7 @@ class Supervisor:
         self.cgroups: list[str] = [path for path in next(take).split("\n") if path]
         live = next(take), [path for path in next(take).split("\n") if path], next(take)
         stop = int(next(take)), float(next(take))
+        self.is_reusable: bool = next(take) == "1" and IS_LINUX
         self.handover: Handover | None = Handover(*live, *stop) if live[0] else None
         self.node: int = CONTROL  # the connection to the node, or the listener for the next one
         self.argv: list[str] = [next(take) for _ in range(int(next(take)))]
@@ -306,15 +310,11 @@ class Supervisor:
 
     # -- its life
 
-    def run(self) -> None:
-        """Run until the task and all its descendants have ended."""
+    def run(self, wake_r: int) -> None:
+        """Run until the task and all its descendants have ended. Signals make ``wake_r``
+        readable."""
         if self.handover is not None:
             prctl(PR_SET_PDEATHSIG, 0)
-        wake_r, wake_w = os.pipe()
-        os.set_blocking(wake_r, False)
-        os.set_blocking(wake_w, False)
-        signal.set_wakeup_fd(wake_w)
-        signal.signal(signal.SIGCHLD, lambda *_: None)
         signal.signal(signal.SIGTERM, self.on_terminate)
         if not self.start():
             return
@@ -346,6 +346,24 @@ class Supervisor:
         reason = " oom" if code == 137 and self.was_out_of_memory() else ""
         self.remove_cgroups()
         self.report(f"exit {code}{reason}")
+
+    def wait_for_next(self) -> bool:
+        """Close what is left of the task, and wait. Return whether the node sends another one."""
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        if not self.is_reusable or self.dying or self.status is None:
+            return False
+        for fd in (*self.outputs, *self.received):
+            os.close(fd)
+        self.log.close()
+        self.line.detach()
+        self.send("idle")
+        received = b""
+        while not received.endswith(b"\nnext\n"):
+            if not (data := os.read(CONTROL, 4096)):
+                return False
+            received += data
+        self.send("ready")
+        return True
 
     def on_terminate(self, *_: object) -> None:
         self.dying = True
@@ -494,6 +512,7 @@ class Supervisor:
                 os.rmdir(path)
             except OSError:
                 pass  # the next node removes it
+        self.cgroups = []
 
     def remove_secrets(self) -> None:
         """Remove the task's secrets once it or its node has ended."""
@@ -509,6 +528,7 @@ class Supervisor:
             os.rmdir(self.secrets_dir)
         except OSError:
             pass  # the node removes what is left, now or when it starts again
+        self.secrets_dir = ""
 
 
 def kill_group(leader: int) -> None:
@@ -596,10 +616,18 @@ def main(parent: int, sandbox: "dict[str, Any]", given: "list[int]") -> None:
     prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
     if os.getppid() != parent:
         os._exit(1)
-    supervisor = Supervisor(read_frame(CONTROL), sandbox, given)
-    try:
-        supervisor.run()
-    finally:
-        supervisor.remove_secrets()
-        supervisor.remove_cgroups()
-        os._exit(0)
+    wake_r, wake_w = os.pipe()
+    os.set_blocking(wake_r, False)
+    os.set_blocking(wake_w, False)
+    signal.set_wakeup_fd(wake_w)
+    signal.signal(signal.SIGCHLD, lambda *_: None)
+    while True:
+        supervisor = Supervisor(read_frame(CONTROL), sandbox, given)
+        try:
+            supervisor.run(wake_r)
+        finally:
+            supervisor.remove_secrets()
+            supervisor.remove_cgroups()
+        if not supervisor.wait_for_next():
+            os._exit(0)
+        given = []

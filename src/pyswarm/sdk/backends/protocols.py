@@ -17,6 +17,7 @@ import copy
 import os
 import time
 from collections.abc import Awaitable, Callable
+from functools import cached_property
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -110,6 +111,11 @@ class Backend(Protocol):
     def has_stopped(self) -> bool:
         """Whether the backend has ended, so that no further call can succeed."""
 
+    @property
+    def peer_format(self) -> int:
+        """The format of the process that runs the methods, which may be an earlier release."""
+        return core.FORMAT
+
     def cluster_time(self) -> float:
         """Return the best estimate of the leader's clock, which stamps the objects."""
         return time.time()
@@ -121,8 +127,30 @@ class Backend(Protocol):
     def scoped(self, scope: RequestScope | None) -> Self:
         """Return a view of this backend whose requests carry ``scope``."""
         view = copy.copy(self)
-        view.scope = scope
+        view.scope, view.cleanups = scope, self.cleanups
         return view
+
+    @cached_property
+    def cleanups(self) -> set[trio.Event]:
+        """The ends of the clean-ups that calls have left running; see :meth:`clean_up_later`."""
+        return set()
+
+    def clean_up_later(self, function: Callable[[], Awaitable[object]]) -> None:
+        """Run ``function`` in the background. Later calls and the end of the cluster's block wait
+        for it, so the caller never sees what it removes. It must take a limited time."""
+        ended = trio.Event()
+
+        def on_done() -> None:
+            self.cleanups.discard(ended)
+            ended.set()
+
+        self.cleanups.add(ended)
+        self.loop.spawn(function, on_done=on_done)
+
+    async def wait_cleaned_up(self) -> None:
+        """Wait for the clean-ups that have begun so far."""
+        for ended in tuple(self.cleanups):
+            await ended.wait()
 
     def describe(self) -> str:
         """Return the text that identifies the swarm in the ``repr`` of a ``Cluster``."""

@@ -80,9 +80,14 @@ class RemoteBackend(ForwardingBackend):
         return self.connection.is_closed
 
     @property
+    def peer_format(self) -> int:
+        """The format of the daemon."""
+        return self.connection.peer_format
+
+    @property
     def wire(self) -> Wire:
         """The codec for the present server. The handles that it creates have this view's scope."""
-        return Wire(self._handle, trusted=True, peer_format=self.connection.peer_format)
+        return Wire(self._handle, trusted=True, peer_format=self.peer_format)
 
     def _handle(self, target: str, state: Any) -> Any:
         cls: Any = target_class(target)
