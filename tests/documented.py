@@ -140,7 +140,17 @@ def _run_tests(text: str, directory: Path) -> str:
     """In a pytest of their own, as their readers have it: fixtures come by the entry point."""
     (directory / "test_example.py").write_text(text, encoding="utf-8")
     (directory / "conftest.py").write_text((ROOT / "tests" / "conftest.py").read_text())
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", str(directory)]
+    command = [
+        sys.executable,
+        "-m",
+        "pytest",
+        "-q",
+        "-p",
+        "no:cacheprovider",
+        "-p",
+        "no:asyncio",
+        str(directory),
+    ]
     done = subprocess.run(command, cwd=directory, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout

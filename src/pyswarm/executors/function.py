@@ -477,7 +477,7 @@ class _Runner:
             on_done()
 
         loop, adapted = self._async_loop, partial(resolve, function)
-        if not is_async(function) and loop is not self._host:
+        if not is_async(function) and loop is not self._host and simulated_clock() is None:
             loop, adapted = self._own_loop(), partial(call_in_thread, loop, function)
         cancel = loop.spawn(work, adapted, on_done=partial(self._host.soon, done))
         self._calls[ended] = cancel
@@ -504,7 +504,7 @@ def _refuse_to_block(timeout: float | None = None) -> bool:
     test, since the task would otherwise only be restarted."""
     error = Unimplemented(
         "task.wait_stop blocks in real time, but this loop has a simulated clock",
-        hint="make the task an `async def` that awaits trio.sleep",
+        hint="make the task an `async def` that awaits asyncio.sleep or trio.sleep",
     )
     if (clock := virtual_clock()) is not None:
         clock.fail(error)

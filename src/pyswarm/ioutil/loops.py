@@ -29,6 +29,7 @@ from pyswarm.errors import Cancelled, SwarmError, Unavailable
 from pyswarm.ioutil import fork, greenlets
 from pyswarm.ioutil.calls import STOPPED as STOPPED, Call, Workers, nothing
 from pyswarm.ioutil.clock import simulated_clock
+from pyswarm.ioutil.determinism import report_wrong_loop
 from pyswarm.ioutil.errorgroups import is_exit
 from pyswarm.ioutil.fork import check_not_forked
 
@@ -70,6 +71,10 @@ class Loop(ABC):
     @abstractmethod
     def interrupter(self) -> Interrupter:
         """Return an object that can cancel the current task of this loop."""
+
+    def guest(self) -> TrioLoop | None:
+        """Return the trio loop in which this loop's nodes run, or None if each gets a thread."""
+        return None
 
     def soon(self, function: Callable[[], object], refused: Callable[[], object] = nothing) -> None:
         """Call ``function`` in the loop without waiting, or ``refused`` if the loop has ended.
@@ -312,18 +317,22 @@ def trio_loop() -> TrioLoop:
         return loop
 
 
-class LoopThread(TrioLoop):
-    """A trio loop in a thread of its own, from :meth:`start` to :meth:`stop` or :meth:`aclose`.
+class BackgroundLoop(TrioLoop):
+    """A trio loop that runs on behalf of the loop ``owner``, which is None for blocking code."""
 
-    ``owner`` is the loop on whose behalf it runs, or None for blocking code.
-    """
+    def __init__(self, owner: Loop | None) -> None:
+        super().__init__()
+        self.owner = owner
+
+
+class LoopThread(BackgroundLoop):
+    """A trio loop in a thread of its own, from :meth:`start` to :meth:`stop` or :meth:`aclose`."""
 
     nursery: trio.Nursery
     """For background tasks, which are cancelled when the loop stops."""
 
     def __init__(self, name: str = "pyswarm", owner: Loop | None = None) -> None:
-        super().__init__()
-        self.owner = owner
+        super().__init__(owner)
         self._thread = threading.Thread(target=self._main, name=name, daemon=True)
         self._started = threading.Event()
         self._end = trio.Event()
@@ -380,6 +389,14 @@ class LoopThread(TrioLoop):
 
 
 # -- asyncio
+
+
+class TrioHost(ABC):
+    """An asyncio event loop that runs nodes in its own thread, as ``VirtualEventLoop`` does."""
+
+    @abstractmethod
+    def _trio_guest(self) -> TrioLoop:
+        """Return the trio loop for the nodes."""
 
 
 class AsyncioLoop(Loop):
@@ -460,6 +477,9 @@ class AsyncioLoop(Loop):
     def interrupter(self) -> Interrupter:
         return _AsyncioInterrupter()
 
+    def guest(self) -> TrioLoop | None:
+        return self._loop._trio_guest() if isinstance(self._loop, TrioHost) else None
+
 
 class _AsyncioInterrupter(Interrupter):
     def __init__(self) -> None:
@@ -513,7 +533,7 @@ async def run_under_trio(function: Callable[..., Awaitable[T]], *args: Any) -> T
 def user_loop() -> Loop | None:
     """Return the loop of the application that started this one; None for blocking code."""
     loop: Loop | None = current_loop()
-    while isinstance(loop, LoopThread):
+    while isinstance(loop, BackgroundLoop):
         loop = loop.owner
     return loop
 
@@ -566,5 +586,9 @@ async def call_in_thread(
 
 async def resolve(function: Callable[..., Any], *args: Any) -> Any:
     """Return ``function(*args)``, awaited if it is awaitable."""
-    result = function(*args)
-    return await result if inspect.isawaitable(result) else result
+    try:
+        result = function(*args)
+        return await result if inspect.isawaitable(result) else result
+    except Exception as error:
+        report_wrong_loop(error)
+        raise

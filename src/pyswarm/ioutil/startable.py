@@ -62,6 +62,8 @@ class HostedBlock(Generic[T_co]):
     ) -> None:
         self._block = block
         self._thread: LoopThread | None = None
+        if loop is None and owner is not None:
+            loop = owner.guest()
         if loop is None:
             loop = self._thread = LoopThread(THREAD_NAME, owner)
             loop.start()

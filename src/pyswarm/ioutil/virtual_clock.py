@@ -5,6 +5,9 @@ tasks wait, the clock goes to the next event: a trio deadline, or a callback of
 :meth:`VirtualClock.call_at`. Callbacks run one after another without a pass of the loop, which
 would cost more than most of them do. Simulated messages, disk writes and Raft ticks are callbacks.
 
+Under a ``VirtualEventLoop``, the trio loop is a :class:`VirtualGuest`, and its host decides when
+time passes.
+
 trio offers no public way to replace the clock of a running loop or to fix its order of tasks. This
 is the only module that uses trio's internals, and it refuses a version that lacks them.
 """
@@ -14,9 +17,11 @@ from __future__ import annotations
 import heapq
 import importlib
 import random
+import sys
 import threading
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+import time
+from collections.abc import AsyncIterator, Callable, Iterator, Sized
+from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from itertools import count
 from math import inf
 from operator import attrgetter
@@ -27,6 +32,7 @@ import trio.testing
 
 from pyswarm.env import Rng
 from pyswarm.errors import FailedPrecondition, Unimplemented
+from pyswarm.ioutil.determinism import deterministic, report_wrong_loop
 from pyswarm.ioutil.errorgroups import plain_errors
 from pyswarm.ioutil.waiter import Wakeup
 from pyswarm.machine import Effect
@@ -36,6 +42,9 @@ START_S = 1024.0
 
 POLL_S = 0.01
 """How long the loop sleeps in real time when virtual time cannot pass."""
+
+THREAD_POLL_S = 0.0005
+"""How often a guest checks whether its worker threads have finished."""
 
 CALLBACKS_PER_PASS = 1000
 """After this many callbacks in a row, the timeouts from outside the block are checked."""
@@ -64,6 +73,9 @@ class VirtualClock(trio.abc.Clock):
         """Called with each effect of each node, before the effect is performed."""
         self._runner = runner
         self._outer: trio.abc.Clock = runner.clock
+        self._guest = self._outer if isinstance(self._outer, VirtualGuest) else None
+        self._limit = inf  # the next timer of a guest's host
+        self._token, self._thread = trio.lowlevel.current_trio_token(), threading.get_ident()
         self._outer_deadlines: dict[trio.CancelScope, float] = {}
         self._threads = trio.to_thread.current_default_thread_limiter()
         self._queue: list[tuple[float, int, Callable[[], object]]] = []
@@ -77,10 +89,17 @@ class VirtualClock(trio.abc.Clock):
         heapq.heappush(self._queue, (when, next(self._tie), callback))
 
     def fail(self, error: Exception) -> None:
-        """Cancel the block, which then raises ``error``. The first error counts."""
+        """Cancel the block, which then raises ``error``. The first error counts.
+
+        Any thread may call this.
+        """
         if self._failure is None:
             self._failure = error
-            self._body.cancel()
+            if threading.get_ident() == self._thread:
+                self._body.cancel()
+            else:
+                with suppress(trio.RunFinishedError):
+                    self._token.run_sync_soon(self._body.cancel)
 
     # -- trio.abc.Clock
 
@@ -93,7 +112,7 @@ class VirtualClock(trio.abc.Clock):
     def deadline_to_sleep_time(self, deadline: float) -> float:
         """Let time pass. trio calls this when no task can run, just before it would sleep."""
         runner = self._runner
-        if deadline <= self.now or runner.entry_queue.size():
+        if self._guest is not None or deadline <= self.now or runner.entry_queue.size():
             return 0.0
         if runner.waiting_for_idle:  # tasks in wait_all_tasks_blocked come first
             return inf
@@ -116,11 +135,14 @@ class VirtualClock(trio.abc.Clock):
         """Run callbacks until a task can run, or go to trio's next deadline if that is earlier."""
         queue, runner = self._queue, self._runner
         runnable, has_entries = runner.runq, runner.entry_queue.size
-        next_deadline = runner.deadlines.next_deadline
+        next_deadline, limit = runner.deadlines.next_deadline, self._limit
+        host_callbacks = () if self._guest is None else self._guest.host_callbacks
         for _ in range(CALLBACKS_PER_PASS):
-            if runnable or has_entries():
+            if runnable or host_callbacks or has_entries():
                 return
             deadline = next_deadline()
+            if limit < deadline:
+                deadline = limit
             if not queue or deadline < queue[0][0]:
                 if self.now < deadline < inf:
                     self.now = deadline
@@ -145,7 +167,7 @@ class VirtualClock(trio.abc.Clock):
         try:
             yield
         finally:
-            if isinstance(outer, trio.testing.MockClock):
+            if isinstance(outer, trio.testing.MockClock | VirtualGuest):
                 outer.jump(self.now - START_S)
             remaining = {scope: scope.deadline - self.now for scope in self._timed_scopes()}
             runner.clock, runner.clock_autojump_threshold = outer, threshold
@@ -162,11 +184,122 @@ class VirtualClock(trio.abc.Clock):
         if not self._outer_deadlines:
             return
         now = self._outer.current_time()
-        if isinstance(self._outer, trio.testing.MockClock):
+        if isinstance(self._outer, trio.testing.MockClock | VirtualGuest):
             now += self.now - START_S
         for scope in [scope for scope, at in self._outer_deadlines.items() if at <= now]:
             del self._outer_deadlines[scope]
             scope.cancel()
+
+
+class VirtualGuest(trio.abc.Clock):
+    """A trio loop in the thread of another event loop, which runs only when that host calls it.
+
+    It is also its own clock, for the moments before and after a :class:`VirtualClock` replaces it.
+    ``host_callbacks`` is the host's queue: time does not pass while that has an entry.
+    """
+
+    def __init__(self, host_callbacks: Sized, on_end: Callable[[], object]) -> None:
+        if trio.lowlevel.in_trio_run():
+            raise FailedPrecondition(
+                "this thread already runs a trio loop, and a swarm in virtual time needs its own",
+                hint="do not start a VirtualEventLoop from trio code or beside a trio fixture",
+            )
+        self.host_callbacks = host_callbacks
+        self._on_end = on_end
+        self._time = START_S
+        self._end = trio.Event()
+        self._outcomes: list[Any] = []
+        self._ticks: list[Callable[[], object]] = []
+        self._hooks = sys.get_asyncgen_hooks()
+        with self._own_hooks():
+            trio.lowlevel.start_guest_run(
+                self._end.wait,
+                run_sync_soon_threadsafe=self._ticks.append,
+                done_callback=self._outcomes.append,
+                host_uses_signal_set_wakeup_fd=True,
+                clock=self,
+            )
+        self._runner = _current_runner()
+        self._threads = trio.to_thread.current_default_thread_limiter()
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the loop has not ended yet."""
+        return not self._outcomes
+
+    @property
+    def now(self) -> float:
+        """The time on the clock that is in effect."""
+        return float(self._runner.clock.current_time())
+
+    def run_until_idle(self) -> None:
+        """Run until all tasks wait and all worker threads have finished. No time passes."""
+        runner = self._runner
+        while self.is_running:
+            has_work = runner.runq or runner.entry_queue.size()
+            if has_work or runner.deadlines.next_deadline() <= self.now:
+                self._tick()
+            elif self._threads.borrowed_tokens:
+                time.sleep(THREAD_POLL_S)
+            else:
+                return
+
+    def advance(self, limit: float) -> bool:
+        """Let time pass until there is work, at most to ``limit``. Return False if there never
+        will be any. Call this only when the guest is idle."""
+        clock, deadline = self._runner.clock, min(self._runner.deadlines.next_deadline(), limit)
+        if deadline == inf and (clock is self or not clock._queue):
+            return False
+        if clock is self:
+            self._time = deadline
+        else:
+            clock._limit = limit
+            clock._idle.wake()
+            self._tick()
+        return True
+
+    def fail(self, error: Exception) -> None:
+        """End the block of the virtual clock with ``error``, if one is open."""
+        if isinstance(clock := self._runner.clock, VirtualClock):
+            clock.fail(error)
+
+    def stop(self) -> None:
+        """Cancel everything that runs in the loop. The host must go on until it has ended."""
+        self._end.set()
+
+    def _tick(self) -> None:
+        with self._own_hooks():
+            self._ticks.pop()()
+        if self._outcomes:
+            self._on_end()
+            self._outcomes[0].unwrap()
+
+    @contextmanager
+    def _own_hooks(self) -> Iterator[None]:
+        """Keep each loop's async generators apart, although the host sets its hooks in each run."""
+        hooks = sys.get_asyncgen_hooks()
+        sys.set_asyncgen_hooks(*self._hooks)
+        try:
+            yield
+        finally:
+            self._hooks = sys.get_asyncgen_hooks()
+            sys.set_asyncgen_hooks(*hooks)
+
+    # -- trio.abc.Clock
+
+    def start_clock(self) -> None:
+        """Do nothing."""
+
+    def current_time(self) -> float:
+        return self._time
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        """Never sleep, which trio would do in a thread."""
+        return 0.0
+
+    def jump(self, seconds: float) -> None:
+        """Let ``seconds`` pass."""
+        self._time += seconds
 
 
 class _TaskOrder(threading.local):
@@ -233,12 +366,16 @@ async def open_virtual_clock(seed: int, epoch: float) -> AsyncIterator[VirtualCl
     """Run the whole loop in virtual time during the block, beginning at the Unix time ``epoch``."""
     clock = VirtualClock(seed, epoch, _current_runner())
     running = trio.CancelScope(shield=True)
-    with plain_errors(), clock._installed(), _seeded_order(clock):
+    checked = deterministic(clock.fail) if clock._guest is None else nullcontext()  # the host does
+    with plain_errors(), clock._installed(), _seeded_order(clock), checked:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(clock._run, running)
             try:
                 with clock._body:
                     yield clock
+            except Exception as error:
+                report_wrong_loop(error)
+                raise
             finally:
                 running.cancel()
                 if clock._failure is not None:

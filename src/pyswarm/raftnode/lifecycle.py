@@ -12,7 +12,7 @@ import trio
 
 from pyswarm.errors import Cancelled
 from pyswarm.ioutil.errorgroups import plain_errors
-from pyswarm.ioutil.loops import STOPPED, LoopThread, trio_loop
+from pyswarm.ioutil.loops import STOPPED, BackgroundLoop, trio_loop
 from pyswarm.ioutil.startable import Startable
 from pyswarm.raftnode.outcomes import stopped_error
 from pyswarm.raftnode.statemachine import MachineFailed, R_co
@@ -41,13 +41,13 @@ def run_raft(node: RaftNode[R_co]) -> Startable[RaftNode[R_co]]:
 @asynccontextmanager
 async def _running(node: RaftNode[R_co]) -> AsyncIterator[RaftNode[R_co]]:
     loop = trio_loop()
-    with _callable_from_outside(node, loop) if isinstance(loop, LoopThread) else nullcontext():
+    with _callable_from_outside(node, loop) if isinstance(loop, BackgroundLoop) else nullcontext():
         async with _driven(node):
             yield node
 
 
 @contextmanager
-def _callable_from_outside(node: RaftNode, loop: LoopThread) -> Iterator[None]:
+def _callable_from_outside(node: RaftNode, loop: BackgroundLoop) -> Iterator[None]:
     """Send calls of the node's public methods to ``loop``. The wrappers are set on the object
     rather than the class, so that proposals cost nothing more under trio."""
 

@@ -1,8 +1,9 @@
 """Tools for testing code that uses or extends pyswarm.
 
-:class:`LocalSwarm` runs a whole swarm in one process. ``placement`` tests where tasks would run,
-and ``executors`` is the conformance suite for custom executors. pytest loads the fixtures in
-``plugin`` automatically. ``linearizable`` and ``raft`` are for testing Raft.
+:class:`LocalSwarm` runs a whole swarm in one process, and :class:`VirtualEventLoop` runs it with
+asyncio code in virtual time. ``placement`` tests where tasks would run, and ``executors`` is the
+conformance suite for custom executors. pytest loads the fixtures in ``plugin`` automatically.
+``linearizable`` and ``raft`` are for testing Raft.
 """
 
 from __future__ import annotations
@@ -21,9 +22,10 @@ if TYPE_CHECKING:
         check_storage,
         check_transport,
     )
+    from pyswarm.testing.virtual.event_loop import VirtualEventLoop
 
 __all__ = [
-    "Behaviours", "LocalSwarm", "LocalSwarmOptions", "RestartOptions",
+    "Behaviours", "LocalSwarm", "LocalSwarmOptions", "RestartOptions", "VirtualEventLoop",
     "check_external_ca", "check_ipam_driver", "check_secret_driver", "check_storage",
     "check_transport",
 ]  # fmt: skip
@@ -38,5 +40,6 @@ if not TYPE_CHECKING:  # type checkers would accept every misspelt name
                 check_external_ca check_ipam_driver check_secret_driver check_storage
                 check_transport
             """,
+            "pyswarm.testing.virtual.event_loop": "VirtualEventLoop",
         },
     )

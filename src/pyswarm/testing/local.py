@@ -12,6 +12,7 @@ simulator's network and disks (:mod:`pyswarm.testing.virtual`).
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
 from pathlib import Path
@@ -46,6 +47,7 @@ from pyswarm.sdk.backends.protocols import Backend
 from pyswarm.sdk.node_options import SharedOptions
 from pyswarm.sdk.operations import ApiObject, InProcess, local
 from pyswarm.storage import MemoryDirectory
+from pyswarm.testing.virtual.event_loop import VirtualEventLoop
 
 if TYPE_CHECKING:
     from pyswarm.testing.placement.fleets import Fleet
@@ -125,10 +127,12 @@ class LocalSwarm(ApiObject, Closeable):
     ``Cluster.init`` (``default_addr_pools``, ``subnet_size``) or to every node (``own_thread``,
     ``observer``, ``raft``).
 
-    With ``virtual_time``, the whole trio loop runs in virtual time inside the ``async with`` block,
-    and the same ``seed`` (0 by default) gives the same :attr:`history`. A broken invariant ends the
-    block with an ``AssertionError``. Virtual time needs trio and function tasks: it raises
-    ``Unimplemented`` under asyncio, in blocking code and from :meth:`start`.
+    With ``virtual_time``, the whole event loop runs in virtual time inside the ``async with``
+    block, and the same ``seed`` (0 by default) gives the same :attr:`history`. A broken invariant
+    ends the block with an ``AssertionError``, and a real socket, a subprocess or a primitive of the
+    wrong loop with ``Unimplemented``. Virtual time needs function tasks, and either trio or a
+    :class:`VirtualEventLoop`, in which it is the default. It raises ``Unimplemented`` in other
+    asyncio loops, in blocking code and from :meth:`start`.
     """
 
     @checks_keywords
@@ -154,7 +158,9 @@ class LocalSwarm(ApiObject, Closeable):
             )
         self._seeded = _seeded_runs[-1] if _seeded_runs and virtual_time is not False else None
         self._world: VirtualWorld | None = None
-        if virtual_time or self._seeded is not None:
+        if virtual_time is None:
+            virtual_time = self._seeded is not None or _virtual_event_loop() is not None
+        if virtual_time:
             if seed is None:
                 seed = 0 if self._seeded is None else self._seeded.seed
             self._world = _virtual_world(seed, executor, state_dir, options)
@@ -391,10 +397,16 @@ class LocalSwarm(ApiObject, Closeable):
 
     async def start(self) -> LocalSwarm:
         """Start the swarm without a block. It runs until ``aclose()``."""
+        if self._world is not None:
+            raise _needs_one_thread()
         return await Startable("LocalSwarm", self._live()).start()
 
     async def __aenter__(self) -> LocalSwarm:
-        self._block = Startable("LocalSwarm", self._live())
+        self._block: AbstractAsyncContextManager[LocalSwarm]
+        if self._world is not None and (loop := _virtual_event_loop()) is not None:
+            self._block = self._live_as_guest(loop)
+        else:
+            self._block = Startable("LocalSwarm", self._live())
         return await self._block.__aenter__()
 
     async def __aexit__(self, *error: Any) -> bool | None:
@@ -405,6 +417,11 @@ class LocalSwarm(ApiObject, Closeable):
         if self._loop is None:
             raise NotStarted("this LocalSwarm was not started: use `async with` or `await start()`")
         return InProcess(self._loop)
+
+    @asynccontextmanager
+    async def _live_as_guest(self, loop: VirtualEventLoop) -> AsyncIterator[LocalSwarm]:
+        async with loop._running_trio() as guest, Startable("LocalSwarm", self._live(), guest):
+            yield self
 
     @asynccontextmanager
     async def _live(self) -> AsyncIterator[LocalSwarm]:
@@ -428,11 +445,7 @@ class LocalSwarm(ApiObject, Closeable):
 
     def _check_loop(self) -> None:
         if self._world is not None and isinstance(trio_loop(), LoopThread):
-            raise Unimplemented(
-                "virtual time needs `async with LocalSwarm(…)` under trio: asyncio, blocking code "
-                "and start() run the swarm in another thread, whose timing cannot be repeated",
-                hint="run the test with trio.run, or mark it with pytest.mark.swarm_faults",
-            )
+            raise _needs_one_thread()
         if self._uses_processes and simulated_clock() is not None:
             raise InvalidArgument(
                 "processes run in real time, but this trio loop has a simulated clock",
@@ -558,6 +571,22 @@ class _Node:
         with trio.CancelScope(shield=True):
             await self.cluster.crash()
         await self.stop()
+
+
+def _virtual_event_loop() -> VirtualEventLoop | None:
+    """Return the event loop of the calling task, if that is a ``VirtualEventLoop``."""
+    loop = None if trio.lowlevel.in_trio_task() else asyncio._get_running_loop()
+    return loop if isinstance(loop, VirtualEventLoop) else None
+
+
+def _needs_one_thread() -> Unimplemented:
+    return Unimplemented(
+        "virtual time needs `async with LocalSwarm(…)` under trio or in a VirtualEventLoop: other "
+        "asyncio loops, blocking code and start() run the swarm in another thread, whose timing "
+        "cannot be repeated",
+        hint="run the test with asyncio.Runner(loop_factory=VirtualEventLoop) or trio.run, or mark "
+        "it with pytest.mark.swarm_faults",
+    )
 
 
 def _virtual_world(

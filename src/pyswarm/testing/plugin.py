@@ -1,6 +1,6 @@
 """Fixtures that pytest finds wherever pyswarm is installed.
 
-``local_swarm`` creates swarms for tests that run under trio; ``blocking_swarm`` creates them for
+``local_swarm`` creates swarms for async tests; ``blocking_swarm`` creates them for
 plain tests. Both take the arguments of :class:`~pyswarm.testing.LocalSwarm`, and stop the swarm
 when the test ends in any way.
 
@@ -22,6 +22,7 @@ from pyswarm.testing.seeds import (
     pytest_configure as pytest_configure,
     pytest_generate_tests as pytest_generate_tests,
     pytest_pyfunc_call as pytest_pyfunc_call,
+    pytest_pyfunc_call_in_chosen_loop as pytest_pyfunc_call_in_chosen_loop,
     pytest_runtest_call as pytest_runtest_call,
     pytest_runtest_makereport as pytest_runtest_makereport,
 )

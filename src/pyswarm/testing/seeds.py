@@ -1,22 +1,29 @@
 """The ``swarm_faults`` marker, which runs a test once for each of several seeds.
 
 Each ``LocalSwarm`` that a marked test creates runs in virtual time with the test's seed, and has
-random faults during ``advance``. pytest loads these hooks through :mod:`pyswarm.testing.plugin`.
+random faults during ``advance``. An ``async def`` test runs under trio or in a
+``VirtualEventLoop``, also if pytest-asyncio or anyio's plugin would run it in a real asyncio loop.
+pytest loads these hooks through :mod:`pyswarm.testing.plugin`.
 """
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import os
 import shlex
-from collections.abc import Generator
+from collections.abc import Callable, Coroutine, Generator
 from functools import partial
+from typing import Any
 
 import pytest
 
 MARKER = "swarm_faults"
 SEED = "swarm_seed"  # the name of the parameter, which a test may take as an argument
 SEEDS = 10
+
+_AsyncTest = Callable[..., Coroutine[Any, Any, object]]
+_ASYNC_TEST = pytest.StashKey[_AsyncTest]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -30,12 +37,18 @@ def pytest_configure(config: pytest.Config) -> None:
     """Register the marker."""
     config.addinivalue_line(
         "markers",
-        f"{MARKER}(seeds={SEEDS}): run the test once for each seed, with its LocalSwarm in virtual "
-        "time and under random faults",
+        f"{MARKER}(seeds={SEEDS}, loop=None): run the test once for each seed, with its LocalSwarm "
+        'in virtual time and under random faults; loop is "asyncio" or "trio"',
     )
 
 
-def _number_of_seeds(seeds: int = SEEDS) -> int:
+def _marker_arguments(seeds: int = SEEDS, loop: str | None = None) -> tuple[int, str | None]:
+    if loop not in (None, "asyncio", "trio"):
+        raise TypeError(f'loop must be "asyncio" or "trio", not {loop!r}')
+    return _number_of_seeds(seeds), loop
+
+
+def _number_of_seeds(seeds: int) -> int:
     if type(seeds) is not int or seeds < 1:
         raise TypeError(f"the number of seeds must be a positive integer, not {seeds!r}")
     return seeds
@@ -48,10 +61,14 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         return
     only, number = (metafunc.config.getoption(name) for name in ("swarm_seed", "swarm_seeds"))
     try:
-        usual = _number_of_seeds(*marker.args, **marker.kwargs)
+        usual, loop = _marker_arguments(*marker.args, **marker.kwargs)
+        if loop is not None and not inspect.iscoroutinefunction(metafunc.function):
+            raise TypeError("loop applies only to an `async def` test")
         seeds = range(usual if number is None else _number_of_seeds(number))
     except TypeError as error:
-        pytest.fail(f"{MARKER}(seeds=N) on {metafunc.definition.name}: {error}", pytrace=False)
+        pytest.fail(
+            f"{MARKER}(seeds=N, loop=…) on {metafunc.definition.name}: {error}", pytrace=False
+        )
     if SEED not in metafunc.fixturenames:
         metafunc.fixturenames.append(SEED)
     metafunc.parametrize(SEED, seeds if only is None else [only], ids="seed{}".format)
@@ -63,7 +80,7 @@ def _seed_of(item: pytest.Item) -> int | None:
     return int(item.callspec.params[SEED])
 
 
-@pytest.hookimpl(wrapper=True)
+@pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
     """Give the seed to the test's swarms, and fail a test that never met a fault."""
     seed = _seed_of(item)
@@ -71,6 +88,8 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
         return (yield)
     from pyswarm.testing.local import seeded_run
 
+    if isinstance(item, pytest.Function) and inspect.iscoroutinefunction(item.obj):
+        item.stash[_ASYNC_TEST] = item.obj  # before pytest-asyncio wraps it
     with seeded_run(seed) as run:
         yield
     if not run.had_faults:
@@ -82,16 +101,57 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
     return None
 
 
+def _chosen_loop(item: pytest.Function, test: _AsyncTest) -> str | None:
+    """Return the loop in which this plugin must run a marked test, ahead of all other plugins."""
+    from pyswarm.runner.functions import uses_trio
+
+    marker = item.get_closest_marker(MARKER)
+    assert marker is not None
+    _, loop = _marker_arguments(*marker.args, **marker.kwargs)
+    backend = item.funcargs.get("anyio_backend")
+    if isinstance(backend, tuple):  # a name with options
+        backend = backend[0]
+    if item.get_closest_marker("asyncio") is not None and item.obj is not test:
+        return loop or ("trio" if uses_trio(test) else "asyncio")  # auto mode claims every test
+    if backend == "asyncio":
+        return loop or "asyncio"
+    return None if loop == "trio" else loop  # any plugin's trio loop can run in virtual time
+
+
+def _run_test(loop: str, test: _AsyncTest, /, **arguments: object) -> object:
+    if loop == "trio":
+        import trio
+
+        return trio.run(partial(test, **arguments))
+    from pyswarm.testing.virtual.event_loop import VirtualEventLoop
+
+    with asyncio.Runner(loop_factory=VirtualEventLoop) as runner:
+        return runner.run(test(**arguments))
+
+
+@pytest.hookimpl(wrapper=True, specname="pytest_pyfunc_call")
+def pytest_pyfunc_call_in_chosen_loop(
+    pyfuncitem: pytest.Function,
+) -> Generator[None, object, object]:
+    """Present a marked ``async def`` test as a plain function, which other plugins leave alone."""
+    test = pyfuncitem.stash.get(_ASYNC_TEST, None)
+    if test is None or (loop := _chosen_loop(pyfuncitem, test)) is None:
+        return (yield)
+    original, pyfuncitem.obj = pyfuncitem.obj, partial(_run_test, loop, test)
+    try:
+        return (yield)
+    finally:
+        pyfuncitem.obj = original
+
+
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     """Run a marked ``async def`` test under trio, unless another plugin has run it."""
     test = pyfuncitem.obj
     if _seed_of(pyfuncitem) is None or not inspect.iscoroutinefunction(test):
         return None
-    import trio
-
     given = pyfuncitem.funcargs
     names = [name for name in inspect.signature(test).parameters if name in given]
-    trio.run(partial(test, **{name: given[name] for name in names}))
+    _run_test("trio", test, **{name: given[name] for name in names})
     return True
 
 

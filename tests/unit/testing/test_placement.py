@@ -183,7 +183,18 @@ def test_under_pytest_nothing_is_imported(tmp_path: Path) -> None:
         "    assert_placed(fleet, 'web', on={'rack': 3})\n"
     )
     environment = {key: value for key, value in os.environ.items() if key != "PYTEST_ADDOPTS"}
-    command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "--no-header", "-q", "."]
+    command = [
+        sys.executable,
+        "-m",
+        "pytest",
+        "-p",
+        "no:cacheprovider",
+        "-p",
+        "no:asyncio",
+        "--no-header",
+        "-q",
+        ".",
+    ]
     done = subprocess.run(
         command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False
     )

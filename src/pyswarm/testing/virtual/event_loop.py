@@ -1,0 +1,349 @@
+"""An asyncio event loop in virtual time.
+
+The nodes of a swarm need trio, which under asyncio normally gets a thread. Here it runs as a guest
+in the loop's own thread, for as long as a ``LocalSwarm`` does. The two take turns: trio runs until
+all of its tasks wait, and then asyncio runs one round of callbacks. When neither has work, the
+swarm's :class:`~pyswarm.ioutil.virtual_clock.VirtualClock` advances, at most to asyncio's next
+timer. Without a swarm, the loop goes straight to that timer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import math
+import threading
+from collections import deque
+from collections.abc import AsyncIterator, Callable
+from concurrent.futures import Executor, ProcessPoolExecutor
+from contextlib import asynccontextmanager
+from contextvars import Context
+from itertools import count
+from typing import Any, NoReturn, Self, TypeVar, TypeVarTuple
+
+from pyswarm.errors import FailedPrecondition, Unimplemented
+from pyswarm.exports import exported_by
+from pyswarm.ioutil.determinism import (
+    SOCKET,
+    SUBPROCESS,
+    deterministic,
+    refuse_real_io,
+    report_wrong_loop,
+)
+from pyswarm.ioutil.loops import BackgroundLoop, TrioHost, TrioLoop, current_loop, trio_loop
+from pyswarm.ioutil.virtual_clock import START_S, VirtualGuest
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+RESOLUTION_S = 2.0**-20
+"""Absolute deadlines are rounded up to this, about a microsecond. Their rounding errors would
+otherwise depend on how much time had passed before the swarm started."""
+
+THREAD_WAIT_S = 30.0
+"""How long the clock waits in real time for a worker thread, which may be waiting for the clock."""
+
+_REAL_IO = {
+    SOCKET: """
+        create_connection create_server create_unix_connection create_unix_server
+        create_datagram_endpoint connect_accepted_socket getaddrinfo getnameinfo sock_accept
+        sock_connect sock_recv sock_recv_into sock_recvfrom sock_recvfrom_into sock_sendall
+        sock_sendfile sock_sendto
+    """,
+    SUBPROCESS: "subprocess_exec subprocess_shell",
+    "a real socket or pipe": "add_reader add_writer connect_read_pipe connect_write_pipe",
+}
+
+
+class _Numbered:
+    """Hashes by order of creation, not by address. ``TaskGroup`` and ``asyncio.wait`` keep tasks in
+    sets, whose order decides, for example, which task is cancelled first."""
+
+    _number: int
+
+    def __new__(cls, *args: Any, loop: VirtualEventLoop, **options: Any) -> Self:
+        self = super().__new__(cls)
+        self._number = next(loop._numbers)
+        return self
+
+    def __hash__(self) -> int:
+        return self._number
+
+
+class Future(_Numbered, asyncio.Future[Any]):
+    """A future with a repeatable hash."""
+
+
+class Task(_Numbered, asyncio.Task[Any]):
+    """A task with a repeatable hash."""
+
+
+@exported_by("pyswarm.testing")
+class VirtualEventLoop(asyncio.BaseEventLoop, TrioHost):
+    """An asyncio event loop whose clock jumps ahead whenever all tasks wait.
+
+    Use it as ``asyncio.Runner(loop_factory=VirtualEventLoop)``. A :class:`LocalSwarm` in this loop
+    runs in the same thread and on the same clock, so that its seed repeats the whole test.
+
+    Sockets, subprocesses and trio's primitives raise ``Unimplemented``, and end the swarm's block
+    even if the error is caught. The clock waits for ``asyncio.to_thread``.
+    """
+
+    _ready: deque[asyncio.Handle]
+    _stopping: bool
+    _thread_id: int | None
+
+    def __init__(self) -> None:
+        super().__init__()
+        # Each swarm's clock begins at START_S, while time() must not go back. `_now` and the keys
+        # of `_timers` are on the clock of the latest swarm, and time() adds `_offset`.
+        self._now, self._offset = START_S, 0.0
+        self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []
+        self._tie, self._numbers = count(), count()
+        self._guest: VirtualGuest | None = None
+        self._woken = threading.Event()
+        self._jobs: deque[tuple[asyncio.Future[Any], asyncio.Future[Any]]] = deque()
+        """For each call in a worker thread, its own future and the one that the caller awaits."""
+        self._worker_threads: set[int] = set()
+        self.set_task_factory(lambda loop, coro, **options: Task(coro, loop=loop, **options))
+
+    def create_future(self) -> asyncio.Future[object]:
+        """Return a new future of this loop."""
+        return Future(loop=self)
+
+    # -- time
+
+    def time(self) -> float:
+        """Return the virtual time in seconds."""
+        return self._offset + self._now
+
+    def call_later(
+        self,
+        delay: float,
+        callback: Callable[[*Ts], object],
+        *args: *Ts,
+        context: Context | None = None,
+    ) -> asyncio.TimerHandle:
+        """Call ``callback`` after ``delay`` virtual seconds."""
+        timer = asyncio.TimerHandle(self.time() + delay, callback, args, self, context)
+        return self._schedule(self._now + delay, timer)
+
+    def call_at(
+        self,
+        when: float,
+        callback: Callable[[*Ts], object],
+        *args: *Ts,
+        context: Context | None = None,
+    ) -> asyncio.TimerHandle:
+        """Call ``callback`` when :meth:`time` reaches ``when``."""
+        timer = asyncio.TimerHandle(when, callback, args, self, context)
+        return self._schedule(
+            self._now if when <= self.time() else _round_up(when - self._offset), timer
+        )
+
+    def _schedule(self, at: float, timer: asyncio.TimerHandle) -> asyncio.TimerHandle:
+        if self.is_closed():
+            raise RuntimeError("Event loop is closed")
+        if math.isnan(at):
+            raise ValueError("the time of a callback must not be NaN")
+        heapq.heappush(self._timers, (at, next(self._tie), timer))
+        return timer
+
+    def _next_timer(self) -> float:
+        timers = self._timers
+        while timers and timers[0][2].cancelled():
+            heapq.heappop(timers)
+        return timers[0][0] if timers else math.inf
+
+    # -- running
+
+    def run_forever(self) -> None:
+        """Run until ``stop()`` is called."""
+        with deterministic(self._fail):
+            super().run_forever()
+
+    def _run_once(self) -> None:
+        """Run one round. ``BaseEventLoop.run_forever`` calls this."""
+        if self._guest is not None:
+            self._guest.run_until_idle()
+        if not (self._ready or self._stopping or self._next_timer() <= self._now):
+            self._wait()
+        while self._next_timer() <= self._now:
+            self._ready.append(heapq.heappop(self._timers)[2])
+        for _ in range(len(self._ready)):
+            handle = self._ready.popleft()
+            if not handle.cancelled():
+                handle._run()
+
+    def _wait(self) -> None:
+        """Go to the next event, now that all tasks wait."""
+        if self._jobs:
+            self._finish_job()
+            return
+        limit = self._next_timer()
+        if self._guest is not None and self._guest.advance(limit):
+            self._now = self._guest.now
+        elif limit < math.inf:
+            self._now = limit
+        else:
+            self._sleep(None)
+
+    def _sleep(self, timeout: float | None) -> bool:
+        """Wait in real time for a callback from another thread; return whether one has come."""
+        self._woken.clear()
+        return bool(self._ready) or self._woken.wait(timeout)
+
+    def _write_to_self(self) -> None:
+        """Wake the loop. ``BaseEventLoop.call_soon_threadsafe`` calls this."""
+        self._woken.set()
+
+    def close(self) -> None:
+        """Close the loop, and stop a swarm whose block was never left."""
+        super().close()
+        self._timers.clear()
+        if (guest := self._guest) is not None:
+            self._guest = None
+            guest.stop()
+            guest.run_until_idle()
+            while guest.is_running and guest.advance(math.inf):
+                guest.run_until_idle()
+
+    # -- the swarm
+
+    @asynccontextmanager
+    async def _running_trio(self) -> AsyncIterator[TrioLoop]:
+        """Run trio as a guest during the block."""
+        if self._guest is not None:
+            raise FailedPrecondition(
+                "this event loop already runs a swarm in virtual time",
+                hint="leave the block of that swarm before you start another",
+            )
+        ended = asyncio.Event()
+
+        def on_end() -> None:
+            if not self.is_closed():
+                self._guest = None
+                ended.set()
+
+        guest = self._guest = VirtualGuest(self._ready, on_end)
+        BackgroundLoop(owner=current_loop())._attach()
+        shift = _round_up(self._now - START_S)
+        self._timers = sorted((at - shift, tie, timer) for at, tie, timer in self._timers)
+        self._now, self._offset, self._numbers = START_S, self._offset + shift, count()
+        try:
+            yield trio_loop()
+        finally:
+            guest.stop()
+            cancellation = None
+            while guest.is_running:  # a thread has room for only one trio run, so it must end
+                try:
+                    await ended.wait()
+                except asyncio.CancelledError as error:
+                    cancellation = error
+            if cancellation is not None:
+                raise cancellation
+
+    def _trio_guest(self) -> TrioLoop:
+        if self._guest is None:
+            raise Unimplemented(
+                "a VirtualEventLoop can run nodes only inside the block of a virtual LocalSwarm",
+                hint="use `async with LocalSwarm(virtual_time=True)`, or an ordinary event loop",
+            )
+        return trio_loop()
+
+    def _fail(self, error: Exception) -> None:
+        if self._guest is not None:
+            self._guest.fail(error)
+            self._woken.set()
+
+    def call_exception_handler(self, context: dict[str, object]) -> None:
+        """Handle an exception that nobody awaits."""
+        if isinstance(error := context.get("exception"), Exception):
+            report_wrong_loop(error)
+        super().call_exception_handler(context)
+
+    # -- threads
+
+    def run_in_executor(
+        self, executor: Executor | None, func: Callable[[*Ts], T], *args: *Ts
+    ) -> asyncio.Future[T]:
+        """Call ``func`` in a thread. That takes no virtual time, and results keep their order."""
+        if isinstance(executor, ProcessPoolExecutor):
+            raise refuse_real_io(SUBPROCESS, "ProcessPoolExecutor")
+
+        def work() -> T:
+            self._worker_threads.add(threading.get_ident())
+            with deterministic(self._fail):
+                return func(*args)
+
+        return self._hold_clock(super().run_in_executor(executor, work))
+
+    def _hold_clock(self, job: asyncio.Future[T]) -> asyncio.Future[T]:
+        """Stop the clock until ``job`` is done, and return a future for its result."""
+        result = Future(loop=self)
+        result.add_done_callback(lambda _: job.cancel())
+        self._jobs.append((job, result))
+        return result
+
+    def _finish_job(self) -> None:
+        """Deliver the oldest thread's result. This happens only when all tasks wait, so that the
+        speed of a thread does not change the order of events."""
+        job, result = self._jobs[0]
+        if not (job.done() or result.done()):
+            if self._sleep(THREAD_WAIT_S):
+                return
+            error = Unimplemented(
+                f"a worker thread has not finished within {THREAD_WAIT_S:g} s of real time",
+                hint="the clock stands still while a thread runs, so it must not wait for a task",
+            )
+            self._fail(error)
+            result.set_exception(error)
+        self._jobs.popleft()
+        if result.done():
+            return
+        if job.cancelled():
+            result.cancel()
+        elif (failure := job.exception()) is not None:
+            result.set_exception(failure)
+        else:
+            result.set_result(job.result())
+
+    def call_soon_threadsafe(
+        self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
+    ) -> asyncio.Handle:
+        """Call ``callback`` in the loop. Only threads of ``run_in_executor`` may do this."""
+        thread = threading.get_ident()
+        is_known = self._thread_id in (thread, None) or thread in self._worker_threads
+        # The garbage collector finalizes async generators through create_task, from any thread.
+        if not is_known and getattr(callback, "__name__", "") != "create_task":
+            self._fail(
+                Unimplemented(
+                    f"the thread {threading.current_thread().name!r} called into the event loop, "
+                    "but it runs in real time and cannot be repeated for a seed",
+                    hint="use asyncio.to_thread, which the virtual clock waits for",
+                )
+            )
+        return super().call_soon_threadsafe(callback, *args, context=context)
+
+    async def shutdown_default_executor(self, *args: float | None, **options: float | None) -> None:
+        """Wait for the threads of the default executor, while the clock stands still."""
+        await self._hold_clock(
+            self.create_task(super().shutdown_default_executor(*args, **options))
+        )
+
+
+def _round_up(seconds: float) -> float:
+    return seconds + -seconds % RESOLUTION_S if math.isfinite(seconds) else seconds
+
+
+def _refusal(kind: str, name: str) -> Callable[..., NoReturn]:
+    def refuse(*args: object, **options: object) -> NoReturn:
+        """Raise ``Unimplemented``, because this needs real time."""
+        raise refuse_real_io(kind, f"asyncio's loop.{name}()")
+
+    return refuse
+
+
+for _kind, _names in _REAL_IO.items():
+    for _name in _names.split():
+        setattr(VirtualEventLoop, _name, _refusal(_kind, _name))
