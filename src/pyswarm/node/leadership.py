@@ -534,8 +534,10 @@ class Leadership:
         for change in voters.vote_changes(states, cluster_now):
             with suppress(SwarmError):
                 self._membership = replica.propose_membership(change)
-                event = "voter.added" if isinstance(change, PromoteMember) else "voter.removed"
-                self._out.observe(event, replica=nodes[change.id].id)
+                if isinstance(change, PromoteMember):
+                    self._out.observe("voter.added", replica=nodes[change.id].id)
+                else:
+                    self._out.observe("voter.removed", replica=nodes[change.id].id)
                 return True
         if store.swarm.is_forming and voters.has_gathered(states):
             self._queue.appendleft(Work(_end_forming, _nobody))

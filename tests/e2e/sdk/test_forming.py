@@ -7,6 +7,7 @@ import socket
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +20,9 @@ from pyswarm.ca import RootCA
 from pyswarm.ioutil.channel import Channel
 from pyswarm.ioutil.shared_secret import blind_context
 from pyswarm.model import Identity, Role
+from pyswarm.model.replicas import ReplicaPolicy
 from pyswarm.runtime.tls.credentials import Credentials
+from pyswarm.sdk.backends.local import forming
 from swarms import WAIT_S, executor, free_ports, until
 
 SECRET = pyswarm.new_secret()
@@ -186,6 +189,41 @@ async def test_listed_replicas_can_start_one_by_one_and_a_removed_one_joins_agai
         await group.start(1, bootstrap_expect=1, elastic=True)
         assert group.running[1].node_id != removed
         assert (await group.running[1].configs.get("setting")).name == "setting"
+
+
+@pytest.mark.long
+async def test_a_dead_replica_is_removed_and_returns_as_the_same_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(forming, "ReplicaPolicy", partial(ReplicaPolicy, remove_after_s=0.1))
+    async with replicas(tmp_path, 3) as group:
+        await group.start(0, 1, 2, elastic=True)
+        first, absent = group.running[0], group.running[2].node_id
+        await group.stop(2)
+        with trio.fail_after(WAIT_S):
+            while absent in [one.id for one in await first.nodes.list()]:  # noqa: ASYNC110
+                await trio.sleep(0.1)
+        await first.configs.create("meanwhile", b"written")
+        monkeypatch.undo()
+
+        await group.start(2, elastic=True)
+        assert (await group.running[2].configs.get("meanwhile")).name == "meanwhile"
+        assert absent in await until_voters(first, 3)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("count", [1, 3])
+async def test_replicas_return_at_each_others_addresses(tmp_path: Path, count: int) -> None:
+    async with replicas(tmp_path, count + 1) as group:
+        await group.start(*range(count), peers=group.addrs[:count])
+        await group.running[0].configs.create("setting", b"kept")
+        await group.stop(*range(count))
+        del group.addrs[0]
+        await group.start(*range(count))
+        for replica in group.running.values():
+            await replica.configs.create(replica.node_id, b"written")
+        assert len(await group.running[0].configs.list()) == count + 1
+        assert {one.addr for one in await group.running[0].nodes.list()} == set(group.addrs)
 
 
 @pytest.mark.long
