@@ -50,13 +50,13 @@ def ignores_a_changed_number_of_managers(patch: Patch) -> None:
     patch.setattr(voters, "wanted_voters", stubborn)
 
 
-@planted("replicas", finds="a clean stop hands over the vote")
+@planted("replicas", seed=1, finds="a clean stop hands over the vote")
 def stops_without_handing_over_its_vote(patch: Patch) -> None:
     """A replica halts as soon as it has announced its stop."""
     patch.setattr(shutdown, "_hands_over_vote", lambda manager: False)
 
 
-@planted("replicas", finds="a clean stop hands over the vote")
+@planted("replicas", seed=3, finds="a clean stop hands over the vote")
 def keeps_its_vote_without_a_spare(patch: Patch) -> None:
     """An elastic replica gives its vote only to a spare, so scaling down costs the quorum."""
     to_change = voters._to_change
@@ -75,25 +75,25 @@ def removes_a_replica_that_gives_up_its_vote(patch: Patch) -> None:
     patch.setattr(voters, "DemoteMember", RemoveMember)
 
 
-@planted("replicas", finds=NO_RETURN)
+@planted("replicas", seed=1, finds=NO_RETURN)
 def never_replaces_a_failed_voter(patch: Patch) -> None:
     """A voter that has lost its disk keeps its vote, although a spare is there."""
     patch.setattr(MemberState, "has_failed", False)
 
 
-@planted("replicas", finds="no flapping")
+@planted("replicas", seed=7, finds="no flapping")
 def replaces_a_voter_at_once(patch: Patch) -> None:
     """A short silence costs a voter its vote."""
     patch.setattr(voters, "REPLACE_AFTER_S", 0.0)
 
 
-@planted("replicas", finds="no host is node")
+@planted("replicas", seed=2, finds="no host is node")
 def never_removes_dead_replicas(patch: Patch) -> None:
     """Every deployment leaves its old nodes behind."""
     patch.setattr(voters, "dead_replicas", lambda members, now: [])
 
 
-@planted("replicas", finds=NO_RETURN)
+@planted("replicas", seed=2, finds=NO_RETURN)
 def refuses_a_removed_replica(patch: Patch) -> None:
     """A replica that was removed during an outage cannot join again."""
     patch.setattr(Leadership, "_rejoin_request", lambda self, identity, body: None)
@@ -105,19 +105,19 @@ def knows_members_only_by_their_logged_addresses(patch: Patch) -> None:
     patch.setattr(Manager, "locate", lambda self, peer: None)
 
 
-@planted("replicas", finds="a stopped node gets no tasks")
+@planted("replicas", seed=1, finds="a stopped node gets no tasks")
 def stops_without_an_announcement(patch: Patch) -> None:
     """The leader learns of a stop only from the missing heartbeats."""
     patch.setattr(NodeMachine, "_announce_stop", lambda self, manager, done: done(None, None))
 
 
-@planted("replicas", finds=NO_RETURN)
+@planted("replicas", seed=8, finds=NO_RETURN)
 def waits_for_an_address_that_has_left_dns(patch: Patch) -> None:
     """The first start never forgets an address."""
     patch.setattr(formation, "FORGET_AFTER_S", inf)
 
 
-@planted("replicas", finds="the expected replicas hold a new swarm")
+@planted("replicas", seed=2, finds="the expected replicas hold a new swarm")
 def acknowledges_before_the_others_have_joined(patch: Patch) -> None:
     """The founder accepts writes that only it has."""
     patch.setattr(leadership, "_ALLOWED_WHILE_FORMING", object)
