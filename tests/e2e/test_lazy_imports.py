@@ -118,9 +118,9 @@ from pyswarm.testing import LocalSwarm
 async def main():
     images = {"idle": lambda task: task.wait_stop(None)}
     async with LocalSwarm(managers=1, workers=1, images=images) as swarm:
-        async with swarm.cluster.lock("a"):
-            await swarm.cluster.secrets.create("key", b"x")
-            web = await swarm.cluster.services.create(
+        async with swarm.managers[0].lock("a"):
+            await swarm.managers[0].secrets.create("key", b"x")
+            web = await swarm.managers[0].services.create(
                 "web", image="idle", replicas=2, secrets=["key"], ports=["8080:80"]
             )
             assert isinstance(await web.wait_converged(timeout=60), Converged)

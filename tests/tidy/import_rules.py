@@ -78,7 +78,7 @@ MAY_IMPORT: dict[str, set[str] | None] = {
     "runtime": IO | {"dataplane", "executors", "storage", "cryptography"},
     "runner": IO,
     # The SDK knows the backends only by their protocols. Its table of names is the exception.
-    "sdk": IO | {"runner", "runtime", "dataplane", "docker.registry"},
+    "sdk": IO | {"runner", "runtime", "storage", "dataplane", "docker.registry"},
     # A replica serves the control protocol on its port.
     "sdk.backends.local": FACADE
     | {"control", "dataplane", "storage", "docker.registry", "opentelemetry"},

@@ -25,8 +25,8 @@ from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
 from pyswarm.model import Replicated, Service, Task, TaskState
 from pyswarm.model.strings import printable
-from pyswarm.node.explain import service_note
 from pyswarm.orchestrator.approval import waits_for_person
+from pyswarm.orchestrator.conditions import service_note
 from pyswarm.orchestrator.diagnosis import is_trouble, latest, place_of, specific_reason, summarize
 from pyswarm.orchestrator.event_messages import (
     describe_error,

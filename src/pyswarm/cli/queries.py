@@ -67,7 +67,7 @@ def _cause(
 ) -> list[str]:
     """Return the lines that say what is wrong with a service or task, or that nothing is."""
     from pyswarm.cli.progress import diagnose
-    from pyswarm.node.explain import service_note
+    from pyswarm.orchestrator.conditions import service_note
     from pyswarm.orchestrator.diagnosis import is_trouble, latest, summarize
     from pyswarm.orchestrator.event_messages import describe_error
 

@@ -53,7 +53,7 @@ def _service_rows(
     cluster: Cluster, nodes: Sequence[Node], *, stale: bool = False
 ) -> Iterator[dict[str, Any]]:
     """Yield the state of each service as plain data."""
-    from pyswarm.node.explain import service_note
+    from pyswarm.orchestrator.conditions import service_note
     from pyswarm.orchestrator.diagnosis import service_state, specific_reason, summarize
 
     services = [one.value for one in cluster.services.list(stale=stale)]

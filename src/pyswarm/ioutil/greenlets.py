@@ -63,7 +63,7 @@ def adapt_trio() -> None:
 @cache
 def _give_entry_queues_a_native_lock() -> None:
     """trio insists on one. It never waits while it holds that lock, so greenlets cannot block."""
-    queue, native = _trio("_entry_queue").EntryQueue, _thread.RLock  # type: ignore[attr-defined]
+    queue, native = _trio("_entry_queue").EntryQueue, _thread.RLock
     initialize = queue.__init__
 
     def with_native_lock(self: Any) -> None:
@@ -96,7 +96,7 @@ class _CooperativeEpoll:
     def poll(self, timeout: float, max_events: int) -> Any:
         gevent: Any = sys.modules["gevent"]
         if timeout > 0:
-            import_module("gevent.select").select([self._epoll.fileno()], [], [], timeout)
+            gevent.select.select([self._epoll.fileno()], [], [], timeout)
         else:
             gevent.sleep(0)
         return self._epoll.poll(0, max_events)

@@ -12,14 +12,12 @@ import attrs
 
 from pyswarm.model import Network, Service, Task, TaskState
 from pyswarm.model.backoff import retry_note
-from pyswarm.model.label_settings import pause_after, schedule_of
 from pyswarm.model.session import NO_OVERLAY_LABEL
 from pyswarm.orchestrator.allocate import Allocator
-from pyswarm.orchestrator.approval import awaits_approval
+from pyswarm.orchestrator.conditions import service_note as service_note
 from pyswarm.orchestrator.diagnosis import FAILED, failed_before, last_failures, place_of
 from pyswarm.orchestrator.event_messages import describe_problem
 from pyswarm.orchestrator.place import Placer
-from pyswarm.orchestrator.schedules import next_run
 from pyswarm.orchestrator.task import is_wanted, may_hold_node
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.explain import Explainer, Explanation, Explanations
@@ -111,18 +109,3 @@ def unattached_network(view: Reader, task: Task) -> Network | None:
 
 def _is_new(task: Task) -> bool:
     return task.state is TaskState.NEW
-
-
-def service_note(service: Service) -> str:
-    """Return a note on a paused update with its reason, on an update that will pause, or on a job's
-    next run and the number of missed ones; "" if none applies."""
-    update, job = service.update_status, service.job_status
-    if update is not None and update.state.is_paused:
-        return update.message
-    if awaits_approval(service):
-        return f"the update pauses after {pause_after(service.spec)} of its slots"
-    schedule, next_at = schedule_of(service.spec), next_run(service)
-    if schedule is None or next_at is None or job is None:
-        return ""
-    missed = f", {job.missed} missed" if job.missed else ""
-    return f"runs next at {schedule.shown(next_at)}{missed}"

@@ -10,23 +10,14 @@ from __future__ import annotations
 
 import attrs
 
-from pyswarm.model.label_settings import pause_after
-from pyswarm.model.objects import Service, Task, UpdateStatus
+from pyswarm.model.objects import Service, Task
 from pyswarm.model.replace import replace
-from pyswarm.model.states import UpdateState
+from pyswarm.orchestrator.conditions import (
+    awaits_approval as awaits_approval,
+    waits_for_person as waits_for_person,
+)
 from pyswarm.orchestrator.task import endpoint_spec, missing_file
 from pyswarm.store import Reader
-
-
-def awaits_approval(service: Service) -> bool:
-    """Return whether an update of the service waits for approval, now or after its first slots."""
-    status = service.update_status
-    return (
-        status is not None
-        and status.state in (UpdateState.UPDATING, UpdateState.PAUSED)
-        and not 0.0 < status.held_at < status.resumed_at
-        and pause_after(service.spec) > 0
-    )
 
 
 def for_successor(service: Service, ended: Task, reader: Reader) -> Service:
@@ -38,11 +29,6 @@ def for_successor(service: Service, ended: Task, reader: Reader) -> Service:
     if ended.spec_version == service.spec_version:
         return service
     return approved_service(service, reader)
-
-
-def waits_for_person(status: UpdateStatus) -> bool:
-    """Return whether the update is paused because its settings say so, and not by failures."""
-    return status.state is UpdateState.PAUSED and 0.0 < status.held_at >= status.resumed_at
 
 
 def approved_service(service: Service, reader: Reader) -> Service:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Container, Iterable
+from typing import TYPE_CHECKING
 
 import attrs
 
@@ -25,11 +26,17 @@ from pyswarm.model import (
 from pyswarm.model.backoff import ended_by_itself
 from pyswarm.model.objects import UNHEALTHY
 from pyswarm.model.replicas import has_stopped, policy_in
-from pyswarm.orchestrator.approval import waits_for_person
+from pyswarm.orchestrator.conditions import (
+    has_never_run,
+    is_job,
+    is_pinned,
+    is_unplaced,
+    waits_for_person,
+)
 from pyswarm.orchestrator.event_messages import describe_error, describe_problem
-from pyswarm.orchestrator.schedules import has_never_run
-from pyswarm.orchestrator.task import is_job, is_pinned, is_unplaced
-from pyswarm.scheduler.explain import Explanation, Rejected, together
+
+if TYPE_CHECKING:
+    from pyswarm.scheduler.explain import Explanation, Rejected
 
 FAILED = (TaskState.FAILED, TaskState.REJECTED)
 
@@ -208,6 +215,8 @@ def _lack(rejected: list[Rejected], nodes: int) -> str:
     if len(rejected) > 1 and len(needs) == 1 and "" not in needs:
         who = "no node offers" if len(rejected) == nodes else f"{len(rejected)} nodes lack"
         return f"needs {next(iter(needs))}, which {who}"
+    from pyswarm.scheduler.explain import together  # commands load it only for a pending task
+
     first, *others = together(rejected)
     return f"{first}, …" if others else first
 

@@ -16,6 +16,11 @@ from pyswarm.model.label_settings import SCHEDULE, overlap_of, schedule_of
 from pyswarm.model.objects import JobStatus, Service
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskState
+from pyswarm.orchestrator.conditions import (
+    handled_until as handled_until,
+    has_never_run as has_never_run,
+    next_run as next_run,
+)
 from pyswarm.orchestrator.deadlines import Deadlines
 from pyswarm.orchestrator.reasons import because
 from pyswarm.orchestrator.task import has_ended
@@ -90,24 +95,9 @@ class Schedules:
         return found
 
 
-def handled_until(service: Service) -> float:
-    """Return up to when the schedule was carried out. Managers of older versions, which do not know
-    the schedule's label, recorded only when the job last ran."""
-    status = service.job_status
-    return 0.0 if status is None else status.scheduled_until or status.last_execution
-
-
 def is_from_wrong_clock(service: Service, wall: float) -> bool:
     """Return whether a clock was far ahead when the schedule was last carried out."""
     return handled_until(service) > wall + WRONG_S
-
-
-def next_run(service: Service) -> float | None:
-    """Return the job's next run, by the wall clock; None if it has no schedule."""
-    if SCHEDULE not in service.spec.labels or service.job_status is None:
-        return None
-    schedule = schedule_of(service.spec)
-    return schedule.after(handled_until(service)) if schedule is not None else None
 
 
 def run_due(tx: Transaction, service_id: str, wall: float) -> None:
@@ -148,10 +138,3 @@ def going_on(reader: Reader, service: Service) -> int:
 def may_overlap(service: Service) -> bool:
     """Return whether a run of the job is still in progress when the next one begins."""
     return SCHEDULE in service.spec.labels and overlap_of(service.spec) == "allow"
-
-
-def has_never_run(service: Service) -> bool:
-    """Return whether the job waits for its first run."""
-    status = service.job_status
-    idle = status is not None and not status.last_execution
-    return idle and schedule_of(service.spec) is not None

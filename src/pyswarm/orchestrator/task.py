@@ -18,16 +18,14 @@ from pyswarm.model.draining import MOVES_FORMAT, stays_for_successor
 from pyswarm.model.objects import Endpoint, Failure, KeptRoom, Node, Service, Task
 from pyswarm.model.references import named, names_in, references, with_names
 from pyswarm.model.replace import replace
-from pyswarm.model.specs import (
-    EndpointSpec,
-    Global,
-    GlobalJob,
-    Replicated,
-    ReplicatedJob,
-    RestartPolicy,
-    TaskSpec,
-)
+from pyswarm.model.specs import EndpointSpec, Global, Replicated, RestartPolicy, TaskSpec
 from pyswarm.model.states import NodeState, RestartCondition, TaskOrigin, TaskState, UpdateState
+from pyswarm.orchestrator.conditions import (
+    has_ended as has_ended,
+    is_job as is_job,
+    is_pinned as is_pinned,
+    is_unplaced as is_unplaced,
+)
 from pyswarm.orchestrator.fit import meets
 from pyswarm.scheduler.group import queued_at
 from pyswarm.scheduler.neighbours import on_neighbours
@@ -59,16 +57,6 @@ def is_global(service: Service) -> bool:
     return isinstance(service.spec.mode, Global)
 
 
-def is_job(service: Service) -> bool:
-    """Return whether the service's tasks are meant to end."""
-    return isinstance(service.spec.mode, (ReplicatedJob, GlobalJob))
-
-
-def is_pinned(service: Service) -> bool:
-    """Return whether the service's slots are nodes."""
-    return isinstance(service.spec.mode, (Global, GlobalJob))
-
-
 def tasks_of_slot(reader: Reader, service: Service, slot: int, node_id: str) -> list[Task]:
     """Return all tasks of one slot. A replicated job has a slot 0, with tasks on any node."""
     if slot or is_pinned(service):
@@ -76,19 +64,9 @@ def tasks_of_slot(reader: Reader, service: Service, slot: int, node_id: str) -> 
     return [task for task in reader.tasks_of_service(service.id) if task.slot == 0]
 
 
-def has_ended(task: Task) -> bool:
-    """Return whether the task was observed past RUNNING, and so will not run again."""
-    return task.state > TaskState.RUNNING
-
-
 def is_wanted(task: Task) -> bool:
     """Return whether the task should be running, or getting ready to run."""
     return task.desired_state <= TaskState.RUNNING
-
-
-def is_unplaced(task: Task) -> bool:
-    """Return whether the task still waits for its addresses or for a node."""
-    return task.state <= TaskState.PENDING and task.desired_state <= TaskState.COMPLETE
 
 
 def may_hold_node(task: Task) -> bool:

@@ -12,6 +12,7 @@ import pickle
 import sys
 from collections.abc import Mapping
 from functools import partial
+from pathlib import Path
 from types import FunctionType
 from typing import Any
 
@@ -51,19 +52,23 @@ class Launch:
     """The latest key that an earlier process reported; it replaces that of the arguments."""
 
 
-def pack(arguments: Mapping[str, Any]) -> dict[str, bytes]:
-    """Pickle each argument. Raises ``InvalidArgument`` for one that the child could not rebuild."""
+def pack(arguments: Mapping[str, Any]) -> tuple[dict[str, bytes], list[str]]:
+    """Return the pickle of each argument, and the ``sys.path`` with which they can be loaded.
+
+    Raises ``InvalidArgument`` for an argument that another process could not rebuild.
+    """
     packed = {}
+    path = [os.path.abspath(one) for one in sys.path if isinstance(one, str | os.PathLike)]
     for name, value in arguments.items():
         try:
-            _Pickler(data := io.BytesIO()).dump(value)
+            _Pickler(data := io.BytesIO(), path).dump(value)
         except Exception as problem:  # an object's own __reduce__ may raise anything
             raise InvalidArgument(
                 f"own_process=True cannot pass {name} to the node's process: {problem}",
                 hint=IMPORTABLE,
             ) from None
         packed[name] = data.getvalue()
-    return packed
+    return packed, path
 
 
 def unpack(arguments: Mapping[str, bytes]) -> dict[str, Any]:
@@ -81,9 +86,16 @@ def unpack(arguments: Mapping[str, bytes]) -> dict[str, Any]:
 
 
 class _Pickler(pickle.Pickler):
+    def __init__(self, file: io.BytesIO, path: list[str]) -> None:
+        super().__init__(file)
+        self._path = path
+
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, type | FunctionType):
             _check_importable(value)
+            # Tools such as pytest import modules from places that are not on the path.
+            if (root := _import_root(value.__module__)) and root not in self._path:
+                self._path.append(root)
         elif isinstance(value, Recreatable):
             args, kwargs = value._constructor_arguments()
             return partial(type(value), *args, **kwargs), ()
@@ -102,6 +114,11 @@ def _check_importable(value: type | FunctionType) -> None:
         raise pickle.PicklingError(f"{name} is defined in __main__, which that process never runs")
 
 
-def module_path() -> list[str]:
-    """Return ``sys.path`` for a process that may have another working directory."""
-    return [os.path.abspath(one) for one in sys.path if isinstance(one, str | os.PathLike)]
+def _import_root(module: str) -> str | None:
+    """Return the directory from which a module can be imported by its name, if there is one."""
+    if not (file := getattr(sys.modules.get(module), "__file__", None)):
+        return None
+    path = Path(file).absolute().with_suffix("")
+    parts = path.parent.parts if path.name == "__init__" else path.parts
+    names = tuple(module.split("."))
+    return str(Path(*parts[: -len(names)])) if parts[-len(names) :] == names else None

@@ -88,10 +88,11 @@ class NodeProcess:
         self._shared_directory = meeting.directory_of(state_dir) if shared else None
         timeout = given.get("timeout")
         self._timeout = math.inf if timeout is None else checked_timeout(timeout)
+        packed, self._module_path = pack(given)
         self._describe = partial(
             Launch,
             constructor=constructor,
-            arguments=pack(given),
+            arguments=packed,
             has_observer=observer is not None,
         )
         self._cwd = "/"
@@ -213,10 +214,10 @@ class NodeProcess:
                 log_event(self._name, "process.ended", "warning", {})
             return False
         try:
-            await child.send(self._launch())
+            await child.send(self._module_path, self._launch())
             while True:  # it listens only after its imports
-                was_attended, error = await self._attend(path)
-                if was_attended or child.has_exited:
+                _, error = await self._attend(path)
+                if error is not None or self._is_leaving or child.has_exited:
                     break
                 await trio.sleep(meeting.RETRY_S)
             await child.wait()

@@ -1,0 +1,84 @@
+"""Conditions that can be read from one service or task, without the store.
+
+Commands use them too, so this module imports neither the reconcilers nor the scheduler.
+"""
+
+from __future__ import annotations
+
+from pyswarm.model.label_settings import SCHEDULE, pause_after, schedule_of
+from pyswarm.model.objects import Service, Task, UpdateStatus
+from pyswarm.model.specs import Global, GlobalJob, ReplicatedJob
+from pyswarm.model.states import TaskState, UpdateState
+
+
+def is_job(service: Service) -> bool:
+    """Return whether the service's tasks are meant to end."""
+    return isinstance(service.spec.mode, (ReplicatedJob, GlobalJob))
+
+
+def is_pinned(service: Service) -> bool:
+    """Return whether the service's slots are nodes."""
+    return isinstance(service.spec.mode, (Global, GlobalJob))
+
+
+def has_ended(task: Task) -> bool:
+    """Return whether the task was observed past RUNNING, and so will not run again."""
+    return task.state > TaskState.RUNNING
+
+
+def is_unplaced(task: Task) -> bool:
+    """Return whether the task still waits for its addresses or for a node."""
+    return task.state <= TaskState.PENDING and task.desired_state <= TaskState.COMPLETE
+
+
+def awaits_approval(service: Service) -> bool:
+    """Return whether an update of the service waits for approval, now or after its first slots."""
+    status = service.update_status
+    return (
+        status is not None
+        and status.state in (UpdateState.UPDATING, UpdateState.PAUSED)
+        and not 0.0 < status.held_at < status.resumed_at
+        and pause_after(service.spec) > 0
+    )
+
+
+def waits_for_person(status: UpdateStatus) -> bool:
+    """Return whether the update is paused because its settings say so, and not by failures."""
+    return status.state is UpdateState.PAUSED and 0.0 < status.held_at >= status.resumed_at
+
+
+def handled_until(service: Service) -> float:
+    """Return up to when the schedule was carried out. Managers of older versions, which do not know
+    the schedule's label, recorded only when the job last ran."""
+    status = service.job_status
+    return 0.0 if status is None else status.scheduled_until or status.last_execution
+
+
+def next_run(service: Service) -> float | None:
+    """Return the job's next run, by the wall clock; None if it has no schedule."""
+    if SCHEDULE not in service.spec.labels or service.job_status is None:
+        return None
+    schedule = schedule_of(service.spec)
+    return schedule.after(handled_until(service)) if schedule is not None else None
+
+
+def has_never_run(service: Service) -> bool:
+    """Return whether the job waits for its first run."""
+    status = service.job_status
+    idle = status is not None and not status.last_execution
+    return idle and schedule_of(service.spec) is not None
+
+
+def service_note(service: Service) -> str:
+    """Return a note on a paused update with its reason, on an update that will pause, or on a job's
+    next run and the number of missed ones; "" if none applies."""
+    update, job = service.update_status, service.job_status
+    if update is not None and update.state.is_paused:
+        return update.message
+    if awaits_approval(service):
+        return f"the update pauses after {pause_after(service.spec)} of its slots"
+    schedule, next_at = schedule_of(service.spec), next_run(service)
+    if schedule is None or next_at is None or job is None:
+        return ""
+    missed = f", {job.missed} missed" if job.missed else ""
+    return f"runs next at {schedule.shown(next_at)}{missed}"
