@@ -1,10 +1,11 @@
 """Bugs that the simulators must find, planted in the product by tests alone."""
 
-from planted import formation_bugs, lock_bugs, raft_bugs, replica_bugs, swarm_bugs
+from planted import contention_bugs, formation_bugs, lock_bugs, raft_bugs, replica_bugs, swarm_bugs
 from planted.table import BUGS, hunt, violation
 
 __all__ = [
     "BUGS",
+    "contention_bugs",
     "formation_bugs",
     "hunt",
     "lock_bugs",

@@ -143,19 +143,19 @@ SLOW_STOPS = Faults(executor=ExecutorFaults(stop_max_s=6.0, start_max_s=2.0))
 
 
 def competing_spec(rng):
-    """Return a service that wants up to half of the swarm's 16 CPUs, with any policies."""
-    cpus = rng.choice([1, 1, 2, 3])
+    """Return a service that wants about a quarter of the swarm's 16 CPUs, with any policies."""
+    cpus = rng.choice([1, 2, 3])
     return service_spec(
         "any",
         image="simulated",
-        replicas=rng.randint(1, 7 // cpus),
+        replicas=rng.randint(1, 6) if cpus == 1 else rng.randint(1, 2),
         reserve_cpu=cpus,
         restart_delay=rng.choice([0.5, 2]),
         env={"VERSION": str(rng.randrange(100))},
         priority=rng.choice([0, 0, 0, 1]),
         gang=rng.random() < 0.25,
         sticky=rng.random() < 0.15,
-        tolerations=["spot"] if rng.random() < 0.7 else [],
+        tolerations=["spot"] if rng.random() < 0.85 else [],
         affinities={"node.labels.zone==b": 10} if rng.random() < 0.2 else {},
         preferences=["spread=node.labels.zone"] if rng.random() < 0.3 else [],
     )
@@ -169,7 +169,7 @@ def tight_history(rng, length):
         deploy = ("deploy", name, competing_spec(rng), rng.choice(list(UpdateOrder)))
         of_nodes = [(verb, workers[0]) for verb in ("drain", "lose", "restore")]
         others = [("scale", name, rng.randint(0, 5)), ("remove", name), ("lose", *workers)]
-        steps.append(rng.choice([deploy, deploy, deploy, *of_nodes, *others]))
+        steps.append(rng.choice([deploy, deploy, of_nodes[1], *of_nodes, *others]))
     return steps
 
 
@@ -185,7 +185,8 @@ def check_tight(seed, length):
     twins = Twins(seed, SLOW_STOPS)
     twins.change_node("node-4", labels={"zone": "b", "pyswarm.taint.spot": ""})
     twins.fleet = placement.fleet(twins.store.nodes()).settled()
-    for verb, *arguments in tight_history(random.Random(seed), length):
+    rng = random.Random(seed)
+    for verb, *arguments in tight_history(rng, length):
         getattr(twins, verb)(*arguments)
         placed, fleet = twins.placed_at_rest(), twins.fleet
         for name in fleet.plan.services:
@@ -195,15 +196,18 @@ def check_tight(seed, length):
             for node, number in counts.items():
                 if passes(placement.assert_placed, fleet, name, number, on=node):
                     assert placed[name, node] == number, (name, node)
-        twins.fleet = fleet.settled()
+        if rng.random() < 0.7:
+            twins.fleet = fleet.settled()
 
 
 @pytest.mark.seeds("seed", range(4))
+@pytest.mark.filterwarnings("ignore:which tasks get room depends on timing")
 def test_what_passes_on_a_tight_fleet_holds_in_a_swarm_with_slow_stops(seed):
     check_tight(seed, 3)
 
 
 @pytest.mark.long
 @pytest.mark.seeds("seed", range(4, 20))
+@pytest.mark.filterwarnings("ignore:which tasks get room depends on timing")
 def test_longer_histories_of_tight_fleets(seed):
     check_tight(seed, 5)

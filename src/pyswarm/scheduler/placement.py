@@ -26,6 +26,7 @@ from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.plugins import GuardedFilter, GuardedStrategy, Reads, Scope
 from pyswarm.scheduler.rankings import Rankings
 from pyswarm.scheduler.shape import Shape
+from pyswarm.scheduler.state import ClusterState
 from pyswarm.scheduler.strategy import (
     BinPack,
     LeastFragmentation,
@@ -388,8 +389,6 @@ class GroupPlacement(Rankings):
         group.text = None
 
     def _forget_pending(self, group: TaskGroup) -> None:
-        if not self.pending:
-            return
         pending = self.pending.get(group.shape)
         if pending is not None:
             pending.groups.pop(group.key, None)
@@ -418,8 +417,9 @@ class GroupPlacement(Rankings):
             self.load_changed.trim(len(self.by_id))
 
     def close(self, group: TaskGroup) -> None:
-        self._forget_pending(group)
-        super().close(group)
+        if self.pending:
+            self._forget_pending(group)
+        ClusterState.close(self, group)  # quicker than super(), and called for every group
 
     def reshape(self, group: TaskGroup) -> None:
         self._forget_pending(group)

@@ -256,7 +256,9 @@ class Scheduler(Contention):
     def _enqueue(self) -> None:
         if self.fresh:
             due = self.due
-            self.queue += [group.turn for group in self.fresh if group.key in due]
+            self.queue += [  # `TaskGroup.turn`, inlined
+                (-g.policy.priority, g.age, g._name, g.key) for g in self.fresh if g.key in due
+            ]
             self.fresh.clear()
             self.queue.sort(reverse=True)  # cheap: it is made of sorted runs
 

@@ -31,7 +31,7 @@ from pyswarm.scheduler.tree import Tree
 from pyswarm.scheduler.units import same_units
 from pyswarm.scheduler.view import ClusterView
 
-ASSIGNED, READY = TaskState.ASSIGNED, TaskState.READY
+PENDING, ASSIGNED, READY = TaskState.PENDING, TaskState.ASSIGNED, TaskState.READY
 RUNNING, COMPLETE = TaskState.RUNNING, TaskState.COMPLETE
 
 NEIGHBOURS_SLACK = 32  # unused constraints on neighbours that are tolerated
@@ -357,8 +357,11 @@ class ClusterState:
             or task.id in self.reservations.owners
         ):
             self.reservations.note(task)
-        if state is TaskState.PENDING:
-            self._wait(task)
+        if state is PENDING:
+            if task.node_id or task.desired_state > COMPLETE:
+                self._wait_outside_groups(task)
+            else:
+                self._wait_in_group(task)
             return
         self._leave(task.id)
         if ASSIGNED <= state <= RUNNING and task.node_id:
@@ -498,20 +501,18 @@ class ClusterState:
 
     # Waiting tasks
 
-    def _wait(self, task: Task) -> None:
+    def _wait_outside_groups(self, task: Task) -> None:
         if task.desired_state > COMPLETE:
             self._leave(task.id)
             if task.desired_state is TaskState.SHUTDOWN:
                 self.to_shut_down[task.id] = task
-        elif task.node_id:
+        else:
             known = self.preassigned.get(task.id)
             self.preassigned[task.id] = task
             if known is None or not self._same_needs(known, task):
                 self._leave_group(task.id)
                 self.preassigned_by_node.setdefault(task.node_id, {})[task.id] = None
                 self.preassigned_due[task.id] = None
-        else:
-            self._wait_in_group(task)
 
     def _wait_in_group(self, task: Task) -> None:
         group = self.waiting.get(task.id)
@@ -526,8 +527,9 @@ class ClusterState:
             group = self.groups[key] = self.new_group(key, task)
         else:
             group.put(task)
-        self.waiting[task.id] = group
-        self.make_due(group)
+        self.waiting[task.id] = self.due[key] = group
+        if not self.fresh or self.fresh[-1] is not group:  # make_due(), once for a run of tasks
+            self.fresh.append(group)
 
     def key_of(self, task: Task) -> GroupKey:
         """Return the key of the group that a task belongs to."""

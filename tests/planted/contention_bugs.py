@@ -1,0 +1,102 @@
+"""Bugs in the rules for contested room, which histories of ``workload="contention"`` must find."""
+
+from __future__ import annotations
+
+import importlib
+from typing import Any
+
+from planted.table import Patch, planted
+from pyswarm.scheduler import Scheduler, group
+from pyswarm.scheduler.backfill import Backfill
+from pyswarm.scheduler.preemption import Preemption
+from pyswarm.scheduler.reservations import Reservations, reservation_for
+
+rebalance = importlib.import_module("pyswarm.scheduler.rebalance")
+
+
+@planted("contention", finds="queue order")
+def serves_services_by_their_random_ids(patch: Patch) -> None:
+    """The age of a waiting task counts for nothing."""
+    enqueue = Scheduler._enqueue
+
+    def by_id(self: Scheduler) -> None:
+        for one in self.fresh:
+            one.age, one._name = 0.0, ""
+        enqueue(self)
+
+    patch.setattr(Scheduler, "_enqueue", by_id)
+    patch.setattr("pyswarm.scheduler.contention.queue_time", lambda task: 0.0)
+    patch.setattr(group, "queue_time", lambda task: 0.0)
+
+
+@planted("contention", finds="has lost its room")
+def frees_the_room_of_a_slot_that_is_updated(patch: Patch) -> None:
+    """The successor that an update creates keeps no room."""
+    patch.setattr("pyswarm.orchestrator.update.room_to_keep", lambda view, tasks: None)
+
+
+@planted("contention", finds="another slot keeps")
+def gives_kept_room_to_others(patch: Patch) -> None:
+    """Kept room is recorded in the task, but not set aside on the node."""
+    patch.setattr(Reservations, "restore_kept", lambda self, task_id: None)
+
+
+@planted("contention", finds="starvation")
+def lets_later_work_overtake_for_ever(patch: Patch) -> None:
+    """No waiting task reserves the room of jobs."""
+    patch.setattr(Scheduler, "_may_backfill", lambda self, groups: False)
+
+
+@planted("contention", finds="took the room of")
+def ignores_reservations(patch: Patch) -> None:
+    """A reservation is recorded in the task, but not set aside on the node."""
+
+    def record(self: Reservations, placeholder: Any) -> None:
+        self.reserved[placeholder.replaces] = placeholder.node_id
+
+    patch.setattr(Reservations, "reserve", record)
+
+
+@planted("contention", finds="too small")
+def reserves_for_a_task_that_never_fits(patch: Patch) -> None:
+    """A waiting task reserves any node."""
+
+    def first_node(self: Backfill, waiting: Any) -> None:
+        for _, task in waiting:
+            self.reservations[task.id] = reservation_for(task, self._state.node_at(0))
+
+    patch.setattr(Backfill, "search", first_node)
+
+
+@planted("contention", finds="gang updates")
+def stops_a_gangs_task_before_its_successor_has_room(patch: Patch) -> None:
+    """A gang is updated like any other service."""
+    patch.setattr("pyswarm.orchestrator.update._stops_only_with_room", lambda view, service: False)
+
+
+@planted("contention", finds="failing nodes")
+def returns_to_a_failing_node(patch: Patch) -> None:
+    """Recent failures do not affect the ranking."""
+    patch.setattr("pyswarm.scheduler.failures.Failures._update_penalty", lambda *_: None)
+
+
+@planted("contention", finds="needless victim")
+def preempts_every_lower_task_of_a_node(patch: Patch) -> None:
+    """No candidate is put back."""
+
+    def all_of_them(self: Preemption, trial: Any, waiting: Any, candidates: Any) -> Any:
+        return tuple(victim for victim, _ in candidates)
+
+    patch.setattr(Preemption, "_choose", all_of_them)
+
+
+@planted("contention", finds="local volumes")
+def moves_a_task_away_from_its_volume(patch: Patch) -> None:
+    """A rebalance does not look at mounts."""
+    patch.setattr(rebalance, "has_local_data", lambda task: False)
+
+
+@planted("contention", finds="needless move")
+def moves_tasks_between_equal_nodes(patch: Patch) -> None:
+    """A task moves whenever another node comes first in the ranking."""
+    patch.setattr(rebalance, "_advantage", lambda *_: (0, "it comes first"))
