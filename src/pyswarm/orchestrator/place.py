@@ -43,11 +43,12 @@ def load_scheduler(scheduler: Scheduler, view: Reader, tasks: Iterable[Task]) ->
 class Placer:
     """Writes the scheduler's decisions: ASSIGNED, or why a task stays PENDING."""
 
-    __slots__ = ("scheduler",)
+    __slots__ = ("scheduler", "_upgraded_in")
     watches: frozenset[str] = frozenset({"network", "node", "service", "swarm", "task"})
 
     def __init__(self, scheduler: Scheduler) -> None:
         self.scheduler: Scheduler = scheduler
+        self._upgraded_in = 0  # the version of a turn that has just raised the swarm's format
 
     @classmethod
     def rebuild(cls, view: Reader, now: float, make_scheduler: MakeScheduler = Scheduler) -> Placer:
@@ -65,18 +66,21 @@ class Placer:
 
     def wake_at(self) -> float | None:
         """Return 0.0 while decisions are left that did not fit into the last turn."""
-        return 0.0 if self.scheduler.is_due else None
+        return 0.0 if self.scheduler.is_due or self._upgraded_in else None
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
         """Tell the scheduler what changed, then write the decisions that fit into the turn."""
         sticky: dict[str, None] = {}  # services whose slots may have new nodes
         for change in changed:
             self._report(change)
-            if change.kind == "swarm":
-                self._reload_reservations(tx)
+            if change.kind == "swarm" and change.old and change.old.format != change.new.format:
+                self._upgraded_in = tx.version
             service = change.new if change.kind == "service" else None
             if service and (service.slot_nodes or self.scheduler.policy(change.id).is_sticky):
                 sticky[change.id] = None
+        if 0 < self._upgraded_in < tx.version:  # a new format applies from the next turn on
+            self._upgraded_in = 0
+            self._reload_reservations(tx)
         policies = self.scheduler.policies
         for decision in self.scheduler.schedule(now, max(0, tx.room), version=tx.version):
             new = decision.new

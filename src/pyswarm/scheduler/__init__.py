@@ -3,7 +3,7 @@
 :func:`plan` places services without a swarm; a leader runs a :class:`Scheduler`. Both take plain
 objects of :mod:`pyswarm.model`. To see how it works, read ``node`` (what is known of a node),
 ``shape`` (what a task needs), ``filters``, ``pools`` and ``tree`` (the ranking of nodes), then
-``state``, ``placement`` and ``scheduler``.
+``state``, ``placement``, ``reservations``, ``contention`` and ``scheduler``.
 """
 
 from __future__ import annotations

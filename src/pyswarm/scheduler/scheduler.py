@@ -184,10 +184,11 @@ class Scheduler(Contention):
 
     def _wake_pending(self, is_repeated: bool) -> Sequence[NodeInfo]:
         """Queue the pending groups that may get room; return the nodes that have freed some."""
-        freed = self._freed_nodes()
-        for pending in self.pending.values():
+        freed, freed_end = self._freed_nodes(), self.freed.end
+        # Without freed room no node can begin to pass, and the verdicts are updated afterwards.
+        for pending in self.pending.values() if freed or is_repeated or self.fewer_tasks else ():
             verdicts = pending.verdicts
-            if verdicts.catch_up(self.nodes, self.altered):
+            if verdicts.catch_up(self.nodes, self.altered, freed_end):
                 pending.stale = True
             if freed and self._may_reserve(pending, freed):
                 for group in pending.groups.values():
@@ -303,9 +304,10 @@ class Scheduler(Contention):
 
     def _give_reasons(self, decisions: list[Decision], limit: int) -> None:
         """Write the reasons of pending tasks, where they have changed."""
+        freed_end = self.freed.end
         for pending in self.pending.values():
             verdicts = pending.verdicts
-            changed = verdicts.catch_up(self.nodes, self.altered)
+            changed = verdicts.catch_up(self.nodes, self.altered, freed_end)
             newly_fits, verdicts.newly_fits = verdicts.newly_fits, False
             if newly_fits and verdicts.passing and self.on_neighbours:
                 # A task placed just now may let them fit. A gang also waits if some nodes pass.

@@ -16,6 +16,7 @@ from pyswarm.scheduler.filters import FILTERS, Filter, ShapeFilter
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.shape import Shape
 
+READY, RESOURCES = 0, 1  # indexes in FILTERS
 PASSES = len(FILTERS)
 REPLICAS = PASSES - 1  # the index of the one built-in filter that depends on the service
 
@@ -37,41 +38,30 @@ def first_rejection(info: NodeInfo, shape: Shape) -> int:
 class Verdicts:
     """The verdicts on all nodes for one shape."""
 
-    __slots__ = ("shape", "by_node", "counts", "position", "newly_fits")
+    __slots__ = ("shape", "by_node", "counts", "position", "newly_fits", "_freed")
 
     def __init__(self, shape: Shape) -> None:
         self.shape: Shape = shape
         self.by_node: dict[int, int] = {}
         self.counts: list[int] = [0] * (PASSES + 1)
         self.position: int = -1
+        self._freed = -1
         self.newly_fits: bool = False  # whether a node has begun to pass; reset by the reader
 
-    def catch_up(self, nodes: Sequence[NodeInfo | None], altered: ChangeLog) -> bool:
-        """Update the verdicts on nodes that changed; returns whether a reason may have changed.
-
-        It may if a verdict differs, or if a node that passes has changed, as custom filters then
-        decide about it.
-        """
-        if self.position == altered.end:
+    def catch_up(self, nodes: Sequence[NodeInfo | None], altered: ChangeLog, freed: int) -> bool:
+        """Update the verdicts on nodes that changed; returns whether there were any. ``freed`` is
+        the end of the log of nodes that may have more room."""
+        end, counts = altered.end, self.counts
+        if self.position == end:
+            return False
+        if self._freed == freed and counts[READY] + counts[RESOURCES] == len(self.by_node):
+            self.position = end  # all nodes were too full, and have only become fuller
             return False
         changed = altered.since(self.position)
-        self.position = altered.end
-        if not self.by_node:
-            self._judge_all(nodes)
-            return True
-        matters = changed is None
+        self.position, self._freed = end, freed
         for index in range(len(nodes)) if changed is None else changed:
-            before = self.by_node.get(index)
             self._judge(index, nodes[index])
-            matters = matters or before == PASSES or before != self.by_node.get(index)
-        return matters
-
-    def _judge_all(self, nodes: Sequence[NodeInfo | None]) -> None:
-        shape = self.shape
-        self.by_node = {info.index: first_rejection(info, shape) for info in nodes if info}
-        for verdict, count in Counter(self.by_node.values()).items():
-            self.counts[verdict] = count
-        self.newly_fits = self.newly_fits or self.passing > 0
+        return True
 
     def can_take(self, index: int) -> bool:
         """Return whether a node passes all filters but the limit of replicas."""
