@@ -49,19 +49,35 @@ class Verdicts:
         self.newly_fits: bool = False  # whether a node has begun to pass; reset by the reader
 
     def catch_up(self, nodes: Sequence[NodeInfo | None], altered: ChangeLog, freed: int) -> bool:
-        """Update the verdicts on nodes that changed; returns whether there were any. ``freed`` is
-        the end of the log of nodes that may have more room."""
-        end, counts = altered.end, self.counts
-        if self.position == end:
+        """Update the verdicts on nodes that changed; returns whether a reason may have changed.
+
+        It may if a verdict differs, or if a node that passes has changed, as custom filters then
+        decide about it. ``freed`` is the end of the log of nodes that may have more room.
+        """
+        if self.position == altered.end:
             return False
+        counts = self.counts
         if self._freed == freed and counts[READY] + counts[RESOURCES] == len(self.by_node):
-            self.position = end  # all nodes were too full, and have only become fuller
+            self.position = altered.end  # all nodes were too full, and have only become fuller
             return False
         changed = altered.since(self.position)
-        self.position, self._freed = end, freed
+        self.position, self._freed = altered.end, freed
+        if not self.by_node:
+            self._judge_all(nodes)
+            return True
+        matters = changed is None
         for index in range(len(nodes)) if changed is None else changed:
+            before = self.by_node.get(index)
             self._judge(index, nodes[index])
-        return True
+            matters = matters or before == PASSES or before != self.by_node.get(index)
+        return matters
+
+    def _judge_all(self, nodes: Sequence[NodeInfo | None]) -> None:
+        shape = self.shape
+        self.by_node = {info.index: first_rejection(info, shape) for info in nodes if info}
+        for verdict, count in Counter(self.by_node.values()).items():
+            self.counts[verdict] = count
+        self.newly_fits = self.newly_fits or self.passing > 0
 
     def can_take(self, index: int) -> bool:
         """Return whether a node passes all filters but the limit of replicas."""

@@ -150,4 +150,5 @@ def _stack(
     )
     prefix = "" if name else f"{UNNAMED}_"
     services = [attrs.evolve(s, name=s.name.removeprefix(prefix)) for s in stack.services.values()]
+    services.sort(key=lambda spec: spec.name)  # a swarm creates them at once, and serves by name
     return services, [Network(key, spec) for key, spec in stack.networks.items()]
