@@ -14,7 +14,7 @@ from pyswarm.scheduler.reservations import Reservations, reservation_for
 rebalance = importlib.import_module("pyswarm.scheduler.rebalance")
 
 
-@planted("contention", finds="queue order")
+@planted("contention", seed=1, finds="queue order")
 def serves_services_by_their_random_ids(patch: Patch) -> None:
     """The age of a waiting task counts for nothing."""
     enqueue = Scheduler._enqueue
@@ -29,25 +29,25 @@ def serves_services_by_their_random_ids(patch: Patch) -> None:
     patch.setattr(group, "queue_time", lambda task: 0.0)
 
 
-@planted("contention", finds="has lost its room")
+@planted("contention", seed=3, finds="has lost its room")
 def frees_the_room_of_a_slot_that_is_updated(patch: Patch) -> None:
     """The successor that an update creates keeps no room."""
     patch.setattr("pyswarm.orchestrator.update.room_to_keep", lambda view, tasks: None)
 
 
-@planted("contention", finds="another slot keeps")
+@planted("contention", seed=1, finds="another slot keeps")
 def gives_kept_room_to_others(patch: Patch) -> None:
     """Kept room is recorded in the task, but not set aside on the node."""
     patch.setattr(Reservations, "restore_kept", lambda self, task_id: None)
 
 
-@planted("contention", finds="starvation")
+@planted("contention", seed=23, finds="starvation")
 def lets_later_work_overtake_for_ever(patch: Patch) -> None:
     """No waiting task reserves the room of jobs."""
     patch.setattr(Scheduler, "_may_backfill", lambda self, groups: False)
 
 
-@planted("contention", finds="took the room of")
+@planted("contention", seed=1, finds="took the room of")
 def ignores_reservations(patch: Patch) -> None:
     """A reservation is recorded in the task, but not set aside on the node."""
 
@@ -57,7 +57,7 @@ def ignores_reservations(patch: Patch) -> None:
     patch.setattr(Reservations, "reserve", record)
 
 
-@planted("contention", finds="too small")
+@planted("contention", seed=5, finds="too small")
 def reserves_for_a_task_that_never_fits(patch: Patch) -> None:
     """A waiting task reserves any node."""
 

@@ -232,7 +232,12 @@ class Reference:
                 queue = [one for one in queue if one not in group]
         for task in self.waiting():
             if not task.node_id:
+                everybodys = self.reserved  # the group's own reservations are not in its way
+                self.reserved = [
+                    one for one in everybodys if one.service_id != task.service_id or not one.slot
+                ]
                 text = self.reason(list(self.nodes.values()), task)
+                self.reserved = everybodys
                 reasons[task.id] = f"no suitable node ({text})" if text else "no suitable node"
             elif task.id not in reasons:
                 self.tasks[task.id] = task = replace(task, reserved_on="")

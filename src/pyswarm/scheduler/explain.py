@@ -226,8 +226,9 @@ def _services(tasks: Iterable[Task]) -> tuple[str, ...]:
 def rejections_of(scheduler: Scheduler, group: TaskGroup) -> dict[str, tuple[Rejected, ...]]:
     """Return the nodes that cannot take a task of ``group``, by the first rejecting filter."""
     found: dict[str, list[Rejected]] = {}
+    own = scheduler.without_own_room(group)
     for info in scheduler.by_id.values():
-        rejected = rejection_of(scheduler, group, info)
+        rejected = rejection_of(scheduler, group, own.get(info.index, info))
         if rejected is not None:
             found.setdefault(rejected[0], []).append(rejected[1])
     filters = (*FILTERS, *scheduler.guarded_filters)
@@ -367,6 +368,7 @@ class Explainer:
                     behind=view.behind,
                 )
             # The task was created for this node, so other nodes do not matter.
+            info = info and scheduler.without_own_room(group).get(info.index, info)
             rejected = rejection_of(scheduler, group, info) if info is not None else None
             rejections = {rejected[0]: (rejected[1],)} if rejected is not None else {}
             behind = waits_behind(scheduler, group, task.node_id)

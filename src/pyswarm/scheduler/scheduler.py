@@ -34,9 +34,9 @@ from pyswarm.scheduler.filters import FILTERS, Filter, FilterFunction
 from pyswarm.scheduler.group import TaskGroup, Turn
 from pyswarm.scheduler.node import NodeInfo
 from pyswarm.scheduler.placement import NO_LIMIT, Decision, PendingShape
-from pyswarm.scheduler.reservations import is_reservation
+from pyswarm.scheduler.reservations import is_placeholder, is_reservation, without
 from pyswarm.scheduler.strategy import STRATEGIES, Strategy
-from pyswarm.scheduler.verdicts import REPLICAS, Verdicts, sentence
+from pyswarm.scheduler.verdicts import PASSES, REPLICAS, Verdicts, first_rejection, sentence
 
 MESSAGE_GANG = "the gang needs room for all its tasks at once"
 
@@ -336,19 +336,37 @@ class Scheduler(Contention):
                     new = group.tasks[task.id] = replace(task, err=text, status_at=self.now)
                     decisions.append(Decision(task, new))
 
+    def without_own_room(self, group: TaskGroup) -> dict[int, NodeInfo]:
+        """Return copies of the nodes on which room is set aside for a group, as if that room were
+        free, by index. It is not what keeps the group waiting."""
+        reservations, node_ids = self.reservations, dict[str, None]()
+        for task_id in group.tasks if reservations.owners else ():
+            if (room := reservations.kept.get(task_id)) is not None:
+                node_ids[room.node_id] = None
+            node_ids[reservations.reserved.get(task_id, "")] = None
+        return {
+            info.index: without(info, lambda t: is_placeholder(t) and t.replaces in group.tasks)
+            for info in filter(None, map(self.by_id.get, node_ids))
+        }
+
     def reason(self, group: TaskGroup, verdicts: Verdicts) -> str:
         """Return Swarm's message for a group that no node can take."""
+        own = self.without_own_room(group)
         if self.filters:
             counts: dict[Filter, int] = dict.fromkeys((*FILTERS, *self.guarded_filters), 0)
             for info in self.by_id.values():
-                rejected = self.rejected_by(info, group)
+                rejected = self.rejected_by(own.get(info.index, info), group)
                 if rejected is not None:
                     counts[rejected] += 1
             explanation = sentence(list(counts.items()))
         else:
-            numbers = list(zip(FILTERS, verdicts.counts, strict=False))
-            if group.max_replicas and verdicts.passing and not group.policy.is_gang:
-                numbers[REPLICAS] = (FILTERS[REPLICAS], verdicts.passing)
+            totals = list(verdicts.counts)
+            for index, info in own.items():
+                totals[verdicts.by_node[index]] -= 1
+                totals[first_rejection(info, group.shape)] += 1
+            numbers = list(zip(FILTERS, totals, strict=False))
+            if group.max_replicas and totals[PASSES] and not group.policy.is_gang:
+                numbers[REPLICAS] = (FILTERS[REPLICAS], totals[PASSES])
             explanation = sentence(numbers)
         if group.policy.is_gang:
             explanation = "; ".join(filter(None, (MESSAGE_GANG, explanation)))

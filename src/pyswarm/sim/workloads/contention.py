@@ -23,6 +23,7 @@ from pyswarm.model import (
     Service,
     service_spec,
 )
+from pyswarm.model.policies import policy_of
 from pyswarm.model.requests import CreateService, MoveTasks, RemoveService
 from pyswarm.node.rebalancing import better_places
 from pyswarm.sim.workloads.policies import PolicyWorkload
@@ -76,7 +77,8 @@ class ContentionWorkload(PolicyWorkload):
         return CreateService(spec)
 
     def _resize(self, store: Store) -> Any:
-        service = self._service(store)
+        gangs = [one for one in store.services() if policy_of(one.spec).gang_size]
+        service = self._rng.choice(gangs) if gangs else self._service(store)
         if service is None or not isinstance(service.spec.mode, Replicated):
             return None
         resources = ResourceRequirements(reservations=Resources(self._rng.choice(CPUS) * NANO))
