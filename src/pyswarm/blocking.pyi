@@ -755,7 +755,8 @@ class Cluster(Block[Cluster]):
         registry: ``REGISTRY.register(cluster.collector())``. Needs the extra ``metrics``.
 
         A scrape may come from any thread. Raises ``FailedPrecondition`` for a daemon's swarm: the
-        daemon serves its metrics itself (``--web``).
+        daemon serves its metrics itself (``--web``). With ``own_process`` a scrape waits for the
+        node, so a trio program scrapes from another thread, or passes ``own_thread=True``.
         """
     def plan(
         self,

@@ -565,11 +565,12 @@ class Cluster(ApiObject, Closeable, target="cluster"):
         registry: ``REGISTRY.register(cluster.collector())``. Needs the extra ``metrics``.
 
         A scrape may come from any thread. Raises ``FailedPrecondition`` for a daemon's swarm: the
-        daemon serves its metrics itself (``--web``).
+        daemon serves its metrics itself (``--web``). With ``own_process`` a scrape waits for the
+        node, so a trio program scrapes from another thread, or passes ``own_thread=True``.
         """
         from pyswarm.web.metrics import collector
 
-        return collector(self._backend, self.status, self._controllers)
+        return collector(self)
 
     @reads
     async def plan(

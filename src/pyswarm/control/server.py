@@ -51,6 +51,10 @@ from pyswarm.sdk.swarm import own_node
 CALLS_MAX = 1024  # calls and streams on one connection; a web application has one per viewer
 # the total size of the calls in flight on one connection
 QUESTIONS_BYTES_MAX = 2 * QUESTION_BYTES_MAX
+APPLICATION_FACTOR = 64
+"""How much higher those two limits are for an application's own node, since the application has a
+single connection for all its work, and may start thousands of calls at once."""
+
 ITEMS_MAX = 500
 """The number of items that are encoded or sent before other tasks get a turn."""
 
@@ -88,7 +92,9 @@ class ControlServer:
         host_methods: ApiObject | None = None,
         *,
         has_leader: Callable[[], bool] | None = None,
+        is_for_application: bool = False,
     ) -> None:
+        self._limit_factor = APPLICATION_FACTOR if is_for_application else 1
         self._has_leader = has_leader
         self._host = host
         self._host_methods = host_methods
@@ -106,7 +112,12 @@ class ControlServer:
         callers.client.set(caller)
         try:
             client = _Client(
-                self._host, self._make_cluster, self._host_methods, self._has_leader, frames
+                self._host,
+                self._make_cluster,
+                self._host_methods,
+                self._has_leader,
+                frames,
+                self._limit_factor,
             )
             await client.run(only_if_known=not self.accepts_new_clients)
         except* (BadFrame, *GONE) as problems:
@@ -126,7 +137,10 @@ class _Client:
         host_methods: ApiObject | None,
         has_leader: Callable[[], bool] | None,
         frames: Frames,
+        limit_factor: int,
     ) -> None:
+        self._calls_max = CALLS_MAX * limit_factor
+        self._bytes_max = QUESTIONS_BYTES_MAX * limit_factor
         self._has_leader = has_leader
         self._host = host
         self._host_methods = host_methods
@@ -186,7 +200,7 @@ class _Client:
         elif op in (Op.CALL, Op.OPEN, Op.TAKE):
             if number in self._calls:
                 raise BadFrame(f"call {number} is already in flight")
-            if self._running >= 2 * CALLS_MAX:
+            if self._running >= 2 * self._calls_max:
                 raise BadFrame("too many unanswered calls")
             scope = self._calls[number] = trio.CancelScope()
             self._running += 1
@@ -203,8 +217,10 @@ class _Client:
 
     def _has_room(self) -> bool:
         """Whether another call is accepted; the one just read is counted."""
-        calls = self._running + len(self._streams.keys() - self._calls.keys())
-        return calls <= CALLS_MAX and self._bytes <= QUESTIONS_BYTES_MAX
+        calls = self._running + len(self._streams)
+        if calls > self._calls_max:  # a stream with a call in flight counts once
+            calls -= sum(number in self._calls for number in self._streams)
+        return calls <= self._calls_max and self._bytes <= self._bytes_max
 
     async def _answer(
         self, scope: trio.CancelScope, number: int, job: Any, rest: list[Any], size: int
@@ -237,7 +253,7 @@ class _Client:
 
     async def _refuse(self, number: int, *rest: Any) -> list[Any]:
         raise ResourceExhausted(
-            f"more than {CALLS_MAX} calls and streams, or {QUESTIONS_BYTES_MAX} bytes of "
+            f"more than {self._calls_max} calls and streams, or {self._bytes_max} bytes of "
             "calls are in flight on one connection",
             hint="wait for an answer, or open another connection",
         )

@@ -6,7 +6,7 @@ existing dashboards work. The others begin with ``pyswarm_``.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -23,10 +23,11 @@ from pyswarm.durations import Histogram
 from pyswarm.ioutil.loops import ASK_TIMEOUT_S
 from pyswarm.model import Node, NodeState, Role, Service, Task, TaskState
 from pyswarm.orchestrator.diagnosis import BEHIND, node_problem, service_state, summarize
-from pyswarm.sdk.backends.protocols import Backend, NodeBackend, has_node, require, with_timeout
+from pyswarm.sdk.backends.protocols import NodeBackend, has_node, require, with_timeout
 from pyswarm.sdk.controllers import Controller, ControllerMetrics
 from pyswarm.sdk.raft_status import LogStatus
 from pyswarm.sdk.status import Status
+from pyswarm.web.feed import DashboardSource
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
@@ -65,22 +66,29 @@ class StatusCollector(Collector):
             yield from _of_controllers(controllers)
 
 
-def collector(
-    backend: Backend,
-    status: Callable[[], Awaitable[Status]],
-    controllers: Sequence[Controller] = (),
-) -> StatusCollector:
-    """See ``cluster.collector``. ``status`` asks a node that runs in another process."""
+def collector(cluster: DashboardSource) -> StatusCollector:
+    """See ``cluster.collector``."""
+    backend, controllers = cluster._backend, cluster._controllers
     require(backend, "collector")
     if has_node(backend):
         look = partial(backend.loop.ask, backend.current_status)
         read = partial(backend.loop.ask, partial(_contents, backend))
         return StatusCollector(look, read, controllers)
 
-    async def ask() -> Status:
-        return await with_timeout(status, ASK_TIMEOUT_S)
+    async def fetch_contents() -> Contents | None:
+        if not backend.is_manager:
+            return None
+        nodes, services, tasks = [
+            [one.value for one in await collection.list(stale=True)]
+            for collection in (cluster.nodes, cluster.services, cluster.tasks)
+        ]
+        return Contents(nodes, services, tasks, backend.cluster_time())
 
-    return StatusCollector(partial(backend.loop.call, ask), controllers=controllers)
+    return StatusCollector(
+        lambda: backend.loop.call(with_timeout, cluster.status, ASK_TIMEOUT_S),
+        lambda: backend.loop.call(with_timeout, fetch_contents, ASK_TIMEOUT_S),
+        controllers,
+    )
 
 
 def _contents(backend: NodeBackend) -> Contents | None:

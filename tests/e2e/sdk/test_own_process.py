@@ -141,6 +141,8 @@ def test_importable_parts_run_in_the_child_and_report_to_the_application(caplog,
             registry = CollectorRegistry()
             registry.register(cluster.collector())
             assert registry.get_sample_value("swarm_manager_services_total") == 2
+            assert registry.get_sample_value("pyswarm_service_tasks_wanted", {"service": "web"})
+            assert len(await asyncio.gather(*(web.refresh() for _ in range(2100)))) == 2100
             with pytest.raises(errors.FailedPrecondition, match="own_process"):
                 cluster.secrets.register_driver("vault", print)
 
