@@ -9,6 +9,7 @@ blocking or not. A primitive of the wrong event loop is recognized by the except
 
 from __future__ import annotations
 
+import linecache
 import sys
 import threading
 import traceback
@@ -145,13 +146,15 @@ def _with_causes(error: BaseException | None, seen: set[int]) -> Iterator[BaseEx
 
 def _describe_primitive(error: BaseException) -> str:
     """Return the function of asyncio or trio that the application called last, and from where."""
-    name, place = None, ""
+    name, source, place = None, "", ""
     for frame, line in traceback.walk_tb(error.__traceback__):
         package = frame.f_globals.get("__name__", "").partition(".")[0]
         if package in ("asyncio", "trio"):
             name = name or f"{package}.{frame.f_code.co_qualname}"
         elif package in ("pyswarm", "outcome"):
-            name, place = None, ""
+            name, source, place = None, "", ""
         else:
-            name, place = None, f" at {frame.f_code.co_filename}:{line}"
-    return (name or "the operation") + place
+            path = frame.f_code.co_filename
+            name, source, place = None, linecache.getline(path, line).strip(), f" at {path}:{line}"
+    # Awaiting a future, such as that of asyncio.gather, leaves no frame of its own.
+    return (name or (f"`{source}`" if source else "an awaited object")) + place

@@ -5,6 +5,9 @@ from __future__ import annotations
 import asyncio
 import gc
 import os
+import re
+import shlex
+import shutil
 import socket
 import subprocess
 import sys
@@ -12,6 +15,7 @@ import threading
 import time
 from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
 
 import pytest
 import trio
@@ -20,6 +24,8 @@ from pyswarm import CallableExecutor, Cluster
 from pyswarm.errors import FailedPrecondition, Unimplemented
 from pyswarm.testing import LocalSwarm, VirtualEventLoop
 from pyswarm.testing.virtual import event_loop
+
+ROOT = Path(__file__).parents[3]
 
 
 @dataclass(frozen=True)
@@ -238,6 +244,12 @@ async def sleep_under_asyncio():
     await asyncio.sleep(1)
 
 
+async def await_a_future():
+    future = asyncio.Future(loop=asyncio.BaseEventLoop())
+    future.get_loop().close()
+    await future
+
+
 async def sleep_under_trio_in_a_group():
     async with asyncio.TaskGroup() as group:
         group.create_task(trio.sleep(1))  # noqa: ASYNC105
@@ -278,6 +290,7 @@ def test_what_cannot_be_repeated_ends_a_test_under_asyncio(place, mistake, messa
         (in_a_controller, sleep_under_asyncio, r"asyncio\.sleep at .*test_virtual.* needs asyncio"),
         (in_a_task, lambda: asyncio.sleep(0), r"asyncio\.sleep needs asyncio"),
         (in_a_task, lambda: asyncio.Event().wait(), r"asyncio\.Event\.wait needs asyncio"),
+        (in_a_task, await_a_future, "`await future` at .* needs asyncio"),
         (in_a_controller, bind_and_ignore_errors, "a real socket"),
         (in_a_task, lambda: trio.run_process([sys.executable, "-c", ""]), "a subprocess"),  # noqa: ASYNC105
     ],
@@ -323,6 +336,17 @@ def test_a_swarm_outlasts_one_run_and_stops_with_its_loop():
     assert swarm.managers[0].is_leader
     loop.close()
     assert not trio.lowlevel.in_trio_run() and sys.get_asyncgen_hooks() == hooks
+
+
+def run_pytest(command, directory):
+    """Return the output of a pytest that has only the plugins which ``command`` names, and ours."""
+    return subprocess.run(
+        [sys.executable, "-m", *shlex.split(command), "-p", "pyswarm.testing.plugin"],
+        cwd=directory,
+        env={**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+        capture_output=True,
+        text=True,
+    ).stdout
 
 
 MARKED = """
@@ -395,12 +419,33 @@ def test_the_marker_chooses_the_loop_beside_other_plugins(
 ):
     pytest.importorskip(plugin)
     (tmp_path / "test_marked.py").write_text(MARKED + tests)
-    done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-p", "pyswarm.testing.plugin", *options.split()],
-        cwd=tmp_path,
-        env={**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
-        capture_output=True,
-        text=True,
-    )
-    assert f" {summary} in " in done.stdout.splitlines()[-1], done.stdout
-    assert "== 'neither'" in done.stdout and "seed0]' --swarm-seed=0" in done.stdout
+    output = run_pytest(f"pytest {options}", tmp_path)
+    assert f" {summary} in " in output.splitlines()[-1], output
+    assert "== 'neither'" in output and "seed0]' --swarm-seed=0" in output
+
+
+@pytest.fixture
+def example(tmp_path):
+    for name in "failover_operator.py", "test_failover_operator.py":
+        shutil.copy(ROOT / "examples" / name, tmp_path)
+    return tmp_path
+
+
+@pytest.mark.long
+def test_the_failover_operator_never_has_two_primaries(example):
+    output = run_pytest("pytest", example)
+    assert "= 100 passed in " in output, output
+
+
+@pytest.mark.long
+def test_the_race_in_the_guide_is_caught_and_replayed(example):
+    diff = re.search(r"```diff\n(.*?)```", (ROOT / "docs" / "testing.md").read_text(), re.S)[1]
+    old, new = ("".join(re.findall(rf"(?m)^[{sign}](.*\n)", diff)) for sign in "-+")
+    operator = example / "failover_operator.py"
+    assert old in operator.read_text()
+    operator.write_text(operator.read_text().replace(old, new))
+
+    output = run_pytest("pytest -x", example)
+    failure = re.search(r"AssertionError: version \d+ has the primaries .*", output)[0]
+    replayed = run_pytest(re.search(r"(?m)^pytest .* --swarm-seed=\d+$", output)[0], example)
+    assert failure in replayed and "= 1 failed in " in replayed
