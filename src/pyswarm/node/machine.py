@@ -445,7 +445,8 @@ class NodeMachine:
             answer(None, Unavailable(f"node {identity.node_id} is not a manager of this swarm"))
         else:
             assert self.manager is not None
-            self.manager.notices.forwarded(self._now)
+            follower = self.manager.member_id_of(identity.node_id)
+            self.manager.notices.forwarded(self._now, follower, is_alone=leadership.is_idle)
             self.manager.expedite(identity.node_id)
             leadership.submit(request, answer)
 

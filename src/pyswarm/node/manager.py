@@ -408,9 +408,13 @@ class Manager:
 
     def expedite(self, node_id: str) -> None:
         """Send a spare replica its entries at once for a moment, since a caller there waits."""
+        if (member_id := self.member_id_of(node_id)) is not None:
+            self.replica.expedite(member_id)
+
+    def member_id_of(self, node_id: str) -> int | None:
+        """Return a node's id in the Raft group, or None if it is not a member."""
         node = self.store.node(node_id)
-        if node is not None and node.manager is not None:
-            self.replica.expedite(node.manager.member_id)
+        return node.manager.member_id if node is not None and node.manager is not None else None
 
     # -- leadership -----------------------------------------------------------------------------
 

@@ -2,8 +2,9 @@
 
 Every append carries the commit index. Without a next append, the leader sends a separate notice,
 which wakes each follower a second time for one entry. While a single caller writes back to back,
-the leader therefore holds the notice briefly, so that the next append replaces it. In all other
-cases it is sent at once, because watchers on the followers wait for it.
+the leader therefore holds the notice briefly, so that the next append replaces it. The follower
+that forwards that caller's requests is exempt, because the caller may read its store. In all other
+cases the notice is sent at once, because watchers on the followers wait for it.
 """
 
 from __future__ import annotations
@@ -17,8 +18,8 @@ HOLD_S = 0.002
 counts as back to back."""
 
 FORWARDED_S = 1.0
-"""No notice is held for this long after a forwarded request, whose caller may read its follower's
-store as soon as it has the reply."""
+"""For this long after a forwarded request, a local one holds no notice: there are several
+callers."""
 
 
 class CommitNotices:
@@ -34,14 +35,17 @@ class CommitNotices:
 
     def requested(self, now: float, *, is_alone: bool) -> None:
         """Note a request of a local caller; ``is_alone`` if the leader has no other work."""
-        holds = is_alone and self._prompt_until <= now < self.due_at
+        self._hold(is_alone and self._prompt_until <= now < self.due_at, None)
+
+    def forwarded(self, now: float, follower: int | None, *, is_alone: bool) -> None:
+        """Note a request that the Raft member ``follower`` has forwarded."""
+        self._prompt_until = now + FORWARDED_S
+        self._hold(is_alone and now < self.due_at, follower)
+
+    def _hold(self, holds: bool, exempt: int | None) -> None:
+        self._replica.always_tell(exempt)
         if holds != self._replica.keeps_news:
             self._replica.keeps_news = holds
-
-    def forwarded(self, now: float) -> None:
-        """Note a request that a follower has forwarded."""
-        self._prompt_until = now + FORWARDED_S
-        self.requested(now, is_alone=False)
 
     def committed(self, now: float) -> None:
         """Note that the leader has settled a turn."""

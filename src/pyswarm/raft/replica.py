@@ -195,6 +195,11 @@ class Replica:
     def keeps_news(self, value: bool) -> None:
         self._s.keeps_news, self.is_idle = value, False
 
+    def always_tell(self, id: MemberID | None) -> None:
+        """Exempt one member from ``keeps_news``, in place of the one that was exempt before."""
+        if id != self._s.always_told:
+            self._s.always_told, self.is_idle = id, False
+
     @property
     def has_news(self) -> bool:
         """Whether messages about a commit were held back in the last call of ``ready``."""

@@ -43,7 +43,7 @@ def pump(s: State) -> None:
             if p.commit_sent >= commit or p.commit_sent >= p.match:
                 continue
             known = p.match if p.match < commit else commit
-            if s.keeps_news:
+            if s.keeps_news and p.id != s.always_told:
                 s.has_news = True
             else:
                 p.commit_sent = known
@@ -104,7 +104,8 @@ def on_append_reply(s: State, m: AppendReply) -> bool:
             push_transfer(s)
     if log.commit_index > log.applied_index or p.next <= log.last_index or s.messages:
         return False
-    return p.state is REPLICATE and (s.has_news or p.commit_sent >= log.commit_index)
+    is_held = s.has_news and p.id != s.always_told
+    return p.state is REPLICATE and (is_held or p.commit_sent >= log.commit_index)
 
 
 def measure_round(s: State, p: Progress) -> None:

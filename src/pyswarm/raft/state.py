@@ -153,6 +153,7 @@ class State:
 
         self.keeps_news = self.has_news = False
         """See ``Replica.keeps_news``."""
+        self.always_told: MemberID | None = None
         self.messages: list[Message] = []
         self.after_sync: list[Message] = []
         self.snapshot_to_save: Snapshot | None = None

@@ -40,7 +40,7 @@ from pyswarm.errors import Cancelled, Compacted, DeadlineExceeded, SwarmError, U
 from pyswarm.executors.bridge import ExecutorBridge, open_bridge
 from pyswarm.ids import new_id
 from pyswarm.ioutil.clock import LagMonitor, SystemClock, simulated_clock
-from pyswarm.ioutil.concurrency import ConcurrencyHint
+from pyswarm.ioutil.concurrency import BurstHint, ConcurrencyHint
 from pyswarm.ioutil.observe import Counters, Observer, SafeObserver, log_event
 from pyswarm.ioutil.outcomes import doubted, note_write, with_unknown_outcome
 from pyswarm.ioutil.temporary import has_temporary_directory
@@ -76,7 +76,7 @@ from pyswarm.node import (
 from pyswarm.node.calls import HandOver
 from pyswarm.node.inputs import gathered
 from pyswarm.node.manager import MANAGERS
-from pyswarm.node.messages import RaftPacket
+from pyswarm.node.messages import ForwardReply, ForwardRequest, RaftPacket
 from pyswarm.node.turn import APPLIED
 from pyswarm.raft import RaftConfig, Snapshot
 from pyswarm.runtime.callers import current_caller
@@ -111,6 +111,8 @@ GONE, CRASHED = ("left", "removed"), "crashed"
 
 STOP_SLACK_S = 5.0
 """The time to stop that a node gets beyond its tasks' longest grace period."""
+
+_FORWARDING = (ForwardRequest, ForwardReply)
 
 
 class _Late(Exception):
@@ -153,6 +155,7 @@ class RunningNode:
         """The common prefix of this run's request ids; a number follows it."""
         self._next_request = 0
         self._concurrency = ConcurrencyHint()
+        self._forwards = BurstHint()
         self._rested_at = float("-inf")
         self._change_listeners: dict[Callable[[], None], None] = {}
         self._sealer: tuple[Any, Sealer] | None = None
@@ -280,7 +283,7 @@ class RunningNode:
         began = self.clock.realtime()  # unlike the monotonic clock, it counts a suspend
         left, retries, is_in_doubt = timeout_s, 0, False
         while True:
-            is_sent = False
+            is_sent, term = False, self._committed_term()
             try:
                 if is_in_doubt and self.clock.realtime() - began > RECORDS_CERTAIN_S:
                     store = await self._current_store(left)
@@ -302,9 +305,22 @@ class RunningNode:
                 if is_in_doubt and not (is_sent and self._was_decided_in_turn(error)):
                     raise doubted(error)  # noqa: B904  (it sets the cause)
                 raise
-            await trio.sleep(pause * (0.5 + self._rng.random()))
+            await self._wait_for_new_term(term, pause * (0.5 + self._rng.random()))
             left = max(deadline - self.clock.monotonic(), 0.001)
         raise forgotten_error()
+
+    def _committed_term(self) -> int:
+        """Return the term of the last entry that this node knows to be committed."""
+        manager = self.machine.manager
+        return 0 if manager is None else manager.replica.committed_position[2]
+
+    async def _wait_for_new_term(self, term: int, longest: float) -> None:
+        """Pause between two attempts, but only until a new leader has committed something. By the
+        end of an election, the back-off has grown to a large part of the election's own time."""
+        with trio.move_on_after(longest):
+            await trio.lowlevel.checkpoint()
+            while self.halted is None and self._committed_term() == term:
+                await self.wait_changed()
 
     def _was_decided_in_turn(self, error: SwarmError) -> bool:
         """Return whether the leader has recorded a refusal, so that it holds for every attempt.
@@ -388,9 +404,14 @@ class RunningNode:
         if tap is not None:
             tap(identity, addr, message)
         elif self.driver.waiting < INBOX_MAX:  # otherwise it is dropped, as any message may be
-            # A commit waits for Raft's messages, so they skip the switch to the driver's task. In
-            # memory, the caller is another node in the middle of its own step.
-            is_urgent = type(message) is RaftPacket and self._is_over_sockets
+            # A caller waits for Raft's messages and for a forwarded request, so they skip the
+            # switch to the driver's task, unless several requests can share a turn. In memory, the
+            # sender is another node in the middle of its own step.
+            kind = type(message)
+            is_urgent = self._is_over_sockets and (
+                kind is RaftPacket
+                or (kind in _FORWARDING and self._forwards.is_alone(self.clock.monotonic()))
+            )
             (self.driver.act if is_urgent else self.driver.post)(FromPeer(identity, addr, message))
 
     def _perform(self, effect: Effect) -> None:

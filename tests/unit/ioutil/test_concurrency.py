@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pyswarm.ioutil.concurrency import RECENT_S, ConcurrencyHint
+from pyswarm.ioutil.concurrency import RECENT_S, BurstHint, ConcurrencyHint
 
 SOON = RECENT_S / 4
 LATER = RECENT_S * 2
@@ -29,3 +29,9 @@ def test_who_comes_soon_after_another_has_company() -> None:
 def test_company_lasts_a_moment_whoever_comes() -> None:
     visits = ("a", 0.0), ("b", SOON), ("b", SOON), ("b", SOON), ("b", LATER), ("b", SOON)
     assert told(*visits) == [False, True, True, True, False, False]
+
+
+def test_a_message_is_alone_unless_there_was_a_burst_recently() -> None:
+    hint = BurstHint()
+    times = (1.0, 1.001, 1.00101, 1.01, 2.0)
+    assert [hint.is_alone(at) for at in times] == [True, True, False, False, True]

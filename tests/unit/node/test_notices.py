@@ -38,13 +38,18 @@ def test_only_back_to_back_writes_hold_the_notice_and_only_briefly() -> None:
     assert entries_behind(bench) == 0
 
 
-def test_no_notice_is_held_while_a_follower_forwards_requests() -> None:
+def test_a_follower_that_forwards_a_request_learns_of_its_commit_at_once() -> None:
     bench = rested()
     write(bench, "m1", "first")
     write(bench, "m1", "second")
-    for via in ("m2", "m1", "m2"):
+    for via, behind in (("m2", 1), ("m2", 1), ("m3", 1), ("m1", 0), ("m3", 1)):
         write(bench, via, f"via {via} at {bench['m1'].store.version}")
-        assert entries_behind(bench) == 0
+        assert bench[via].store.version == bench["m1"].store.version
+        assert entries_behind(bench) == behind
+    bench.now += HOLD_S
+    bench.step("m1", Wake(bench.wall(bench["m1"])))
+    bench.pump()
+    assert entries_behind(bench) == 0
 
 
 def test_a_read_on_a_follower_includes_a_commit_whose_notice_is_held() -> None:

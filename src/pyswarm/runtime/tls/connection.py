@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from pyswarm.ca.certificate import load_bundle
 from pyswarm.errors import InvalidArgument
 from pyswarm.ioutil.channel import Channel
+from pyswarm.ioutil.concurrency import BurstHint
 from pyswarm.model import Identity
 from pyswarm.runtime.tls import wire
 from pyswarm.runtime.tls.credentials import peer_of
@@ -35,7 +36,7 @@ IDLE_S = 300.0
 ANONYMOUS_S = 30.0  # the timeout for a peer without a certificate, request and answer included
 RETIRE_S = 1.0  # how long a replaced connection still receives
 DRAIN_S = 1.0  # how long a node that stops waits until its last messages are sent
-_URGENT = wire.Lane.LOG
+_URGENT, _COMMON = wire.Lane.LOG, wire.Lane.COMMON
 Broken: tuple[type[Exception], type[Exception], type[Exception]] = (
     trio.BrokenResourceError,
     trio.ClosedResourceError,
@@ -66,6 +67,7 @@ class Connection:
         self.last_sent_at: float = self.began
         self.last_message: float = self.began
         self._has_work = trio.Event()
+        self._bursts = BurstHint()
         self._is_writing = False
         self._is_idle = False  # the writer sleeps, and everything before has been sent
         self._reader = FrameReader(wire.ANONYMOUS_BYTES_MAX)
@@ -126,10 +128,14 @@ class Connection:
     def put_bytes(self, lane: wire.Lane, data: bytes) -> bool:
         """Queue an encoded message. Return False if there is no room.
 
-        A Raft message leaves at once if the writer is idle, because a commit waits for it. Other
-        messages wait for the writer, which sends several with one system call.
+        A Raft message leaves at once if the writer is idle, because a commit waits for it. So
+        does an ordinary message that comes alone, such as a forwarded request. The rest waits for
+        the writer, which sends several with one system call.
         """
-        if self._is_idle and lane <= _URGENT and len(data) <= FRAGMENT_BYTES_MAX:
+        is_prompt = lane <= _URGENT or (
+            lane is _COMMON and self._bursts.is_alone(trio.current_time())
+        )
+        if self._is_idle and is_prompt and len(data) <= FRAGMENT_BYTES_MAX:
             self.last_sent_at = trio.current_time()
             if not self.channel.send(whole_fragment(lane, data)):
                 self.wake()
