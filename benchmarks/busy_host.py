@@ -25,6 +25,7 @@ from typing import Any
 import harness
 from harness import Row, row
 from harness.processes import Child, answer, free_ports
+from harness.traffic import OnHost
 
 from pyswarm.blocking import Cluster
 
@@ -61,12 +62,18 @@ def work_as_told() -> None:
         answer(mode)
 
 
-def options(state_dir: str, own_process: bool) -> dict[str, Any]:
-    return {"state_dir": state_dir, "listen_addr": "127.0.0.1:0", "own_process": own_process}
+def options(root: str, number: int, own_process: bool) -> dict[str, Any]:
+    """Return a node's options. Each has its own address, on which it opens the published port."""
+    return {
+        "state_dir": f"{root}/{number}",
+        "listen_addr": f"127.0.0.{number}:0",
+        "executor": OnHost(),
+        "own_process": own_process,
+    }
 
 
-def leader(state_dir: str, own_process: bool, port: int) -> None:
-    with Cluster.init(name="host", **options(state_dir, own_process)) as cluster:
+def leader(root: str, own_process: bool, port: int) -> None:
+    with Cluster.init(name="host", **options(root, 1, own_process)) as cluster:
         cluster.services.create(
             "echo",
             command=[sys.executable, "-c", ECHO],
@@ -78,8 +85,8 @@ def leader(state_dir: str, own_process: bool, port: int) -> None:
         work_as_told()
 
 
-def follower(state_dir: str, own_process: bool, addr: str, token: str) -> None:
-    with Cluster.join(addr, token, **options(state_dir, own_process)):
+def follower(root: str, own_process: bool, addr: str, token: str) -> None:
+    with Cluster.join(addr, token, **options(root, 2, own_process)):
         answer("joined")
         sys.stdin.read()
 
@@ -96,10 +103,10 @@ def swarm(own_process: bool, seconds: float, rounds: int) -> Iterator[Row]:
     with ExitStack() as stack:
         state = stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True))
         (port,) = free_ports(1)
-        host = stack.enter_context(Child(leader, f"{state}/1", own_process, port))
+        host = stack.enter_context(Child(leader, state, own_process, port))
         join = host.read()
-        stack.enter_context(Child(follower, f"{state}/2", own_process, *join)).read()
-        cluster = stack.enter_context(Cluster.join(*join, **options(f"{state}/3", own_process)))
+        stack.enter_context(Child(follower, state, own_process, *join)).read()
+        cluster = stack.enter_context(Cluster.join(*join, **options(state, 3, own_process)))
         other = stack.enter_context(Child(work_as_told))
         client = stack.enter_context(socket.create_connection(("127.0.0.1", port)))
 
