@@ -75,7 +75,7 @@ def removes_a_replica_that_gives_up_its_vote(patch: Patch) -> None:
     patch.setattr(voters, "DemoteMember", RemoveMember)
 
 
-@planted("replicas", seed=1, finds=NO_RETURN)
+@planted("replicas", seed=3, finds="a failed voter is replaced")
 def never_replaces_a_failed_voter(patch: Patch) -> None:
     """A voter that has lost its disk keeps its vote, although a spare is there."""
     patch.setattr(MemberState, "has_failed", False)

@@ -61,6 +61,7 @@ JOIN_S = 2.0  # how long a replica waits for the answer to its join request
 DNS_LAG_MAX_S = 4.0
 REMOVE_AFTER_S = 5.0  # shorter than in production, so that histories reach it
 OUTAGE_S = 25.0  # long enough for a replica to be declared down, and then removed
+REPLACED_WITHIN_S = 12.0  # a stale DNS answer, a join and the leader's patience, with some slack
 RESTART_S = 2.0  # a restart that must not cost a replica its vote
 UNREACHABLE = NoAnswer("unreachable", "simulated")
 
@@ -195,7 +196,10 @@ class ReplicaWorkload(Workload):
         else:
             self._delete(host)
             self._add_replica()
-        yield
+        end = self._world.now + REPLACED_WITHIN_S
+        yield from _until(lambda: self._is_healthy() or self._world.now >= end)
+        if self._is_calm and not self._is_healthy():
+            self._violate("a failed voter is replaced", f"{host.name} still has its vote")
 
     def _outage(self, rng: Rng) -> Steps:
         """Take a replica away until the swarm has given up on it. It may keep running meanwhile."""
