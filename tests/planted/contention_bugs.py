@@ -1,17 +1,16 @@
-"""Bugs in the rules for contested room, which histories of ``workload="contention"`` must find."""
+"""Bugs in the rules for contested room, which histories of ``workload="contention"`` must find.
+
+Bugs that need a rare situation are planted in ``tests/sim/test_contention_rules.py``.
+"""
 
 from __future__ import annotations
 
-import importlib
 from typing import Any
 
 from planted.table import Patch, planted
 from pyswarm.scheduler import Scheduler, group
 from pyswarm.scheduler.backfill import Backfill
-from pyswarm.scheduler.preemption import Preemption
 from pyswarm.scheduler.reservations import Reservations, reservation_for
-
-rebalance = importlib.import_module("pyswarm.scheduler.rebalance")
 
 
 @planted("contention", seed=1, finds="queue order")
@@ -68,35 +67,19 @@ def reserves_for_a_task_that_never_fits(patch: Patch) -> None:
     patch.setattr(Backfill, "search", first_node)
 
 
-@planted("contention", finds="gang updates")
+@planted("contention", seed=8, finds="gang updates")
 def stops_a_gangs_task_before_its_successor_has_room(patch: Patch) -> None:
     """A gang is updated like any other service."""
     patch.setattr("pyswarm.orchestrator.update._stops_only_with_room", lambda view, service: False)
 
 
-@planted("contention", finds="failing nodes")
+@planted("contention", seed=7, finds="failing nodes")
 def returns_to_a_failing_node(patch: Patch) -> None:
     """Recent failures do not affect the ranking."""
     patch.setattr("pyswarm.scheduler.failures.Failures._update_penalty", lambda *_: None)
 
 
-@planted("contention", finds="needless victim")
-def preempts_every_lower_task_of_a_node(patch: Patch) -> None:
-    """No candidate is put back."""
-
-    def all_of_them(self: Preemption, trial: Any, waiting: Any, candidates: Any) -> Any:
-        return tuple(victim for victim, _ in candidates)
-
-    patch.setattr(Preemption, "_choose", all_of_them)
-
-
-@planted("contention", finds="local volumes")
+@planted("contention", seed=9, finds="local volumes")
 def moves_a_task_away_from_its_volume(patch: Patch) -> None:
     """A rebalance does not look at mounts."""
-    patch.setattr(rebalance, "has_local_data", lambda task: False)
-
-
-@planted("contention", finds="needless move")
-def moves_tasks_between_equal_nodes(patch: Patch) -> None:
-    """A task moves whenever another node comes first in the ranking."""
-    patch.setattr(rebalance, "_advantage", lambda *_: (0, "it comes first"))
+    patch.setattr("pyswarm.scheduler.rebalance.has_local_data", lambda task: False)

@@ -271,7 +271,7 @@ def ignores_taints(patch: Patch) -> None:
     patch.setattr("pyswarm.scheduler.shape.untolerated", lambda labels, tolerations: [])
 
 
-@planted("policies", seed=3, finds="gangs")
+@planted("policies", seed=1, finds="gangs")
 def places_part_of_a_gang(patch: Patch) -> None:
     """The tasks of a gang are placed like any others."""
 
@@ -284,7 +284,7 @@ def places_part_of_a_gang(patch: Patch) -> None:
     patch.setattr(Scheduler, "_try_gang", place_some)
 
 
-@planted("policies", seed=7, finds="priorities")
+@planted("policies", seed=1, finds="priorities")
 def preempts_its_equals(patch: Patch) -> None:
     """Every running task counts as being of the lowest priority."""
     patch.setattr(

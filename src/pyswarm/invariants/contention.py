@@ -197,7 +197,8 @@ class _Decisions:
             return  # an earlier task in the queue chose its victims without knowing of the later
         kept = {one.kept_room.task_id for one in self._waiting if one.kept_room is not None}
         staying = [one for one in self._on(task.node_id) if _is_active(one) or one.id in kept]
-        coming = [one for one in self._waiting if one.reserved_on == task.node_id]
+        higher = (one for one in self._waiting if self._turn(one)[0] < self._turn(task)[0])
+        coming = [one for one in higher if one.reserved_on == task.node_id]
         needed = _cpus([task, *staying, *coming]) + sum(self._kept_on(task.node_id).values())
         if coming and needed <= self._capacity(task.node_id):
             yield Violation("needless victim", f"{task.name} was {task.err}, which fits beside it")

@@ -1,0 +1,59 @@
+"""The invariants of contested room find bugs in situations that random histories rarely reach."""
+
+from functools import partial
+
+import pytest
+
+from pyswarm.invariants.contention import check_contention
+from pyswarm.model.requests import MoveTasks
+from pyswarm.node import control
+from pyswarm.node.rebalancing import better_places
+from pyswarm.testing.placement import fleet, node, requests, service
+
+
+def deploy(spec):
+    return partial(requests.deploy, spec)
+
+
+def rebalance(tx, context):
+    moves = tuple((one.task_id, one.target_id) for one in better_places(tx))
+    control.run(tx, MoveTasks(moves), context)
+
+
+A, B, C = (node(name, cpus=4) for name in "abc")
+ONE_ON_C = fleet([A, B, C], [service("web")]).pause("a", "b").settled()
+SCHEDULER = "pyswarm.scheduler"
+
+# The invariant, a fleet, its requests, and the bug: what to replace, and by what.
+CASES = [
+    (
+        "needless victim",
+        fleet([A], [service("batch", replicas=4, reserve_cpu=1)]),
+        [deploy(service("urgent", reserve_cpu=1, priority=1))],
+        (f"{SCHEDULER}.preemption.Preemption._choose", lambda *a: tuple(v for v, _ in a[-1])),
+    ),
+    (
+        "needless move",
+        ONE_ON_C.restore("b").scale("web", 2).restore("a"),
+        [rebalance],
+        (f"{SCHEDULER}.rebalance._advantage", lambda *_: (0, "the nodes are equal")),
+    ),
+]
+
+
+def violated(before, actions):
+    preview, found = before._new_preview(), set()
+    for action in actions:
+        preview.turn(action)
+        found |= {one.invariant for one in check_contention(preview.store, preview.commits[-1])}
+        preview.settle()
+    return found
+
+
+@pytest.mark.parametrize(
+    ("invariant", "before", "actions", "bug"), CASES, ids=[c[0] for c in CASES]
+)
+def test_a_planted_bug_violates_its_invariant(invariant, before, actions, bug, monkeypatch):
+    assert violated(before, actions) == set()
+    monkeypatch.setattr(*bug)
+    assert invariant in violated(before, actions)
