@@ -332,6 +332,31 @@ class _NamedTuple(_Collection):
         return self._cls(*[at(f"[{i}]", one.read, item) for i, (one, item) in self._paired(data)])
 
 
+_ORDER_TAG = "OrderedDict "
+"""JSON is stored with sorted keys, so this tag lists the position of each key among them."""
+
+
+def _sorted_keys(data: dict[Any, Any]) -> list[Any]:
+    return sorted(data, key=lambda key: untag(key)[1])
+
+
+def _with_order_tag(data: dict[Any, Any]) -> Tagged:
+    positions = {key: position for position, key in enumerate(_sorted_keys(data))}
+    order = ",".join(str(positions[key]) for key in data)
+    return Tagged(_ORDER_TAG + order, {key: data[key] for key in positions})
+
+
+def _in_tagged_order(tag: str, data: dict[Any, Any]) -> dict[Any, Any]:
+    keys = _sorted_keys(data)
+    ordered = [keys[int(position)] for position in tag.removeprefix(_ORDER_TAG).split(",")]
+    return {key: data[key] for key in ordered} | data
+
+
+def _class_name(tag: str) -> str:
+    """Return a tag without the details that follow its class, such as a time zone."""
+    return tag.partition(" ")[0]
+
+
 class _Mapping:
     def __init__(self, hint: Any, format: Format) -> None:
         cls = get_origin(hint) or hint
@@ -355,6 +380,8 @@ class _Mapping:
         }
         if len({untag(key)[1] for key in data}) < len(value):
             raise ConversionError("two keys would be stored as the same string")
+        if self._format == "json" and type(value) is OrderedDict and data:
+            return _with_order_tag(data)
         return _tagged_unless(self._cls, value, data)
 
     def _write_key(self, key: Any) -> Any:
@@ -370,11 +397,13 @@ class _Mapping:
     def read(self, data: Any) -> Any:
         tag, data = untag(data)
         _expect(data, dict, self._cls.__name__)
+        if tag.startswith(_ORDER_TAG):
+            data = _in_tagged_order(tag, data)
         items = {}
         for key, item in data.items():
             step = f"[{untag(key)[1]!r}]"
             items[at(step, self._read_key, key)] = at(step, self._values.read, item)
-        cls = _class_named(tag, _MAPPINGS, self._cls)
+        cls = _class_named(_class_name(tag), _MAPPINGS, self._cls)
         if cls is defaultdict:
             factory = get_origin(self._hints[1]) or self._hints[1]
             is_class = isinstance(factory, type) and factory not in (Any, types.UnionType)
@@ -559,7 +588,7 @@ class _Untyped:
 
     def read(self, data: Any) -> Any:
         tag, plain = untag(data)
-        cls = datetime if tag.startswith(_ZONE_TAG) else _BUILT_IN.get(tag, type(plain))
+        cls = _BUILT_IN.get(_class_name(tag), type(plain))
         if cls is type(plain) and cls not in (list, dict):
             return plain
         if cls not in _BUILT_IN.values():
@@ -576,9 +605,18 @@ class _Union:
         self._format: Format = format
 
     @cached_property
+    def _hints(self) -> list[Any]:
+        return sorted(map(_unwrapped, get_args(self._hint)), key=_name_of)
+
+    @cached_property
     def _members(self) -> list[tuple[Any, _Converter]]:
-        hints = sorted(map(_unwrapped, get_args(self._hint)), key=_name_of)
-        return [(get_origin(hint) or hint, _converter(hint, self._format)) for hint in hints]
+        return [(get_origin(hint) or hint, _converter(hint, self._format)) for hint in self._hints]
+
+    @cached_property
+    def _generic_members(self) -> dict[str, _Converter]:
+        """The members by names such as ``list[Disk]``, for values whose class fits several."""
+        generic = filter(get_args, self._hints)
+        return {_name_of(hint): _converter(hint, self._format) for hint in generic}
 
     @cached_property
     def _keeps_integers(self) -> bool:
@@ -598,6 +636,11 @@ class _Union:
                 return data
             except ConversionError as error:
                 errors.append((cls, error))
+        for name, member in self._generic_members.items():
+            with suppress(ConversionError):
+                data = Tagged(name, untag(at("", member.write, value))[1])
+                if self._returns(data, value):
+                    return data
         raise self._error(errors, value)
 
     def _returns(self, data: Any, value: Any) -> bool:
@@ -610,6 +653,8 @@ class _Union:
         tag, plain = untag(data)
         if not tag and type(plain) is int and self._keeps_integers:
             return plain
+        if tag in self._generic_members:
+            return at("", self._generic_members[tag].read, plain)
         errors = []
         for cls, member in sorted(
             self._members, key=lambda one: _misfit(one[0], one[1], tag, plain)
@@ -636,9 +681,9 @@ def _name_of(hint: Any) -> str:
 
 def _misfit(cls: Any, member: _Converter, tag: str, data: Any) -> tuple[int, int]:
     """Rank a member of a union for some data. The lowest is tried first."""
-    if tag and _name_of(cls) == tag.partition(" ")[0]:
+    if tag and _name_of(cls) == _class_name(tag):
         return 0, 0
-    if tag and isinstance(cls, type) and issubclass(_BUILT_IN.get(tag, object), cls):
+    if tag and isinstance(cls, type) and issubclass(_BUILT_IN.get(_class_name(tag), object), cls):
         return 1, 0
     if type(data) is dict and (isinstance(member, _Record) or is_model(cls)):
         names = (

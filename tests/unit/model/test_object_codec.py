@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import enum
 import json
+from collections import OrderedDict
 from datetime import UTC, date, datetime
 from typing import Any, Self
 
@@ -208,3 +209,29 @@ def test_classes_in_a_status_become_plain_data() -> None:
     assert decode_status(encode_status(Database("16")))["spares"] == []
     with pytest.raises(InvalidArgument, match=r"not plain data.*\['a'\]\[0\]"):
         encode_status({"a": [object()]})
+
+
+@pytest.mark.parametrize("hint", [OrderedDict, dict, Any, OrderedDict[Any, Any] | list[int] | None])
+@pytest.mark.parametrize("keys", [["b", "c", "a"], ["a", "b"], [2, 10, (1,)]])
+def test_an_ordered_dict_keeps_its_order(hint, keys) -> None:
+    cls = dataclasses.make_dataclass("Pipeline", [("steps", hint)])
+    codec, stored = ObjectCodec(cls), b""
+    for order in keys, keys[::-1]:
+        steps = OrderedDict((key, (index,)) for index, key in enumerate(order))
+        stored = codec.encode(cls(steps), stored)
+        assert codec.decode(stored, "build") == cls(steps)
+        assert decode_status(encode_status({"steps": steps})) == {"steps": steps}
+
+
+@dataclasses.dataclass
+class Memory:
+    size: int
+
+
+@pytest.mark.parametrize("part", [Disk(1), Memory(1)])
+def test_a_union_tells_collections_of_similar_classes_apart(part) -> None:
+    hint = list[Disk] | list[Memory] | dict[str, Disk] | dict[str, Memory]
+    cls = dataclasses.make_dataclass("Machine", [("parts", hint)])
+    codec = ObjectCodec(cls)
+    for parts in [part], {"first": part}:
+        assert codec.decode(codec.encode(cls(parts)), "one") == cls(parts)
