@@ -93,3 +93,13 @@ async def trio_service(task) -> None:
         await trio.sleep_forever()
     finally:
         task.log("stopped")
+
+
+def fork_twice() -> list[int]:
+    """Return the exit codes of a child that raises ``SystemExit`` and of one that returns."""
+    if os.fork() == 0:
+        raise SystemExit(3)
+    first = os.wait()[1]
+    if os.fork() == 0:
+        return []
+    return [os.waitstatus_to_exitcode(status) for status in (first, os.wait()[1])]

@@ -43,13 +43,18 @@ def answer(name: str) -> NoReturn:
     # The function's own output goes to stderr, so that it cannot get between the reply's lines.
     output = os.fdopen(os.dup(1), "w")
     os.dup2(2, 1)
+    pid = os.getpid()
     try:
         reply = _call(name)
     except BaseException as error:
+        if os.getpid() != pid:
+            raise  # a child that the function has forked ends as it would in any program
         reply = pack({"error": _described(error)})
     for stream in (sys.stdout, sys.stderr):
         with suppress(OSError, ValueError):
             stream.flush()
+    if os.getpid() != pid:
+        os._exit(0)  # only the original process replies
     text = b2a_base64(reply, newline=False).decode()
     output.write("\n")  # an interpreter's start-up code may have left a line open
     for at in range(0, len(text), LINE_CHARACTERS):

@@ -148,6 +148,10 @@ def test_call_runs_async_functions_in_their_own_loop(cluster) -> None:
     assert cluster.call.options(reserve_cpu=0.1)("remote_functions:with_trio", value=[1]) == [1]
 
 
+def test_a_forked_child_of_the_function_sends_no_result(cluster) -> None:
+    assert cluster.call(remote.fork_twice) == [3, 0]
+
+
 def test_call_reports_the_remote_exception(cluster) -> None:
     with pytest.raises(RemoteError) as caught:
         cluster.call(remote.fail, "key")
