@@ -117,7 +117,8 @@ class Credentials:
         these roots.
 
         Any role is accepted: a node may stop between a change of its role and its next certificate.
-        So are any dates: an expired certificate is replaced, and the clock may be wrong.
+        So are any dates: an expired certificate is replaced, and the clock may be wrong. Only an
+        expired root raises ``FailedPrecondition``, because it can sign no replacement.
         """
         certificate = self.certificate
         found = certificate.identity
@@ -131,10 +132,16 @@ class Credentials:
             raise ForeignCertificate(
                 f"the certificate is that of node {found.node_id}, this is {identity.node_id}"
             )
+        bundle = self.root_pem + self.coming_pem
         try:
-            roots = RootCA.load(self.root_pem + self.coming_pem)
+            roots = RootCA.load(bundle)
             roots.verify(self.chain_pem, max(now, certificate.not_before), allow_expired=True)
         except CertificateRejected as problem:
+            if all(root.not_valid_after_utc.timestamp() < now for root in load_bundle(bundle)):
+                raise FailedPrecondition(
+                    "the swarm's root certificate has expired, according to this host's clock",
+                    hint="check the date of this host; a root must be rotated before it expires",
+                ) from None
             raise ForeignCertificate(
                 f"the roots that the node trusts do not vouch for its own certificate: {problem}"
             ) from None

@@ -7,6 +7,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from pyswarm.ca import RootCA
 from pyswarm.ca.certificate import load_bundle
+from pyswarm.errors import FailedPrecondition
 from pyswarm.model import Identity, Role
 from pyswarm.runtime.tls.clocks import ClockRefused, check_clock
 from pyswarm.runtime.tls.credentials import Credentials
@@ -41,3 +42,12 @@ def test_clocks_that_do_not(theirs: float, ours: float, said: str) -> None:
     assert str(refused.value) == (
         f"by this node's clock the certificates of the manager at m:1 {said}"
     )
+
+
+def test_an_expired_root_is_not_blamed_on_the_files_of_a_node() -> None:
+    identity = Identity("n", Role.MANAGER, "s")
+    credentials = Credentials.signed_by(ROOT, identity, NOW, 90 * DAY)
+    credentials.check_own(identity, ROOT.not_after - DAY)
+    with pytest.raises(FailedPrecondition, match="root certificate has expired") as refused:
+        credentials.check_own(identity, ROOT.not_after + DAY)
+    assert "check the date" in refused.value.hint
