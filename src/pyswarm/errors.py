@@ -30,6 +30,15 @@ def shown(value: object) -> str:
     return text if len(text) < SHOWN_MAX else text[: SHOWN_MAX - 3] + "…"
 
 
+def exception_text(error: BaseException) -> str:
+    """Format an application's exception as ``Class: message``, even if its ``__str__`` raises."""
+    try:
+        message = str(error)
+    except Exception:
+        message = "<exception str() failed>"
+    return f"{type(error).__name__}: {message}"
+
+
 class SwarmError(Exception):
     """The base class. ``str(error)`` is the message, ``hint`` the next step, ``details`` plain
     data."""

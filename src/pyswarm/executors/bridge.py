@@ -55,7 +55,7 @@ from pyswarm.dataplane.host_ports import DNS, HostPorts
 from pyswarm.dataplane.hosts_files import TaskNames
 from pyswarm.dataplane.port_discovery import port_failure
 from pyswarm.dataplane.rootless import NodeNetworks, obstacle
-from pyswarm.errors import SwarmError
+from pyswarm.errors import SwarmError, exception_text
 from pyswarm.executors.api_socket import mounts_own_socket, with_api_socket
 from pyswarm.executors.health import HealthWatch
 from pyswarm.executors.ownership import reserve_executor
@@ -224,7 +224,7 @@ class ExecutorBridge:
             return OperationDone(task_id, operation, error=failure)
         except Exception as error:
             logger.exception("executor: %s of task %s failed", operation, task_id)
-            reason = f"{type(error).__name__}: {error}"
+            reason = exception_text(error)
             return OperationDone(task_id, operation, error=TaskFailed(reason))
         return OperationDone(task_id, operation, result)
 

@@ -63,7 +63,9 @@ def list_objects(
     ``accepted``), ``state``, ``slot``. Nodes: ``role``, ``membership``, ``availability``,
     ``state``, ``node_label``. Networks: ``driver``. Raises ``InvalidArgument`` for an unknown one.
     """
-    wanted = {key: _values(value) for key, value in (filters or {}).items() if value is not None}
+    wanted = {
+        key: _values(key, value) for key, value in (filters or {}).items() if value is not None
+    }
     tests = []
     for key, values in wanted.items():
         test = _FILTERS.get((kind, key)) or _FILTERS.get(("", key))
@@ -77,7 +79,12 @@ def list_objects(
     ]
 
 
-def _values(value: Any) -> list[Any]:
+def _values(key: str, value: Any) -> list[Any]:
+    if isinstance(value, Mapping):  # iterating over it would silently ignore its values
+        raise InvalidArgument(
+            f"{key} must be a string or a list of strings, not a mapping",
+            hint=f'write {key}="key=value"' if key.endswith("label") else "",
+        )
     if isinstance(value, (str, int)):
         return [value]
     return list(value)

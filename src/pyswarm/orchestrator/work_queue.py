@@ -104,6 +104,11 @@ class WorkQueue:
             failures.note_retry(now)
         return id
 
+    def put_back(self, id: str, now: float) -> None:
+        """Queue an object again that was taken but got no call, unless it has been removed."""
+        if self._busy.pop(id, None) is not None:
+            self._add(id, now)
+
     def succeeded(self, id: str, now: float, again_at: float | None = None) -> None:
         """End a call. The object gets another one at ``again_at`` at the latest."""
         self._failures.pop(id, None)

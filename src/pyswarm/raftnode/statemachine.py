@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Protocol, TypeAlias, TypeVar, runtime_checkable
 
-from pyswarm.errors import FailedPrecondition, InvalidArgument
+from pyswarm.errors import FailedPrecondition, InvalidArgument, exception_text
 from pyswarm.raft import SlicePacker, split_chunks, unpack_slices
 
 if TYPE_CHECKING:  # type variables have defaults only since Python 3.13
@@ -96,7 +96,7 @@ def machine_errors(machine: object, method: str) -> Iterator[None]:
     except MachineFailed:
         raise
     except Exception as error:
-        what = f"raised {type(error).__name__}: {error}"
+        what = f"raised {exception_text(error)}"
         raise MachineFailed(machine, method, what) from error
 
 

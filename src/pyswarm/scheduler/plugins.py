@@ -18,6 +18,7 @@ from numbers import Real
 from operator import attrgetter
 from typing import Any, cast
 
+from pyswarm.errors import exception_text
 from pyswarm.scheduler.filters import Filter, counted
 from pyswarm.scheduler.group import TaskGroup
 from pyswarm.scheduler.node import NodeInfo
@@ -176,5 +177,5 @@ def _check_answer(answer: object, expected: str) -> None:
 
 
 def _failure(plugin: str, node: NodeInfo, error: Exception) -> str:
-    text = f"{type(error).__name__}: {error}"[:ERROR_CHARACTERS_MAX]
+    text = exception_text(error)[:ERROR_CHARACTERS_MAX]
     return f"{plugin} failed on {node.name}: {text}"

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 import trio
 
-from pyswarm.errors import InvalidArgument, shown
+from pyswarm.errors import InvalidArgument, exception_text, shown
 from pyswarm.ioutil.loops import call_user
 from pyswarm.ioutil.observe import log_event
 from pyswarm.model import replace
@@ -76,7 +76,7 @@ class Watch:
                     return None
                 selected += _checked_names(names)
         except Exception as error:  # a needless call is harmless, and a missing one is not
-            fields = {"watch": self.kind, "error": f"{type(error).__name__}: {error}", "exc": error}
+            fields = {"watch": self.kind, "error": exception_text(error), "exc": error}
             log_event(self.backend.node_id, "controller.watch-failed", "warning", fields)
             return None
         return selected

@@ -24,6 +24,7 @@ from pyswarm.errors import (
     InvalidArgument,
     NotFound,
     Unavailable,
+    exception_text,
 )
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.errorgroups import beside, plain_errors
@@ -52,6 +53,7 @@ if TYPE_CHECKING:
 ERROR_CHARACTERS_MAX = 2048  # of an object's `error`; the log has the whole traceback
 BATCH_OUTCOMES_MAX, BATCH_BYTES_MAX = 1000, MIB  # of one request; a turn takes about as much
 BATCH_S = 0.02  # how long an outcome waits for those of other calls, to share their commit
+REQUEUE_MIN_S = 0.01  # without a pause, a loop of calls would fill a core and stop virtual time
 RETRY_S = 0.5  # the pause after a request that found no leader
 
 SLOW_S = 30.0
@@ -67,7 +69,7 @@ class Requeue:
     """Return this from ``reconcile`` or ``finalize`` to be called again after a delay."""
 
     after: float | str
-    """Seconds, or a duration such as ``"5m"``."""
+    """Seconds, or a duration such as ``"5m"``. The delay is at least 10 ms."""
     status: object = None
     """The new status, as ``reconcile`` would have returned it."""
 
@@ -148,7 +150,7 @@ def _outcome_of(result: object, resource: Resource, observed_generation: int) ->
     """Interpret a function's result. Raises ``InvalidArgument`` if it cannot be stored."""
     again_at = None
     if isinstance(result, Requeue):
-        again_at = trio.current_time() + parse_duration(result.after)
+        again_at = trio.current_time() + max(parse_duration(result.after), REQUEUE_MIN_S)
         result = result.status
     status = resource.status if result is None else encode_status(result)
     STATUS_BYTES.check(len(status))
@@ -165,7 +167,6 @@ class _Call:
         self.stop = StopSignal(lease._backend.loop)
         self.callback = Callback(self.stop, lease.ttl)
         self.is_slow = self.is_obsolete = False
-        self.ended = trio.Event()
 
     def cancel(self) -> None:
         """Cancel the call, because its object is being removed."""
@@ -239,8 +240,8 @@ class _ActiveController(Generic[S]):
         self.queue = core.WorkQueue()
         self._has_work = trio.Event()
         self.calls: dict[str, _Call] = {}  # by the object's id, oldest first
-        self._predecessors: dict[str, _Call] = {}
-        """The calls of removed objects, by name. A new object of that name waits for their end."""
+        self._successors: dict[str, list[str]] = {}
+        """For each name that has a call, the ids of newer objects of that name that wait for it."""
         self._recorder = _Recorder(self._requests, lambda: bool(self.calls or self.queue))
         self._recorded: dict[str, _Outcome] = {}
         """Outcomes that are stored, until the watch shows them."""
@@ -288,7 +289,6 @@ class _ActiveController(Generic[S]):
                 del self._ids[name]
             if call is not None:
                 call.cancel()
-                self._predecessors.setdefault(name, call)
         elif before is None or before.generation != resource.generation:
             self._ids[name] = id
             self.queue.changed(id, now)
@@ -310,6 +310,10 @@ class _ActiveController(Generic[S]):
             self.queue.advance(now)
             while len(self.calls) < self._control.concurrency and (id := self.queue.take(now)):
                 resource = self._mirror.objects[id]
+                if (name := _name_of(resource)) in self._successors:
+                    self._successors[name].append(id)
+                    continue
+                self._successors[name] = []
                 if (recorded := self._recorded.get(id)) is not None:
                     resource = recorded.applied_to(resource)
                 self.calls[id] = _Call(resource, self._lease, self._control.timeout)
@@ -334,17 +338,19 @@ class _ActiveController(Generic[S]):
         try:
             outcome = await self._attempt(call)
         except Exception as problem:
-            error = truncated(f"{type(problem).__name__}: {problem}", ERROR_CHARACTERS_MAX)
+            error = truncated(exception_text(problem), ERROR_CHARACTERS_MAX)
             outcome = _Outcome(resource, resource.observed_generation, resource.status, error)
             if error != resource.error:
                 self._log("controller.failed", resource, error=error, exc=problem)
         self._end(call, outcome)
-        if outcome is None:
-            return  # the object is gone, and stays busy until the watch shows that
-        if call.is_slow or outcome.applied_to(resource) != resource:
-            await self._store(outcome)
-        await call.callback.wait_ended()  # an object never has two calls at once
-        self._release(outcome)
+        if outcome is not None:  # a removed object stays busy until the watch shows its removal
+            if call.is_slow or outcome.applied_to(resource) != resource:
+                await self._store(outcome)
+            await call.callback.wait_ended()  # a name never has two calls at once
+            self._release(outcome)
+        for id in self._successors.pop(_name_of(resource)):
+            self.queue.put_back(id, trio.current_time())
+        self._has_work.set()
 
     async def _attempt(self, call: _Call) -> _Outcome | None:
         """Reconcile or finalize an object; return None once it is removed."""
@@ -366,9 +372,6 @@ class _ActiveController(Generic[S]):
         handle = ObjectHandle(cluster._backend, self._control.objects._codec, call.resource)
         handle._stop = call.stop
         with call.scope:
-            predecessor = self._predecessors.get(_name_of(call.resource), call)
-            if predecessor is not call:
-                await predecessor.ended.wait()
             await trio.lowlevel.checkpoint_if_cancelled()
             return await call.callback.run(function, handle, cluster)
         if call.is_obsolete:
@@ -378,9 +381,6 @@ class _ActiveController(Generic[S]):
     def _end(self, call: _Call, outcome: _Outcome | None) -> None:
         """Give the place of a call to the next one."""
         del self.calls[call.resource.id]
-        if self._predecessors.get(name := _name_of(call.resource)) is call:
-            del self._predecessors[name]
-        call.ended.set()
         self._owner._durations.add(trio.current_time() - call.began_at)
         self._owner._errors += bool(outcome and outcome.error)
         self._has_work.set()
@@ -400,7 +400,6 @@ class _ActiveController(Generic[S]):
             self.queue.failed(id, now, is_outdated=current.generation != outcome.seen.generation)
         else:
             self.queue.succeeded(id, now, outcome.again_at)
-        self._has_work.set()
 
     def _log(self, event: str, resource: Resource, **fields: object) -> None:
         about = {"kind": resource.spec.kind, "object": core.object_name(resource)}

@@ -20,7 +20,7 @@ import attrs
 import trio
 
 from pyswarm.backoff import backoffs
-from pyswarm.errors import DeadlineExceeded, LeaseLost, SwarmError, Unavailable
+from pyswarm.errors import DeadlineExceeded, LeaseLost, SwarmError, Unavailable, exception_text
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.calls import nothing
 from pyswarm.ioutil.clock import lease_clock, simulated_clock
@@ -313,7 +313,7 @@ async def holding(
             if lease._has_expired() and prevailing(problem, lost := lease._lost_error()) is lost:
                 raise lost from problem
             if reports_errors:
-                error = truncated(f"{type(problem).__name__}: {problem}", core.ERROR_CHARACTERS_MAX)
+                error = truncated(exception_text(problem), core.ERROR_CHARACTERS_MAX)
             raise
         finally:
             renewing.cancel()  # its task ends while the release is committed

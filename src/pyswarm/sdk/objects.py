@@ -309,7 +309,7 @@ def checked_name(name: str) -> str:
 
 def _label_filters(label: str | Sequence[str]) -> list[str]:
     labels = [*label] if isinstance(label, Iterable) and not isinstance(label, str) else [label]
-    if not all(isinstance(one, str) for one in labels):
+    if isinstance(label, Mapping) or not all(isinstance(one, str) for one in labels):
         raise InvalidArgument(
             f"label must be a string or a list of strings, not {shown(label)}",
             hint='write label="key" or label="key=value"',

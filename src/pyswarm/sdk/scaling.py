@@ -14,7 +14,7 @@ from typing import Any
 import attrs
 import trio
 
-from pyswarm.errors import InvalidArgument, NotFound, Unimplemented
+from pyswarm.errors import InvalidArgument, NotFound, Unimplemented, exception_text
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.errorgroups import beside
 from pyswarm.ioutil.loops import call_user
@@ -64,7 +64,7 @@ class Autoscaler(ApiObject):
                 self._note(problem)
 
     def _note(self, problem: Exception) -> None:
-        self.last = f"{type(problem).__name__}: {problem}"
+        self.last = exception_text(problem)
         if self.last != self._problem:
             self._problem = self.last
             fields = {"service": self.service.name, "error": self.last, "exc": problem}

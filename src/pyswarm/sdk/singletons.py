@@ -14,7 +14,14 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from pyswarm.backoff import backoff
-from pyswarm.errors import FailedPrecondition, InvalidArgument, PermissionDenied, SwarmError, shown
+from pyswarm.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    PermissionDenied,
+    SwarmError,
+    exception_text,
+    shown,
+)
 from pyswarm.exports import exported_by
 from pyswarm.ioutil.errorgroups import beside
 from pyswarm.ioutil.observe import log_event
@@ -79,7 +86,7 @@ class Singleton(ApiObject):
 
     async def _back_off(self, error: Exception, pause: float) -> None:
         self.failures, self.last_error = self.failures + 1, error
-        text = f"{type(error).__name__}: {error}"
+        text = exception_text(error)
         self._log("singleton.failed", "error", error=text, retry_s=pause, exc=error)
         await trio.sleep(pause)
 

@@ -360,6 +360,49 @@ def test_a_blocking_call_that_ignores_its_timeout_holds_up_only_its_own_object()
             next(db for db in databases.watch(name="stuck") if db.status)
 
 
+class Unprintable(Exception):
+    def __str__(self) -> str:
+        raise AttributeError("the exception has no message")
+
+
+@with_cluster
+async def test_an_unprintable_exception_affects_only_its_object(cluster, databases) -> None:
+    async def reconcile(db, cluster):
+        if db.name == "bad":
+            raise Unprintable
+        return {"done": True}
+
+    async def fail(argument):
+        raise Unprintable
+
+    await cluster.objects(Replica).create("first", Replica("good"))
+    async with (
+        cluster.controller(Database, reconcile, watches={Replica: fail}) as controller,
+        cluster.singleton("other", fail) as singleton,
+    ):
+        for name in "bad", "good":
+            await databases.create(name, Database())
+        await cluster.objects(Replica).create("second", Replica("good"))
+        await trio.sleep(1)
+        assert controller.failures == 0 and isinstance(singleton.last_error, Unprintable)
+    assert (await databases.get("bad")).error == "Unprintable: <exception str() failed>"
+    assert (await databases.get("good")).status == {"done": True}
+
+
+@with_cluster
+async def test_a_requeue_without_a_delay_does_not_spin(cluster, databases) -> None:
+    calls = []
+
+    async def reconcile(db, cluster):
+        calls.append(trio.current_time())
+        return Requeue(after=-(len(calls) % 2)) if len(calls) < 5 else {"done": True}
+
+    await databases.create("orders", Database())
+    async with cluster.controller(Database, reconcile):
+        await until(databases, lambda db: db.status)
+    assert all(0.005 < later - earlier < 0.1 for earlier, later in pairwise(calls))
+
+
 # -- back-off
 
 
@@ -445,7 +488,64 @@ async def test_a_watch_can_be_limited_to_a_name_or_a_label(cluster, databases) -
         databases.watch(label=5)
 
 
+@with_cluster
+async def test_a_mapping_is_refused_as_a_label_filter(cluster, databases) -> None:
+    for collection in databases, cluster.services:
+        with pytest.raises(InvalidArgument, match="label must be a string or a list"):
+            await collection.list(label={"team": "shop"})
+    with pytest.raises(InvalidArgument, match="label must be a string or a list"):
+        databases.watch(label={"team": "shop"})
+
+
 # -- an object that is created again
+
+
+@with_cluster
+async def test_waiting_for_a_predecessor_is_not_part_of_the_timeout(cluster, databases) -> None:
+    calls = []
+
+    async def reconcile(db, cluster):
+        calls.append(f"begin {db.spec.replicas}")
+        try:
+            await trio.sleep(1)
+        finally:
+            with trio.CancelScope(shield=True):
+                await trio.sleep(5 if db.is_cancelled else 0)
+            calls.append(f"end {db.spec.replicas}")
+        return {"done": True}
+
+    async with cluster.controller(Database, reconcile, timeout=2) as controller:
+        for replicas in 1, 2:
+            orders = await databases.create("orders", Database(replicas))
+            await trio.sleep(0.5)
+            await orders.remove()
+        await databases.create("Orders", Database(3))
+        await until(databases, lambda db: db.status)
+        assert controller.metrics.errors == 0
+    assert calls == ["begin 1", "end 1", "begin 3", "end 3"]
+
+
+@pytest.mark.long
+def test_a_new_object_waits_for_the_thread_of_its_predecessor() -> None:
+    calls, may_end = [], threading.Event()
+
+    def reconcile(db, cluster):
+        calls.append(db.name)
+        if len(calls) == 1:
+            may_end.wait(WAIT_S)
+        return {"done": True}
+
+    with blocking.Cluster.init() as cluster:
+        databases = cluster.objects(Database)
+        databases.create("stuck", Database())
+        with cluster.controller(Database, reconcile, concurrency=1, timeout=1, ttl=3):
+            next(db for db in databases.watch() if db.error).remove()
+            for name in "stuck", "good":
+                databases.create(name, Database())
+            next(db for db in databases.watch(name="good") if db.status)
+            assert calls == ["stuck", "good"]
+            may_end.set()
+            next(db for db in databases.watch(name="stuck") if db.status)
 
 
 @with_cluster
