@@ -80,11 +80,8 @@ def list_objects(
 
 
 def _values(key: str, value: Any) -> list[Any]:
-    if isinstance(value, Mapping):  # iterating over it would silently ignore its values
-        raise InvalidArgument(
-            f"{key} must be a string or a list of strings, not a mapping",
-            hint=f'write {key}="key=value"' if key.endswith("label") else "",
-        )
+    if isinstance(value, Mapping) and key.endswith("label"):
+        return [f"{name}={content}" for name, content in value.items()]
     if isinstance(value, (str, int)):
         return [value]
     return list(value)

@@ -308,8 +308,10 @@ def checked_name(name: str) -> str:
 
 
 def _label_filters(label: str | Sequence[str]) -> list[str]:
+    if isinstance(label, Mapping):
+        return [f"{key}={value}" for key, value in label.items()]
     labels = [*label] if isinstance(label, Iterable) and not isinstance(label, str) else [label]
-    if isinstance(label, Mapping) or not all(isinstance(one, str) for one in labels):
+    if not all(isinstance(one, str) for one in labels):
         raise InvalidArgument(
             f"label must be a string or a list of strings, not {shown(label)}",
             hint='write label="key" or label="key=value"',

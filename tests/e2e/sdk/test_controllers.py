@@ -489,12 +489,12 @@ async def test_a_watch_can_be_limited_to_a_name_or_a_label(cluster, databases) -
 
 
 @with_cluster
-async def test_a_mapping_is_refused_as_a_label_filter(cluster, databases) -> None:
-    for collection in databases, cluster.services:
-        with pytest.raises(InvalidArgument, match="label must be a string or a list"):
-            await collection.list(label={"team": "shop"})
-    with pytest.raises(InvalidArgument, match="label must be a string or a list"):
-        databases.watch(label={"team": "shop"})
+async def test_a_mapping_as_a_label_filter_matches_its_values(cluster, databases) -> None:
+    for team in ("shop", "mail"):
+        await databases.create(team, Database(), labels={"team": team})
+        await cluster.configs.create(team, b"x", labels={"team": team})
+    for collection in databases, cluster.configs:
+        assert [one.name for one in await collection.list(label={"team": "shop"})] == ["shop"]
 
 
 # -- an object that is created again
