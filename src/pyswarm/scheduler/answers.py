@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Generic, TypeVar
 
 from pyswarm.scheduler.node import NodeInfo
@@ -22,6 +22,12 @@ class NodeAnswers(Generic[T]):
         """The earliest time from which an asker may have waited, if the answers depend on it."""
         self._volatile: list[int] = []
         self._positions = (-1, -1)
+
+    def forget(self, indexes: Iterable[int]) -> None:
+        """Drop the answers of these nodes. The next :meth:`catch_up` computes them again."""
+        for index in indexes:
+            if self.found.pop(index, None) is not None:
+                self._volatile.append(index)
 
     def catch_up(
         self, state: ClusterState, evaluate: Callable[[NodeInfo], tuple[T | None, bool]]

@@ -115,6 +115,7 @@ class GroupPlacement(Rankings):
         """Nodes that changed or whose load changed, for strategies with scores."""
         self.pending: dict[Shape, PendingShape] = {}
         self._answers: dict[Hashable, NodeAnswers[Any]] = {}
+        self._answers_positions = (0, 0)
         self.may_evict: bool = True
         self.now: float = 0.0
         self.version: int | None = None
@@ -165,6 +166,22 @@ class GroupPlacement(Rankings):
                 self._answers.clear()
         self._answers[key] = found
         return found
+
+    def _drop_outdated_answers(self) -> None:
+        """Forget the answers about changed nodes. They would be computed again anyway, and until
+        then their copies of the nodes would keep removed tasks in memory."""
+        positions, self._answers_positions = (
+            self._answers_positions,
+            (self.freed.end, self.altered.end),
+        )
+        if not self._answers:
+            return
+        freed, altered = self.freed.since(positions[0]), self.altered.since(positions[1])
+        if freed is None or altered is None:
+            self._answers.clear()
+            return
+        for answers in self._answers.values():
+            answers.forget((*freed, *altered))
 
     @property
     def reads_tasks(self) -> bool:

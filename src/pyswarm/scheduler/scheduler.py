@@ -145,6 +145,7 @@ class Scheduler(Contention):
             self.reservations.update_nodes()
         self._give_reasons(decisions, limit)
         self._evict()
+        self._drop_outdated_answers()
         if self._has_rewritten:
             self._has_rewritten = False
             return _merged(decisions)

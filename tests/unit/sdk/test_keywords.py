@@ -33,7 +33,7 @@ def test_without_a_near_keyword_the_hint_lists_them() -> None:
     with pytest.raises(TypeError, match=r"argument 'xyz'\n") as caught:
         Cluster.connect("unix:///nowhere", xyz=1)
     assert isinstance(caught.value, InvalidArgument)
-    assert caught.value.hint == "It accepts url, write, certificates."
+    assert caught.value.hint == "It accepts url, write, certificates, secret."
 
 
 def test_typed_keywords_agree_with_what_reads_them() -> None:
