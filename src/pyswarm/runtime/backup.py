@@ -38,7 +38,7 @@ from pyswarm.storage.staging import new_path, staged_directory
 NOTE = "backup.json"
 FORMAT = 2  # in format 1, backup.json had no checksum of its own
 LOCK = "lock"
-PIECE_BYTES = 1024 * 1024  # files are read for their checksum in pieces of this size
+CHUNK_BYTES = 1024 * 1024  # files are read for their checksum in pieces of this size
 
 
 class NotABackup(FailedPrecondition):
@@ -56,7 +56,7 @@ class Image:
     record: NodeRecord
     hard_state: HardState
     snapshot: Snapshot | None
-    """None if this manager knew of no settled entry yet."""
+    """None if this manager did not know of any committed entry yet."""
     entries: tuple[Entry, ...]
     blobs: Mapping[str, bytes] = attrs.field(repr=False)
     """The node's small state."""
@@ -78,15 +78,15 @@ def write_image(image: Image, target: Path, now: float) -> Backup:
         )
         try:
             blobs = {**image.blobs, RECORD: image.record.to_bytes()}
-            _check(directory.state.write([blobs]))
+            _raise_if_failed(directory.state.write([blobs]))
             identity = image.record.identity
             log = directory.log(Identity(identity.swarm_id, identity.node_id))
             log.start_empty()
-            _check(log.write([Batch(image.hard_state, image.entries, image.snapshot)]))
+            _raise_if_failed(log.write([Batch(image.hard_state, image.entries, image.snapshot)]))
         finally:
             directory.close()
         index = image.snapshot.index if image.snapshot is not None else 0
-        return _noted(path, target, image.record, index, now)
+        return _write_description(path, target, image.record, index, now)
 
 
 def copy_stopped(state_dir: Path, target: Path, now: float) -> Backup:
@@ -104,7 +104,7 @@ def copy_stopped(state_dir: Path, target: Path, now: float) -> Backup:
     try:
         with staged_directory(target, "the backup") as path, disk_errors("the backup"):
             copy_files(state_dir, path)
-            return _noted(path, target, None, 0, now)
+            return _write_description(path, target, None, 0, now)
     finally:
         release(lock)
 
@@ -129,22 +129,22 @@ def read_note(path: Path) -> Backup:
     """Read the description of the backup at ``path``; its other files stay unchecked. Raises
     ``NotABackup``, ``DamagedBackup`` and ``NewerFormat``."""
     try:
-        form: dict[str, Any] = json.loads((path / NOTE).read_bytes())
-        if form["format"] > FORMAT:
+        fields: dict[str, Any] = json.loads((path / NOTE).read_bytes())
+        if fields["format"] > FORMAT:
             raise NewerFormat(
-                f"the backup is in format {form['format']}; this version reads up to {FORMAT}"
+                f"the backup is in format {fields['format']}; this version reads up to {FORMAT}"
             )
-        checksum = form.pop("sha256", None)
-        if (checksum is not None or form["format"] > 1) and checksum != _checksum(form):
+        checksum = fields.pop("sha256", None)
+        if (checksum is not None or fields["format"] > 1) and checksum != _checksum(fields):
             raise DamagedBackup(f"{NOTE} is damaged in the backup", details={"file": NOTE})
         return Backup(
             path=path,
-            version=form["version"],
-            taken_at=form["taken_at"],
-            node_id=form["node_id"],
-            swarm_id=form["swarm_id"],
-            locked=form["locked"],
-            files={name: (size, digest) for name, (size, digest) in form["files"].items()},
+            version=fields["version"],
+            taken_at=fields["taken_at"],
+            node_id=fields["node_id"],
+            swarm_id=fields["swarm_id"],
+            locked=fields["locked"],
+            files={name: (size, digest) for name, (size, digest) in fields["files"].items()},
         )
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as problem:
         raise NotABackup(
@@ -157,29 +157,31 @@ def copy_files(source: Path, target: Path) -> None:
     """Copy and sync the files of a state directory, without its lock and a backup's
     ``backup.json``."""
     files = SystemFiles()
-    for path in _parts(source):
-        place = target / path.relative_to(source)
-        files.make_directory(place.parent)
+    for path in _state_files(source):
+        destination = target / path.relative_to(source)
+        files.make_directory(destination.parent)
         with path.open("rb") as reader:
-            fd = files.create(place)
+            fd = files.create(destination)
             try:
                 with open(fd, "wb", closefd=False) as writer:
-                    shutil.copyfileobj(reader, writer, PIECE_BYTES)
+                    shutil.copyfileobj(reader, writer, CHUNK_BYTES)
                 os.fsync(fd)
             finally:
                 files.close(fd)
-        files.sync_directory(place.parent)
+        files.sync_directory(destination.parent)
 
 
-def _parts(directory: Path) -> list[Path]:
-    """Return the files of keys, small state, log and certificate, and nothing else that is in the
-    directory (tasks' directories)."""
+def _state_files(directory: Path) -> list[Path]:
+    """Return the files that hold the keys, the node's records, the log and the certificate. Other
+    contents, such as the directories of tasks, are left out."""
     names = [directory / "keys", directory / "state", *sorted((directory / "raft").glob("*"))]
     names += files_of(directory)
     return [path for path in names if path.is_file() and path.suffix != ".tmp"]
 
 
-def _noted(path: Path, target: Path, record: NodeRecord | None, version: int, now: float) -> Backup:
+def _write_description(
+    path: Path, target: Path, record: NodeRecord | None, version: int, now: float
+) -> Backup:
     """Write ``backup.json``, the last of a backup's files."""
     with disk_errors("the backup"):
         (path / LOCK).unlink(missing_ok=True)
@@ -192,20 +194,20 @@ def _noted(path: Path, target: Path, record: NodeRecord | None, version: int, no
             locked=FileDirectory.is_locked(path),
             files={
                 str(part.relative_to(path)): (part.stat().st_size, _digest(part))
-                for part in _parts(path)
+                for part in _state_files(path)
             },
         )
-        form = {"format": FORMAT, **attrs.asdict(backup, recurse=False)}
-        del form["path"]
-        form["sha256"] = _checksum(form)
-        text = json.dumps(form, indent=2)
+        fields = {"format": FORMAT, **attrs.asdict(backup, recurse=False)}
+        del fields["path"]
+        fields["sha256"] = _checksum(fields)
+        text = json.dumps(fields, indent=2)
         replace_file(SystemFiles(), path / NOTE, text.encode())
     return backup
 
 
-def _checksum(form: Mapping[str, Any]) -> str:
+def _checksum(fields: Mapping[str, Any]) -> str:
     """Return the checksum of the other fields of ``backup.json``."""
-    return hashlib.sha256(json.dumps(form, sort_keys=True).encode()).hexdigest()
+    return hashlib.sha256(json.dumps(fields, sort_keys=True).encode()).hexdigest()
 
 
 def _digest(path: Path) -> str:
@@ -213,6 +215,6 @@ def _digest(path: Path) -> str:
         return hashlib.file_digest(reader, "sha256").hexdigest()
 
 
-def _check(error: BaseException | None) -> None:
+def _raise_if_failed(error: BaseException | None) -> None:
     if error is not None:
         raise error

@@ -87,7 +87,7 @@ class NoNodeHere(FailedPrecondition):
     """The state directory holds no node: no swarm was created or joined there."""
 
 
-def _resolved(state_dir: StateDir | None) -> StateDir | None:
+def _resolve_state_dir(state_dir: StateDir | None) -> StateDir | None:
     if isinstance(state_dir, MemoryDirectory | None):
         return state_dir
     return checked_path(state_dir, "state_dir")
@@ -97,11 +97,12 @@ def _resolved(state_dir: StateDir | None) -> StateDir | None:
 class Settings:
     """The settings of every node, checked before anything runs."""
 
-    state_dir: StateDir | None = attrs.field(default=None, converter=_resolved)
+    state_dir: StateDir | None = attrs.field(default=None, converter=_resolve_state_dir)
     network: Network = attrs.field(factory=DefaultNetwork)
     executor: Executor | None = None
     make_executor: Callable[[], Executor] | None = None
-    """Makes the executor once the node is sure to start; an alternative to ``executor``."""
+    """Creates the executor once it is certain that the node will start. It is an alternative to
+    ``executor``."""
     advertise_addr: str | None = None
     listen_addr: str | None = None
     data_path_addr: str | None = None
@@ -144,20 +145,20 @@ class Settings:
 
 def settings(options: Mapping[str, Any]) -> Settings:
     """Return the settings for the keyword arguments of ``Cluster``; None means the default."""
-    given = {
+    values = {
         key: value if key == "state_dir" else trimmed(value)
         for key, value in options.items()
         if value is not None
     }
-    if "listen_addr" in given:
-        given.setdefault("network", TlsNetwork())
-    given = with_checked_plugins(given)
-    word = given.get("availability")
-    if isinstance(word, str):
-        if word not in map(str, Availability):
-            raise InvalidArgument(f'invalid Availability: "{word}"')
-        given["availability"] = Availability[word.upper()]
-    return Settings(**given)
+    if "listen_addr" in values:
+        values.setdefault("network", TlsNetwork())
+    values = with_checked_plugins(values)
+    availability = values.get("availability")
+    if isinstance(availability, str):
+        if availability not in map(str, Availability):
+            raise InvalidArgument(f'invalid Availability: "{availability}"')
+        values["availability"] = Availability[availability.upper()]
+    return Settings(**values)
 
 
 @attrs.frozen
@@ -209,8 +210,8 @@ def described(settings: Settings, executor: Executor) -> NodeDescription:
     found = executor.describe()
     own = {}
     if isinstance(settings.network, TlsNetwork):
-        lacks = obstacle(executor)
-        own = {NO_OVERLAY_LABEL: lacks} if lacks else {}
+        overlay_obstacle = obstacle(executor)
+        own = {NO_OVERLAY_LABEL: overlay_obstacle} if overlay_obstacle else {}
         if has_overlay_networking(executor):
             own[OVERLAY_LABEL] = "kernel"
             if not lacks_wireguard():
@@ -234,27 +235,27 @@ def _seed() -> int:
     return int.from_bytes(loop_entropy(SEED_BYTES), "big")
 
 
-# -- founding
+# -- creating a swarm
 
 
 def init_swarm(settings: Settings, swarm: Swarm) -> Prepare:
     """Create a new swarm with this node as its first manager."""
 
     async def prepare() -> Prepared:
-        disk, remembered = open_disk(settings.state, unlock_key=_first_key(settings, swarm))
-        async with _closing(disk) as closing:
-            if remembered.is_unfounded:
+        disk, recovered = open_disk(settings.state, unlock_key=_initial_unlock_key(settings, swarm))
+        async with _CloseOnError(disk) as closing:
+            if recovered.is_unfounded:
                 await disk.forget()
             else:
-                _check_new(remembered)
+                _check_new(recovered)
             executor = _executor(settings)
             description = described(settings, executor)
             swarm_here = founded_by(swarm, description)
             identity = Identity(new_id(Rng(_seed())), Role.MANAGER, swarm.id)
-            place = closing.place = _place(settings)
-            place.prove(disk, await first_credentials(place, swarm, identity))
+            location = closing.place = _place(settings)
+            location.prove(disk, await first_credentials(location, swarm, identity))
             return await _prepared(
-                *(settings, disk, place, executor, description, identity),
+                *(settings, disk, location, executor, description, identity),
                 bootstrap=swarm_here,
                 availability=settings.availability,
                 log=RecoveredLog(1),
@@ -263,7 +264,7 @@ def init_swarm(settings: Settings, swarm: Swarm) -> Prepare:
     return prepare
 
 
-def _first_key(settings: Settings, swarm: Swarm) -> UnlockKey | None:
+def _initial_unlock_key(settings: Settings, swarm: Swarm) -> UnlockKey | None:
     """Return the unlock key that wraps the keys of a new directory from the start; None without
     autolock."""
     state_dir = settings.state_dir
@@ -304,15 +305,15 @@ def new_swarm(
     )
 
 
-def _check_new(remembered: RecoveredState) -> None:
-    if remembered.record is not None:
+def _check_new(recovered: RecoveredState) -> None:
+    if recovered.record is not None:
         raise FailedPrecondition(ALREADY_PART)
 
 
 async def _prepared(
     settings: Settings,
     disk: Disk,
-    place: Location,
+    location: Location,
     executor: Executor,
     description: NodeDescription,
     identity: Identity,
@@ -320,8 +321,8 @@ async def _prepared(
 ) -> Prepared:
     config = NodeConfig(
         identity=identity,
-        addr=place.addr,
-        description=place.described(description),
+        addr=location.addr,
+        description=location.described(description),
         seed=_seed(),
         raft=settings.raft,
         make_scheduler=settings.make_scheduler,
@@ -335,19 +336,19 @@ async def _prepared(
     else:
         machine = make_machine()
     disk.belongs_to(identity)
-    place.save_addresses(disk, description.data_path_addr)
+    location.save_addresses(disk, description.data_path_addr)
     disk.save(RECORD, machine.record().to_bytes())
-    return Prepared(machine, disk, executor, place.network)
+    return Prepared(machine, disk, executor, location.network)
 
 
-class _closing:
+class _CloseOnError:
     """Closes the disk and releases the address if preparing fails."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self.place: Location | None = None
 
-    async def __aenter__(self) -> _closing:
+    async def __aenter__(self) -> _CloseOnError:
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
@@ -383,9 +384,9 @@ def join(settings: Settings, remotes: Sequence[str], token: str) -> Prepare:
     """Join the swarm at one of ``remotes``; the token decides the role."""
 
     async def prepare() -> Prepared:
-        disk, remembered = open_disk(settings.state)
-        async with _closing(disk) as closing:
-            _check_new(remembered)
+        disk, recovered = open_disk(settings.state)
+        async with _CloseOnError(disk) as closing:
+            _check_new(recovered)
             executor = _executor(settings)
             description = described(settings, executor)
             check_fips(token, description)
@@ -397,23 +398,23 @@ def join(settings: Settings, remotes: Sequence[str], token: str) -> Prepare:
                 availability=settings.availability,
             )
             if isinstance(settings.network, TlsNetwork):
-                place, reply, proof = await join_by_certificate(
+                location, reply, proof = await join_by_certificate(
                     settings.network,
                     settings.listen_addr,
                     settings.advertise_addr,
                     remotes,
                     request,
                 )
-                closing.place = place
-                place.prove(disk, proof)
+                closing.place = location
+                location.prove(disk, proof)
             else:
-                place = _place(settings)
-                request = attrs.evolve(request, addr=place.addr)
-                reply = await ask_to_join(settings.network, place.addr, remotes, request)
+                location = _place(settings)
+                request = attrs.evolve(request, addr=location.addr)
+                reply = await ask_to_join(settings.network, location.addr, remotes, request)
             # A future manager is a worker until it is a member of the Raft group.
             identity = Identity(reply.node_id, Role.WORKER, reply.swarm_id)
             return await _prepared(
-                *(settings, disk, place, executor, description, identity),
+                *(settings, disk, location, executor, description, identity),
                 availability=settings.availability,
                 managers=reply.managers or tuple(ManagerAddress("", one) for one in remotes),
             )
@@ -430,7 +431,7 @@ async def ask_to_join(
     request id, so a repeated one finds the node that the first one created.
     """
     send, answers = trio.open_memory_channel[JoinReply](16)
-    home = trio.lowlevel.current_trio_token()
+    trio_token = trio.lowlevel.current_trio_token()
 
     def post(message: JoinReply) -> None:
         try:
@@ -440,14 +441,14 @@ async def ask_to_join(
 
     def receive(_: object, __: str, message: object) -> None:
         if isinstance(message, JoinReply) and message.request_id == request.request_id:
-            home.run_sync_soon(post, message)
+            trio_token.run_sync_soon(post, message)
 
     endpoint = network.attach(addr, lambda: None, receive)
-    last: SwarmError = Unavailable(f"no manager answers at {', '.join(remotes)}")
+    last_error: SwarmError = Unavailable(f"no manager answers at {', '.join(remotes)}")
     with contextlib.closing(endpoint), TrackedWrites():
         async with endpoint.serving(lambda _: None):
             with trio.move_on_after(JOIN_TIMEOUT_S):
-                while isinstance(last, Unavailable):
+                while isinstance(last_error, Unavailable):
                     for remote in remotes:
                         if not endpoint.send(remote, request):
                             continue
@@ -458,14 +459,14 @@ async def ask_to_join(
                                     return reply
                                 raise reply.error
                         except SwarmError as error:
-                            if not isinstance(last := error, Unavailable):
+                            if not isinstance(last_error := error, Unavailable):
                                 break
                     else:
                         await trio.sleep(JOIN_PAUSE_S)
-        raise last
+        raise last_error
 
 
-# -- starting again
+# -- restarting
 
 
 def reopen(settings: Settings, how: Resuming) -> Prepare:
@@ -476,18 +477,20 @@ def reopen(settings: Settings, how: Resuming) -> Prepare:
         check_not_backup(settings.state_dir)
         if isinstance(settings.state_dir, (str, os.PathLike)):  # open_disk would create it
             check_node(settings.state_dir, not FileDirectory.is_blank(settings.state_dir))
-        disk, remembered = await reopen_disk(settings.state, how)
-        async with _closing(disk) as closing:
-            check_node(settings.state_dir or "the storage", remembered.record is not None)
-            assert remembered.record is not None
-            if remembered.is_unfounded:
+        disk, recovered = await reopen_disk(settings.state, how)
+        async with _CloseOnError(disk) as closing:
+            check_node(settings.state_dir or "the storage", recovered.record is not None)
+            assert recovered.record is not None
+            if recovered.is_unfounded:
                 raise NoNodeHere(NEVER_FOUNDED, hint="create the swarm again with Cluster.init")
-            restored = _with_former_addresses(settings, disk, remembered.record)
-            place = closing.place = _place(restored, _preferred(restored, remembered.record))
-            await place.prove_again(disk, remembered.record, remembered.log)
+            restored = _with_former_addresses(settings, disk, recovered.record)
+            location = closing.place = _place(
+                restored, _preferred_address(restored, recovered.record)
+            )
+            await location.prove_again(disk, recovered.record, recovered.log)
             if how.force_new_cluster:
-                remembered = await make_new_cluster(disk, remembered, place.addr)
-            return await _reopened(restored, disk, remembered, place)
+                recovered = await make_new_cluster(disk, recovered, location.addr)
+            return await _rebuild_node(restored, disk, recovered, location)
 
     return prepare
 
@@ -517,11 +520,11 @@ def reopen_or_found(settings: Settings, swarm: Swarm, how: Resuming) -> Prepare:
 
     async def prepare() -> Prepared:
         check_not_backup(settings.state_dir)
-        disk, remembered = await reopen_disk(settings.state, how)
-        if remembered.record is None or remembered.is_unfounded:
+        disk, recovered = await reopen_disk(settings.state, how)
+        if recovered.record is None or recovered.is_unfounded:
             await disk.aclose()
             return await init_swarm(settings, swarm)()
-        return await resume(settings, disk, remembered)
+        return await resume(settings, disk, recovered)
 
     return prepare
 
@@ -529,11 +532,11 @@ def reopen_or_found(settings: Settings, swarm: Swarm, how: Resuming) -> Prepare:
 async def resume(settings: Settings, disk: Disk, remembered: RecoveredState) -> Prepared:
     """Restart the node of an open disk. The disk is closed if that fails."""
     assert remembered.record is not None
-    async with _closing(disk) as closing:
+    async with _CloseOnError(disk) as closing:
         restored = _with_former_addresses(settings, disk, remembered.record)
-        place = closing.place = _place(restored, _preferred(restored, remembered.record))
-        await place.prove_again(disk, remembered.record, remembered.log)
-        return await _reopened(restored, disk, remembered, place)
+        location = closing.place = _place(restored, _preferred_address(restored, remembered.record))
+        await location.prove_again(disk, remembered.record, remembered.log)
+        return await _rebuild_node(restored, disk, remembered, location)
 
 
 def _with_former_addresses(settings: Settings, disk: Disk, record: NodeRecord) -> Settings:
@@ -554,24 +557,25 @@ def _with_former_addresses(settings: Settings, disk: Disk, record: NodeRecord) -
     )
 
 
-def _preferred(settings: Settings, record: NodeRecord) -> str:
+def _preferred_address(settings: Settings, record: NodeRecord) -> str:
     if settings.advertise_addr is not None:
         return record.addr
     return preferred_address(settings.network, record, settings.listen_addr)
 
 
-async def _reopened(
-    settings: Settings, disk: Disk, remembered: RecoveredState, place: Location
+async def _rebuild_node(
+    settings: Settings, disk: Disk, recovered: RecoveredState, location: Location
 ) -> Prepared:
-    record = remembered.record
+    record = recovered.record
     assert record is not None
-    if record.member_id and REPLICA_LABEL not in settings.labels:  # replicas find each other again
-        check_not_moved(place, record.addr)
+    # Replicas may move, because they rediscover each other.
+    if record.member_id and REPLICA_LABEL not in settings.labels:
+        check_not_moved(location, record.addr)
     executor = _executor(settings)
     return await _prepared(
-        *(settings, disk, place, executor, described(settings, executor), record.identity),
+        *(settings, disk, location, executor, described(settings, executor), record.identity),
         incarnation=record.incarnation + 1,
         managers=record.managers,
-        log=remembered.log,
-        saved_tasks=remembered.tasks,
+        log=recovered.log,
+        saved_tasks=recovered.tasks,
     )

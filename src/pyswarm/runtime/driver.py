@@ -25,25 +25,26 @@ from pyswarm.ioutil.clock import simulated_clock, virtual_clock
 from pyswarm.ioutil.waiter import Wakeup
 from pyswarm.machine import Effect, Machine
 
-INPUTS_PER_BREATH = 64  # inputs handled before other tasks of the loop get their turn
-BREATH_S = 0.01
+INPUTS_PER_BATCH = 64  # inputs that are handled before the driver yields to other tasks
+BATCH_MAX_S = 0.01
 """The time after which the driver yields to other tasks, even within a batch of inputs. While the
 machine works in slices, as on a snapshot, every input costs a slice."""
 
 EFFECTS_AT_ONCE = 32
-"""A quick step with at most this many effects performs them without looking at the clock."""
+"""If a step finishes in time and has at most this many effects, the driver performs them without
+reading the clock in between."""
 
 STEP_S = 1e-4
 """With a simulated clock, the least time until a machine is woken again. Real steps take time.
 Without this, a deadline that stays due after a step would stop the clock for ever."""
 
 TIMER_NEAR_S = 0.005
-"""A timer that would ring too early is postponed only if it is this near. A distant one costs one
-needless wake, which is less than moving it after every step."""
+"""A timer that would fire too early is postponed only if it is due within this time. A more distant
+timer costs one needless wakeup, which is cheaper than moving it after every step."""
 
 INBOX_MAX = 65_536
-"""With this many waiting inputs, peers' messages are dropped and calls refused: the loop is seconds
-behind, and could not answer in time. The disk's answers are always taken."""
+"""With this many queued inputs, messages from peers are dropped and calls are rejected, because the
+loop is seconds behind and could not answer in time. Results from the disk are always accepted."""
 
 
 class Driver:
@@ -67,16 +68,17 @@ class Driver:
         self._gather = gather
         self._inbox: deque[Any] = deque()
         self._effects: deque[Effect] = deque()
-        """What a long step has left to perform. The machine is not stepped until it is empty."""
+        """The effects that a long step has not performed yet. The machine is not stepped again
+        until this queue is empty."""
         self._wakeup = Wakeup()
-        self._at: float | None = None
+        self._next_deadline: float | None = None
         """The machine's next deadline, as of the last step; None if there is none."""
         self._timer = trio.CancelScope()
         """Ends the driver's sleep at ``_timer_at``: at the next deadline, or before it."""
         self._timer_at = inf
         self._is_acting = False
         self._is_postponed = False
-        self._problem: BaseException | None = None
+        self._step_error: BaseException | None = None
         """The machine's exception from a step in :meth:`act`."""
         self._thread: int | None = None
         self._token: trio.lowlevel.TrioToken | None = None
@@ -85,7 +87,8 @@ class Driver:
 
     @property
     def waiting(self) -> int:
-        """Inputs in the inbox. At ``INBOX_MAX`` callers should add only what must not be lost."""
+        """The number of queued inputs. At ``INBOX_MAX``, callers should add only inputs that must
+        not be lost."""
         return len(self._inbox)
 
     def post(self, input: Any) -> None:
@@ -113,15 +116,15 @@ class Driver:
         self._inbox.append(input)
         self._is_acting = True
         try:
-            self._breathe()
+            self._run_batch()
         except BaseException as problem:
-            self._problem = problem
+            self._step_error = problem
         finally:
             self._is_acting = False
-        if self._inbox or self._effects or self._problem is not None:
+        if self._inbox or self._effects or self._step_error is not None:
             self._wakeup.notify()
-        elif self._at is not None and self._at != self._timer_at:
-            self._move_timer(self._at)
+        elif self._next_deadline is not None and self._next_deadline != self._timer_at:
+            self._move_timer(self._next_deadline)
 
     def _move_timer(self, at: float) -> None:
         """Adapt the timer of the sleeping task to a new deadline, without waking the task."""
@@ -145,35 +148,39 @@ class Driver:
         self._wakeup.is_pending = True
         self._step(self._wake(), inf)  # the first step: a machine may begin with effects
         while not self._stopped:
-            # One scope for many sleeps: to enter and leave one costs as much as a short step.
+            # Many sleeps share one scope, because entering a scope costs as much as a short step.
             with trio.CancelScope() as self._timer:
                 self._timer_at = inf
                 while not self._stopped:
-                    await self._rest()
-                    if self._problem is not None:
-                        raise self._problem
-                    self._breathe()
+                    await self._sleep()
+                    if self._step_error is not None:
+                        raise self._step_error
+                    self._run_batch()
         self._perform_until(inf)
 
-    def _breathe(self) -> None:
+    def _run_batch(self) -> None:
         """Handle a batch of inputs, then a deadline that is due. After a long batch, the deadline
         waits for the next call, but never twice in a row."""
-        until = self._clock.monotonic() + BREATH_S
+        until = self._clock.monotonic() + BATCH_MAX_S
         if self._effects:
             self._perform_until(until)
-        for _ in range(INPUTS_PER_BREATH):
+        for _ in range(INPUTS_PER_BATCH):
             if not self._inbox or self._stopped or self._clock.monotonic() > until:
                 break
             self._step(self._gather(self._inbox), until)
-        self._at = self._machine.wake_at()
+        self._next_deadline = self._machine.wake_at()
         is_free = not self._stopped and not self._effects
-        if is_free and self._at is not None and self._at <= self._clock.monotonic():
+        if (
+            is_free
+            and self._next_deadline is not None
+            and self._next_deadline <= self._clock.monotonic()
+        ):
             self._is_postponed = not self._is_postponed and self._clock.monotonic() > until
             if not self._is_postponed:
                 self._step(self._wake(), until)
-                self._at = self._machine.wake_at()
-                if self._is_simulated and self._at is not None:
-                    self._at = max(self._at, self._clock.monotonic() + STEP_S)
+                self._next_deadline = self._machine.wake_at()
+                if self._is_simulated and self._next_deadline is not None:
+                    self._next_deadline = max(self._next_deadline, self._clock.monotonic() + STEP_S)
         self._wakeup.is_pending = bool(self._inbox or self._effects)
 
     def _step(self, input: Any, until: float) -> None:
@@ -190,9 +197,9 @@ class Driver:
         while self._effects and self._clock.monotonic() <= until:
             self._perform(self._effects.popleft())
 
-    async def _rest(self) -> None:
+    async def _sleep(self) -> None:
         """Sleep until the next input or deadline."""
-        at = self._at
+        at = self._next_deadline
         if at is None:
             await self._wakeup.wait()
             return
@@ -220,7 +227,7 @@ class VirtualDriver(Driver):
         self._virtual = clock
         self._thread = threading.get_ident()
         self._inbox.appendleft(self._wake())
-        self._work()
+        self._run_pending()
         try:
             while not self._stopped:
                 await self._wakeup.wait()
@@ -235,9 +242,9 @@ class VirtualDriver(Driver):
     def act(self, input: Any) -> None:
         self._inbox.append(input)
         if self._thread is not None and not self._is_acting:
-            self._work()
+            self._run_pending()
 
-    def _work(self) -> None:
+    def _run_pending(self) -> None:
         """Handle all inputs and a deadline that is due, then set the timer for the next one."""
         clock, inbox = self._virtual, self._inbox
         self._is_acting = True
@@ -263,7 +270,7 @@ class VirtualDriver(Driver):
         def ring() -> None:
             if self._timer_at == at:
                 self._timer_at = inf
-                self._work()
+                self._run_pending()
 
         if at < self._timer_at and not self._stopped:
             self._timer_at = at

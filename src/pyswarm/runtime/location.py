@@ -37,7 +37,7 @@ ADDRESSES = "addresses"  # the name of the blob with the addresses of the node's
 
 @attrs.frozen
 class Location:
-    """A node's place in a network."""
+    """A node's network and its address in it."""
 
     network: Network
     addr: str
@@ -115,10 +115,11 @@ class FormerAddresses:
 
 
 def former_addresses(disk: Disk, record: NodeRecord) -> FormerAddresses:
-    """Return the addresses of the node's last run, as far as they still apply.
+    """Return the addresses of the node's last run, if they are still valid.
 
-    They do not if a restore gave the node another address, or if this host no longer has them.
-    Older versions stored none. In these cases the default follows from the advertised address.
+    They are invalid if a restore gave the node another address, or if this host no longer has them.
+    Older versions did not store them. In these cases, the defaults are derived from the advertised
+    address.
     """
     saved = json.loads(disk.directory.state.load(ADDRESSES) or b"{}")
     if saved.get("node") != record.addr or not addresses.is_here(saved["listen"]):
@@ -131,7 +132,7 @@ def former_addresses(disk: Disk, record: NodeRecord) -> FormerAddresses:
 
 
 class CertificateExpired(FailedPrecondition):
-    """The certificate of a swarm's only manager has expired, and nobody can sign a new one."""
+    """The certificate of a swarm's only manager has expired, and no CA can sign a new one."""
 
 
 def check_addresses(network: Network, listen: str | None, advertise: str | None) -> None:
@@ -201,7 +202,8 @@ def preferred_address(network: Network, record: NodeRecord, listen: str | None) 
 def find_place(
     network: Network, listen: str | None, advertise: str | None, preferred: str | None = None
 ) -> Location:
-    """Return the requested place, else the node's former one (``preferred``), else any free one."""
+    """Reserve the requested address, or else the node's previous one (``preferred``), or else any
+    free one."""
     if isinstance(network, TlsNetwork):
         own = network.for_node(listen, advertise, preferred)
         return Location(own, own.advertised)
@@ -236,30 +238,29 @@ async def join_by_certificate(
     remotes: Sequence[str],
     request: JoinRequest,
 ) -> tuple[Location, JoinReply, Credentials]:
-    """Pin the root, take a place, and join. Raises the manager's refusal, ``FingerprintMismatch``
-    and ``Unavailable``.
-    """
+    """Pin the root certificate, reserve an address, and join. Raises the error with which the
+    manager rejects the node, ``FingerprintMismatch`` or ``Unavailable``."""
     for remote in remotes:
         addresses.split(remote)
     root, local_host = await joining.pinned_root(remotes, JoinToken.parse(request.token))
     if advertise is None and addresses.listen_address(listen).is_any:
-        advertise = local_host  # this host's address on the way to the managers
-    place = find_place(network, listen, advertise)
+        advertise = local_host  # the local address of the connection to the managers
+    location = find_place(network, listen, advertise)
     try:
         key, csr = joining.new_request()
-        request = attrs.evolve(request, addr=place.addr, csr=csr)
+        request = attrs.evolve(request, addr=location.addr, csr=csr)
         reply, credentials = await joining.join(remotes, root, request, key)
     except BaseException:
-        place.close()
+        location.close()
         raise
-    return place, reply, credentials
+    return location, reply, credentials
 
 
 def refusals(
     observe: Callable[[str, str, dict[str, Any]], None],
 ) -> Callable[[str, dict[str, Any]], None]:
-    """Return a function that reports refused messages: malformed ones of a member as a warning,
-    once for each new error, all others at debug level."""
+    """Return a function that logs rejected messages. A malformed message from a member is logged as
+    a warning, once for each new error. All others are logged at debug level."""
     known: dict[str, str] = {}
 
     def refused(reason: str, fields: dict[str, Any]) -> None:
@@ -302,9 +303,9 @@ def start_certificates(
 _STREAMS = ("stdout", "stderr")
 
 
-def _encode_response(given: LogsResponse) -> Any:
-    lines = [(line.stream, line.time, line.data) for line in given.lines]
-    return (given.stream, given.question, lines, given.ended, given.error)
+def _encode_response(response: LogsResponse) -> Any:
+    lines = [(line.stream, line.time, line.data) for line in response.lines]
+    return (response.stream, response.question, lines, response.ended, response.error)
 
 
 def _decode_response(content: Any) -> LogsResponse:

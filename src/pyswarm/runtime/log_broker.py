@@ -3,8 +3,8 @@
 The manager requests the log from the task's node batch by batch, with numbered requests
 (``LogsRequest``). The node waits a little for lines and answers (``LogsResponse``); a repeated
 request gets the same answer. So the reader sets the pace, a lost message costs a repeated request,
-and a reader that goes away is forgotten. Only runtimes exchange these messages, the machines do not
-see them. Nodes answer managers only.
+and the stream of a reader that disappears times out. Only runtimes exchange these messages; the
+machines do not see them. Nodes answer managers only.
 """
 
 from __future__ import annotations
@@ -69,7 +69,8 @@ class LogsCancel:
 
 @attrs.frozen
 class LogsResponse:
-    """A node's answer; ``ended``: no lines follow; ``error``: the cause, in wire form."""
+    """A node's response. ``ended`` means that no more lines follow, and ``error`` holds the cause
+    in its wire form."""
 
     stream: int
     question: int
@@ -82,12 +83,13 @@ class LogSource(Protocol):
     """Fetches the log lines of any task of the swarm."""
 
     async def fetch(self, node_id: str, addr: str, query: LogQuery, put: Put) -> None:
-        """Call ``await put(lines)`` for every batch. Raises the reason if there are none."""
+        """Call ``await put(lines)`` for every batch. Raises an error if the log cannot be read."""
         ...
 
 
 class Broker:
-    """Exchanges messages with other nodes' brokers: managers ask (``questions``), all answer."""
+    """Exchanges messages with the brokers of other nodes. Only managers send requests
+    (``questions``), and every node answers them."""
 
     questions: ClassVar[tuple[type, ...]]
     answers: ClassVar[type]
@@ -100,9 +102,9 @@ class Broker:
         # own.
         self._numbers = itertools.count(int.from_bytes(system_entropy(6), "big"))
         for kind in (*self.questions, self.answers):
-            node.taps[kind] = self._hear
+            node.taps[kind] = self._on_message
 
-    def _hear(self, identity: Any, addr: str, message: Any) -> None:
+    def _on_message(self, identity: Any, addr: str, message: Any) -> None:
         """Receive a message from another node's broker, on any thread."""
         if identity is None or identity.swarm_id != self._node.machine.identity.swarm_id:
             return
@@ -124,14 +126,15 @@ class LogBroker(Broker):
         super().__init__(node, nursery)
         self._serving: dict[tuple[str, int], trio.MemorySendChannel[LogsRequest]] = {}
         self._reading: dict[int, tuple[str, trio.MemorySendChannel[LogsResponse]]] = {}
-        """Stream → the node that has the log, and the channel for its answers."""
+        """For each stream, the id of the node that has the log and the channel for its
+        responses."""
 
     def _take(
         self, sender: str, addr: str, message: LogsRequest | LogsCancel | LogsResponse
     ) -> None:
         if isinstance(message, LogsResponse):
-            asked_of, reader = self._reading.get(message.stream, ("", None))
-            if reader is not None and asked_of == sender:
+            source_node, reader = self._reading.get(message.stream, ("", None))
+            if reader is not None and source_node == sender:
                 with suppress(trio.WouldBlock):
                     reader.send_nowait(message)
             return
@@ -160,7 +163,7 @@ class LogBroker(Broker):
         try:
             async with self._batches(query) as batches:
                 while not answer.ended:
-                    asked = await _next(questions)
+                    asked = await _next_request(questions)
                     if asked is None:
                         return
                     if asked.question != answer.question:
@@ -213,33 +216,33 @@ class LogBroker(Broker):
         self._reading[stream] = node_id, send
         try:
             for question in itertools.count(1):
-                wanted = LogsRequest(stream, question, query)
-                given = await self._question(node_id, addr, wanted, answers)
-                if given.lines:
-                    await put(given.lines)
-                if given.error is not None:
-                    raise from_wire(given.error)
-                if given.ended:
+                request = LogsRequest(stream, question, query)
+                response = await self._request_batch(node_id, addr, request, answers)
+                if response.lines:
+                    await put(response.lines)
+                if response.error is not None:
+                    raise from_wire(response.error)
+                if response.ended:
                     return
         finally:
             del self._reading[stream]
             self._node.send(addr, LogsCancel(stream), node_id)
 
-    async def _question(
+    async def _request_batch(
         self,
         node_id: str,
         addr: str,
-        wanted: LogsRequest,
+        request: LogsRequest,
         answers: trio.MemoryReceiveChannel[LogsResponse],
     ) -> LogsResponse:
         for _ in range(ASKED_MAX):
-            if not self._node.send(addr, wanted, node_id):
+            if not self._node.send(addr, request, node_id):
                 break
             with trio.move_on_after(ANSWER_S):
                 while True:
-                    given = await answers.receive()
-                    if given.question == wanted.question:
-                        return given
+                    response = await answers.receive()
+                    if response.question == request.question:
+                        return response
         raise Unavailable(f"the node at {addr} does not answer: its logs cannot be read")
 
 
@@ -266,7 +269,7 @@ class _Batches:
         return tuple(lines)
 
 
-async def _next(questions: trio.MemoryReceiveChannel[LogsRequest]) -> LogsRequest | None:
+async def _next_request(questions: trio.MemoryReceiveChannel[LogsRequest]) -> LogsRequest | None:
     """Return the reader's next request; None if it has finished or disappeared."""
     with trio.move_on_after(IDLE_S), suppress(trio.EndOfChannel):
         return await questions.receive()

@@ -99,10 +99,11 @@ RETRY_FIRST_S = 0.05
 RETRY_MAX_S = 0.5
 """The longest pause between tries of a request while there is no leader."""
 
-RECORDS_CERTAIN_S = 2.0
-"""No swarm makes enough requests in this time to displace the record of an earlier one."""
+RECORD_RETENTION_MIN_S = 2.0
+"""The time for which a request's record is certain to exist: no swarm handles enough requests in
+this time to evict it."""
 
-BREATHER_S = 0.005
+INLINE_CALLS_MAX_S = 0.005
 """The longest time for which calls are answered inline before other tasks of the loop get to
 run."""
 
@@ -110,12 +111,12 @@ GONE, CRASHED = ("left", "removed"), "crashed"
 """Reasons of :class:`Halted`: the node left the swarm for good, or stopped as if it was killed."""
 
 STOP_SLACK_S = 5.0
-"""The time to stop that a node gets beyond its tasks' longest grace period."""
+"""The extra time that a stopping node gets, beyond the longest grace period of its tasks."""
 
 _FORWARDING = (ForwardRequest, ForwardReply)
 
 
-class _Late(Exception):
+class _CallTimedOut(Exception):
     """The caller's timeout has passed."""
 
 
@@ -156,7 +157,7 @@ class RunningNode:
         self._next_request = 0
         self._concurrency = ConcurrencyHint()
         self._forwards = BurstHint()
-        self._rested_at = float("-inf")
+        self._yielded_at = float("-inf")
         self._change_listeners: dict[Callable[[], None], None] = {}
         self._sealer: tuple[Any, Sealer] | None = None
         self._bridge: ExecutorBridge | None = None
@@ -169,7 +170,8 @@ class RunningNode:
         self.taps: dict[type, Callable[[Any, str, Any], None]] = {}
         """Handlers of messages (logs) that the machine does not see, by class."""
         self.completing: dict[type, Callable[[str, Any], None]] = {}
-        """Functions that complete and send the machine's messages of a class."""
+        """Functions that complete an outgoing message of the machine and send it, by message
+        class."""
         self.drivers: Drivers = Drivers(lambda: self.machine.store, self._send_now)
         self.driver: Driver = driver_class()(
             machine,
@@ -189,9 +191,13 @@ class RunningNode:
         self.overlay: NodeNetworks = NodeNetworks(self.machine.agent, self.networks, self._observe)
         self.attachments: NetworkAttachments = NetworkAttachments(self.overlay, self.names)
         # Real sockets cannot be served while a test's clock jumps.
-        alone = isinstance(network, DefaultNetwork) and simulated_clock() is None
+        is_standalone = isinstance(network, DefaultNetwork) and simulated_clock() is None
         self.mesh: Mesh = Mesh(
-            self.machine.agent, self.endpoint, self._observe, self.overlay, is_standalone=alone
+            self.machine.agent,
+            self.endpoint,
+            self._observe,
+            self.overlay,
+            is_standalone=is_standalone,
         )
         self.overlay.followers = self.names.update, self.mesh.follow
 
@@ -199,7 +205,7 @@ class RunningNode:
 
     @property
     def store(self) -> Store:
-        """This member's settled state; raises ``FailedPrecondition`` on a worker."""
+        """This member's committed state. Raises ``FailedPrecondition`` on a worker."""
         return self.machine.store
 
     async def call(self, body: Any, *, timeout_s: float = REQUEST_TIMEOUT_S) -> Any:
@@ -213,18 +219,18 @@ class RunningNode:
         waiter = self._waiters[token] = Waiter(deadline=now + timeout_s)
         try:
             # Concurrent callers wait for the driver, so that their requests share a turn.
-            together = self._concurrency.has(id(trio.lowlevel.current_task()), now)
-            put = self.driver.post if together else self.driver.act
+            is_concurrent = self._concurrency.has(id(trio.lowlevel.current_task()), now)
+            put = self.driver.post if is_concurrent else self.driver.act
             put(Call(token, body, waiter.deadline))
-            if waiter.answered and now < self._rested_at + BREATHER_S:
+            if waiter.answered and now < self._yielded_at + INLINE_CALLS_MAX_S:
                 await trio.lowlevel.checkpoint_if_cancelled()
                 return waiter.unwrap()
-            self._rested_at = now
-            if self.machine.manager is not None:  # it checks deadlines itself
+            self._yielded_at = now
+            if self.machine.manager is not None:  # a manager enforces deadlines itself
                 return await waiter.wait()
             with trio.fail_after(timeout_s):
                 return await waiter.wait()
-        except (_Late, trio.TooSlowError):
+        except (_CallTimedOut, trio.TooSlowError):
             raise DeadlineExceeded(
                 f"no answer within {timeout_s:g} s", details={"outcome": "unknown"}
             ) from None
@@ -239,10 +245,13 @@ class RunningNode:
         timeout_s: float = REQUEST_TIMEOUT_S,
         scope: RequestScope | None = None,
     ) -> Any:
-        """Have the leader carry out a request, whichever node leads. Retries share a request id, so
-        it is applied once. Without a leader this retries, with back-off, while enough managers can
-        be reached to elect one; else, or at the timeout, it raises the last error. That has the
-        outcome ``"unknown"`` if any attempt may have been applied."""
+        """Send a request to the current leader and return its result.
+
+        Retries share a request id, so the request is applied once. While there is no leader, this
+        method retries with back-off as long as enough managers are reachable to elect one.
+        Otherwise, or at the timeout, it raises the last error. That error has the outcome
+        ``"unknown"`` if any attempt may have been applied.
+        """
         call = current_call()
         if call is not None:
             request_id = request_id or call.request_id(body)
@@ -252,18 +261,18 @@ class RunningNode:
         elif not request_id:
             self._next_request += 1
             request_id = f"{self._request_ids}.{self._next_request}"
-        began = self.clock.monotonic()
+        started = self.clock.monotonic()
         caller = current_caller(self.machine)
         request = Request(request_id, body, None, scope, caller, call.id if call else "")
         answer = await self._call_with_retries(request, timeout_s)
         note_write()
         if (manager := self.machine.manager) is not None:
-            manager.times.writes.add(self.clock.monotonic() - began)
+            manager.times.writes.add(self.clock.monotonic() - started)
         return answer
 
     async def barrier(self, *, timeout_s: float = REQUEST_TIMEOUT_S) -> Store:
-        """Return the store, with at least everything that was settled before the call. A repeated
-        call gets the state that its first execution read; see :mod:`~.request_ids`."""
+        """Return the store once it contains everything that was committed before the call. A
+        retried call gets the state that its first execution read; see :mod:`~.request_ids`."""
         store = await self._current_store(timeout_s)
         call = current_call()
         return store if call is None or call.age is None else call.view(store)
@@ -272,41 +281,41 @@ class RunningNode:
         manager = self.machine.manager
         if manager is not None and manager.knows_all and self.halted is None:
             return manager.store
-        began = self.clock.monotonic()
+        started = self.clock.monotonic()
         await self._call_with_retries(Barrier(), timeout_s)
         if manager is not None:
-            manager.times.reads.add(self.clock.monotonic() - began)
+            manager.times.reads.add(self.clock.monotonic() - started)
         return self.machine.store
 
     async def _call_with_retries(self, body: Any, timeout_s: float) -> Any:
         deadline = self.clock.monotonic() + timeout_s
-        began = self.clock.realtime()  # unlike the monotonic clock, it counts a suspend
-        left, retries, is_in_doubt = timeout_s, 0, False
+        started = self.clock.realtime()  # unlike the monotonic clock, it counts a suspend
+        remaining, retries, is_in_doubt = timeout_s, 0, False
         while True:
             is_sent, term = False, self._committed_term()
             try:
-                if is_in_doubt and self.clock.realtime() - began > RECORDS_CERTAIN_S:
-                    store = await self._current_store(left)
+                if is_in_doubt and self.clock.realtime() - started > RECORD_RETENTION_MIN_S:
+                    store = await self._current_store(remaining)
                     is_known = store.get("request", body.id) is not None
-                    if not is_known and not keeps_records(store, self.clock.realtime() - began):
+                    if not is_known and not keeps_records(store, self.clock.realtime() - started):
                         break
-                    left = max(deadline - self.clock.monotonic(), 0.001)
+                    remaining = max(deadline - self.clock.monotonic(), 0.001)
                 is_sent = True
-                return await self.call(body, timeout_s=left)
+                return await self.call(body, timeout_s=remaining)
             except Unavailable as error:
                 is_in_doubt |= error.outcome == "unknown" and isinstance(body, Request)
                 pause = backoff(RETRY_FIRST_S, RETRY_MAX_S, retries)
                 retries += 1
-                if self.halted is not None or _is_lasting(error) or left <= pause:
+                if self.halted is not None or _is_permanent(error) or remaining <= pause:
                     if is_in_doubt:
                         with_unknown_outcome(error)
                     raise
             except SwarmError as error:
-                if is_in_doubt and not (is_sent and self._was_decided_in_turn(error)):
+                if is_in_doubt and not (is_sent and self._was_rejected_by_leader(error)):
                     raise doubted(error)  # noqa: B904  (it sets the cause)
                 raise
             await self._wait_for_new_term(term, pause * (0.5 + self._rng.random()))
-            left = max(deadline - self.clock.monotonic(), 0.001)
+            remaining = max(deadline - self.clock.monotonic(), 0.001)
         raise forgotten_error()
 
     def _committed_term(self) -> int:
@@ -322,9 +331,10 @@ class RunningNode:
             while self.halted is None and self._committed_term() == term:
                 await self.wait_changed()
 
-    def _was_decided_in_turn(self, error: SwarmError) -> bool:
-        """Return whether the leader has recorded a refusal, so that it holds for every attempt.
-        Others come from this node, after a demotion or for an older leader, or from a bug."""
+    def _was_rejected_by_leader(self, error: SwarmError) -> bool:
+        """Return whether the leader recorded this rejection, so that it applies to every attempt.
+        Other errors come from this node (after a demotion, or because the leader runs an older
+        version) or from a bug."""
         is_local = self.machine.manager is None or "format" in error.details
         return not is_local and "outcome" not in error.details
 
@@ -372,11 +382,11 @@ class RunningNode:
         return self._current_sealer().seal(data)
 
     def open_sealed(self, sealed: Sealed) -> bytes:
-        """Open a payload; for managers only."""
+        """Decrypt a sealed payload. Only managers can do this."""
         return self._current_sealer().open(sealed)
 
     def send(self, addr: str, message: Any, node_id: str = "") -> bool:
-        """Send a message of the runtime itself."""
+        """Send a message that belongs to the runtime and not to the machine."""
         return self.endpoint.send(addr, message, node_id)
 
     @property
@@ -390,13 +400,13 @@ class RunningNode:
         assert self._bridge is not None
         return self._bridge
 
-    # -- the world's side -------------------------------------------------------------------
+    # -- inputs and effects -----------------------------------------------------------------
 
     def _wake(self) -> Wake:
         now = self.clock.monotonic()
         for waiter in self._waiters.values():
             if waiter.deadline <= now:
-                waiter.answer(None, _Late())
+                waiter.answer(None, _CallTimedOut())
         return Wake(self.clock.realtime())
 
     def _receive(self, identity: Any, addr: str, message: Any) -> None:
@@ -424,8 +434,8 @@ class RunningNode:
             case PersistLog():
                 self._persist(effect.ready, effect.seat)
             case Published():
-                for ring in tuple(self._change_listeners):
-                    ring()
+                for listener in tuple(self._change_listeners):
+                    listener()
             case Perform():
                 self.bridge.perform(effect)
             case TrafficChanged(news):
@@ -464,7 +474,7 @@ class RunningNode:
             message = attrs.evolve(
                 message,
                 dependencies=tuple(
-                    attrs.evolve(one, payload=self._plain(one.payload))
+                    attrs.evolve(one, payload=self._unseal(one.payload))
                     for one in message.dependencies
                 ),
             )
@@ -474,7 +484,7 @@ class RunningNode:
         elif not self.endpoint.send(addr, message, node_id):
             self.driver.post(SessionBroken(addr))
 
-    def _plain(self, payload: Sealed | Plain | Driven) -> Plain:
+    def _unseal(self, payload: Sealed | Plain | Driven) -> Plain:
         if isinstance(payload, Plain):
             return payload
         assert isinstance(payload, Sealed), "drivers were asked before"
@@ -487,10 +497,10 @@ class RunningNode:
         return self._sealer[1]
 
     def _persist(self, ready: Any, seat: int) -> None:
-        began = self.clock.monotonic()
+        started = self.clock.monotonic()
 
         def done(error: BaseException | None) -> None:
-            self.observer.observe("log.persist_s", self.clock.monotonic() - began)
+            self.observer.observe("log.persist_s", self.clock.monotonic() - started)
             answer = Persisted(ready.number, seat)
             if error is not None:
                 is_final = not isinstance(error, DiskFull)
@@ -500,11 +510,11 @@ class RunningNode:
         self._disk.persist(ready, done)
 
     def _save_snapshot(self, snapshot: Snapshot, seat: int, keep_old: int) -> None:
-        manager, began = self.machine.manager, self.clock.monotonic()
+        manager, started = self.machine.manager, self.clock.monotonic()
 
         def done(error: BaseException | None) -> None:
             if manager is not None:
-                manager.times.snapshots.add(self.clock.monotonic() - began)
+                manager.times.snapshots.add(self.clock.monotonic() - started)
             text = None if error is None else str(error)
             self.driver.post(SnapshotSaved(snapshot.index, seat, text))
 
@@ -526,10 +536,10 @@ class RunningNode:
         for waiter in self._waiters.values():
             error = Cancelled(f"the node has stopped: {halted.reason}")
             waiter.answer(None, with_unknown_outcome(error))
-        for ring in tuple(self._change_listeners):
-            ring()
+        for listener in tuple(self._change_listeners):
+            listener()
 
-    # -- life -------------------------------------------------------------------------------
+    # -- lifecycle --------------------------------------------------------------------------
 
     async def wait_halted(self) -> Halted:
         """Wait until the node has stopped, for whatever reason."""
@@ -550,8 +560,9 @@ class RunningNode:
         self._end(Halted(CRASHED))
 
     async def run(self, executor: Any, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
-        """Drive the machine until it halts. This is shielded: a cancellation around the node makes
-        it stop cleanly, with the executor still at work; only :meth:`end` ends it at once."""
+        """Drive the machine until it halts. This method is shielded from cancellation, so that a
+        cancelled node can stop cleanly while its executor still runs. Only :meth:`end` ends it
+        immediately."""
         path = self._disk.path
         if path and isinstance(executor, RestoresTasks) and not has_temporary_directory():
             executor.use_state_dir(str(path / "tasks"))  # nothing else may be writable
@@ -577,7 +588,7 @@ class RunningNode:
                         bridge.host_ports, bridge.drain = HostPorts(), self.mesh.drain
                         bridge.make_way, bridge.open_ports = self.mesh.make_way, self.mesh.open_for
                         bridge.publish, bridge.withdraw = self.mesh.publish, self.mesh.withdraw
-                    await self._take_up(executor, is_lasting=self._disk.is_lasting)
+                    await self._hand_tasks_to_executor(executor, is_lasting=self._disk.is_lasting)
                     bridge.adopt()
                     for note in self._disk.notes:
                         self._perform(Observed("disk.repaired", {"what": note}, "warning"))
@@ -585,13 +596,13 @@ class RunningNode:
                     task_status.started()
                     await self.driver.run()
                     if self.halted is not None and self.halted.reason in GONE:
-                        await self._take_up(executor, is_lasting=False)
+                        await self._hand_tasks_to_executor(executor, is_lasting=False)
         finally:
             self.endpoint.close()
             if self.halted is None:
                 self._end(Halted("cancelled"))
 
-    async def _take_up(self, executor: Any, *, is_lasting: bool) -> None:
+    async def _hand_tasks_to_executor(self, executor: Any, *, is_lasting: bool) -> None:
         """Inform an executor whose tasks survive their node which of them belong to this node."""
         if isinstance(executor, OutlivesNodes):
             tasks = [task_id for task_id, _ in self.machine.agent.tasks()] if is_lasting else ()
@@ -607,9 +618,9 @@ class RunningNode:
     def _from_executor(self, event: Any) -> None:
         self.driver.post(FromExecutor(event))
 
-    def _stop_within(self) -> float:
-        """Return the seconds that stopping may take: the longest grace period of a task here, and
-        slack."""
+    def _stop_timeout(self) -> float:
+        """Return the timeout for stopping: the longest grace period of this node's tasks, plus
+        ``STOP_SLACK_S``."""
         longest = 0.0
         for task_id, _ in self.machine.agent.tasks():
             task = self.machine.agent.task(task_id)
@@ -620,7 +631,7 @@ class RunningNode:
         return (longest if math.isfinite(longest) else 60.0) + STOP_SLACK_S
 
 
-def _is_lasting(error: Unavailable) -> bool:
+def _is_permanent(error: Unavailable) -> bool:
     """Return whether retries are useless: too few managers answer to elect a leader, or the request
     was applied."""
     if APPLIED in error.details:
@@ -661,6 +672,6 @@ async def run_node(
             yield node
         finally:
             with trio.CancelScope(shield=True):
-                with trio.move_on_after(node._stop_within()):
+                with trio.move_on_after(node._stop_timeout()):
                     await node.stop()
                 node.end()

@@ -39,8 +39,8 @@ from pyswarm.storage.protocol import SyncTimes
 
 TASK_PREFIX = "task/"  # names of the agent's records
 LOG = "log"
-"""The name of the record that says that the log was written to. A member whose log is missing has
-forgotten its votes, and must not be mistaken for one that never voted."""
+"""The name of the marker record that shows that the log has been written to. A member whose log is
+missing has lost its votes, and must not be mistaken for a member that never voted."""
 
 Done = Callable[[BaseException | None], None]
 """Called on the node's loop with None once the data is on disk, or with the error."""
@@ -56,8 +56,8 @@ class RecoveredState:
 
     @property
     def is_unfounded(self) -> bool:
-        """Whether a swarm's first node stopped before the swarm was in its log. No other node has
-        that swarm."""
+        """Whether the first node of a swarm stopped before it wrote the swarm to its log. No other
+        node can be a member of that swarm."""
         record, log = self.record, self.log
         if record is None or log is None or log.snapshot is not None:
             return False
@@ -73,14 +73,14 @@ class Disk:
         self.path: Path | None = directory.path if isinstance(directory, FileDirectory) else None
         self.certificates: CertificateStore = certificate_store(directory)
         self.notes: tuple[str, ...] = directory.notes
-        """What was cut off or removed at opening, if the last run ended in the middle of a
-        write."""
+        """Descriptions of the data that was truncated or removed on opening, because the last run
+        ended in the middle of a write."""
         self._identity: Identity | None = None
         self._log: LogStorage | None = None
-        self._log_is_noted = directory.state.load(LOG) is not None
-        self._state_is_behind = False
+        self._has_log_marker = directory.state.load(LOG) is not None
+        self._state_write_failed = False
         self._held = 0
-        self._refused: tuple[int, BaseException] | None = None
+        self._failed_ready: tuple[int, BaseException] | None = None
 
     @property
     def is_lasting(self) -> bool:
@@ -100,7 +100,7 @@ class Disk:
         self.belongs_to(record.identity)
         log: RecoveredLog | None = None
         if record.member_id:
-            if self._log_is_noted and not self.directory.has_log():
+            if self._has_log_marker and not self.directory.has_log():
                 raise MissingFile("raft")
             found = self._open_log().load()
             # A Raft member that has written nothing yet has its epoch from the record.
@@ -134,60 +134,60 @@ class Disk:
 
         After an error every Ready is refused until the one that failed is submitted again.
         """
-        if self._refused is not None and self._refused[0] != ready.number:
-            done(self._refused[1])
-        elif self._state_is_behind or self._held:
-            self._persist_behind_state(ready, done)
+        if self._failed_ready is not None and self._failed_ready[0] != ready.number:
+            done(self._failed_ready[1])
+        elif self._state_write_failed or self._held:
+            self._persist_after_state(ready, done)
         else:
             self._submit(ready, done)
 
     def _submit(self, ready: Ready, done: Done) -> None:
         batch = Batch(ready.hard_state, ready.entries, ready.snapshot)
-        log = self._new_log()
-        on_written = done if self._log_is_noted else partial(self._written_first, log, done)
-        # The Ready's messages have left, so the followers work while the loop writes.
+        log = self._ensure_log()
+        on_written = done if self._has_log_marker else partial(self._on_first_log_write, log, done)
+        # The Ready's messages are already sent, so the followers work while the loop writes.
         log.submit(batch, on_written, prompt=True)
 
-    def _written_first(self, log: LogStorage, done: Done, error: BaseException | None) -> None:
-        if error is None and self._log is log and not self._log_is_noted:
-            self._log_is_noted = True
+    def _on_first_log_write(self, log: LogStorage, done: Done, error: BaseException | None) -> None:
+        if error is None and self._log is log and not self._has_log_marker:
+            self._has_log_marker = True
             self.save(LOG, b"")
         done(error)
 
-    def _new_log(self) -> LogStorage:
+    def _ensure_log(self) -> LogStorage:
         if self._log is None:
-            # A new Raft member: what an earlier one may have left does not count (see
+            # This is a new Raft member, so any log of an earlier membership is discarded (see
             # ``NodeRecord``).
             self._log = self._open_log()
             self._log.start_empty()
         return self._log
 
-    def _persist_behind_state(self, ready: Ready, done: Done) -> None:
-        """Write the node's record, which failed before, and then the log. A member whose vote is on
-        disk while its member id is not would be given that id again, and vote again."""
+    def _persist_after_state(self, ready: Ready, done: Done) -> None:
+        """Retry the failed write of the node's record, and then write the log. If a member's vote
+        were on disk without its member id, it would be given that id again and could vote twice."""
         self._held += 1
-        self._refused = None
+        self._failed_ready = None
 
         def then(error: BaseException | None) -> None:
             self._held -= 1
-            self._noted(error)
-            if error is None and self._refused is None:
+            self._on_state_written(error)
+            if error is None and self._failed_ready is None:
                 self._submit(ready, done)
                 return
-            if self._refused is None:
+            if self._failed_ready is None:
                 assert error is not None
-                self._refused = (ready.number, error)
-            done(self._refused[1])
+                self._failed_ready = (ready.number, error)
+            done(self._failed_ready[1])
 
         self.directory.state.save(RECORD, self.directory.state.load(RECORD) or b"", then)
 
-    def _noted(self, error: BaseException | None) -> None:
-        self._state_is_behind = error is not None
+    def _on_state_written(self, error: BaseException | None) -> None:
+        self._state_write_failed = error is not None
 
     def save_snapshot(self, snapshot: Snapshot, keep_old: int, done: Done) -> None:
-        """Write a snapshot ahead, beside the log; it takes effect with the Ready that contains
-        it."""
-        self._new_log().save_snapshot(snapshot, done, keep_old=keep_old)
+        """Write a snapshot in advance, separately from the log. It takes effect with the Ready that
+        contains it."""
+        self._ensure_log().save_snapshot(snapshot, done, keep_old=keep_old)
 
     async def wrap_keys(self, unlock_key: UnlockKey | None, version: int) -> bool:
         """See :meth:`~.storage.StateDirectory.rewrap`; the node's private key is encrypted too."""
@@ -203,9 +203,9 @@ class Disk:
         A failed write is repeated with the next change, and before the log.
         """
         if data is None:
-            self.directory.state.delete(name, self._noted)
+            self.directory.state.delete(name, self._on_state_written)
         else:
-            self.directory.state.save(name, data, self._noted)
+            self.directory.state.save(name, data, self._on_state_written)
 
     def save_task(self, task_id: str, task: Task | None, status: TaskStatus | None) -> None:
         """Store what the agent must know of a task after a restart, or delete it."""
@@ -216,9 +216,9 @@ class Disk:
 
     def drop_log(self) -> None:
         """Delete the log after all queued writes, because this member left permanently."""
-        self._log = self._refused = None
-        if self._log_is_noted:
-            self._log_is_noted = False
+        self._log = self._failed_ready = None
+        if self._has_log_marker:
+            self._has_log_marker = False
             self.save(LOG, None)
         self.directory.drop_log()
 
@@ -237,7 +237,8 @@ class Disk:
 
     async def aclose(self) -> None:
         """Finish queued writes and release the directory."""
-        self._log_is_noted = True  # a first write that ends now counts as cut short by a crash
+        # A first write that completes after this is treated as interrupted by a crash.
+        self._has_log_marker = True
         with trio.CancelScope(shield=True):
             await self.directory.aclose()
 

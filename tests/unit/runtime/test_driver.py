@@ -14,7 +14,7 @@ from pyswarm.model.requests import RemoveService
 from pyswarm.node import Call
 from pyswarm.node.calls import Barrier, HandOver
 from pyswarm.node.inputs import CALLS_TOGETHER, CallBatch, gathered
-from pyswarm.runtime.driver import BREATH_S, INPUTS_PER_BREATH, Driver
+from pyswarm.runtime.driver import BATCH_MAX_S, INPUTS_PER_BATCH, Driver
 
 WAKE = "wake"
 
@@ -81,17 +81,17 @@ async def test_others_get_their_turn_between_many_inputs() -> None:
     ride, seen = Ride(), []
 
     async def look() -> None:
-        while len(ride.machine.taken) < 3 * INPUTS_PER_BREATH:
+        while len(ride.machine.taken) < 3 * INPUTS_PER_BATCH:
             seen.append(len(ride.machine.taken))
             await trio.lowlevel.checkpoint()
         ride.driver.stop()
 
-    for number in range(3 * INPUTS_PER_BREATH):
+    for number in range(3 * INPUTS_PER_BATCH):
         ride.driver.post(number)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(ride.driver.run)
         nursery.start_soon(look)
-    assert any(1 < count <= 2 * INPUTS_PER_BREATH + 1 for count in seen)
+    assert any(1 < count <= 2 * INPUTS_PER_BATCH + 1 for count in seen)
 
 
 def test_time_wakes_it() -> None:
@@ -205,7 +205,7 @@ def test_requests_that_wait_side_by_side_are_one_input(
 def test_slow_steps_let_other_tasks_run_between_them() -> None:
     clock, ride, seen = MockClock(), Ride(), set()
     ride.driver = Driver(
-        ride.machine, Clock(), wake=ride._wake, perform=lambda _: clock.jump(2 * BREATH_S)
+        ride.machine, Clock(), wake=ride._wake, perform=lambda _: clock.jump(2 * BATCH_MAX_S)
     )
 
     async def main() -> None:
@@ -235,7 +235,7 @@ async def test_the_effects_of_a_long_step_are_performed_in_slices_and_in_order()
 
     def perform(effect: Any) -> None:
         log.append(effect)
-        machine.now += BREATH_S / 10
+        machine.now += BATCH_MAX_S / 10
         if effect == ("second", 0):
             driver.stop()
 

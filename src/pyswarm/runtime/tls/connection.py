@@ -72,14 +72,14 @@ class Connection:
         self._is_idle = False  # the writer sleeps, and everything before has been sent
         self._reader = FrameReader(wire.ANONYMOUS_BYTES_MAX)
         self._scope = trio.CancelScope()
-        self._early: list[bytes] = []
+        self._early_messages: list[bytes] = []
 
     @property
     def own_certificate(self) -> bytes:
         """The first certificate of ``own_chain``, in DER, as the caller has received it."""
         return load_bundle(self.own_chain)[0].public_bytes(Encoding.DER)
 
-    # -- beginning
+    # -- handshake
 
     async def begin(self, hello: Hello, *, now: float) -> None:
         """Run the handshake. Raises ``Refused`` and :data:`Broken`."""
@@ -105,9 +105,9 @@ class Connection:
         self._reader.limit = wire.MESSAGE_BYTES_MAX
 
     async def _first_message(self) -> Hello:
-        while not self._early:
-            self._early += self._reader.feed(await self._receive())
-        _, found = wire.decode(self._early.pop(0), wire.ANONYMOUS_BYTES_MAX)
+        while not self._early_messages:
+            self._early_messages += self._reader.feed(await self._receive())
+        _, found = wire.decode(self._early_messages.pop(0), wire.ANONYMOUS_BYTES_MAX)
         if not isinstance(found, Hello):
             raise Refused("the first message is not a hello")
         return found
@@ -128,9 +128,9 @@ class Connection:
     def put_bytes(self, lane: wire.Lane, data: bytes) -> bool:
         """Queue an encoded message. Return False if there is no room.
 
-        A Raft message leaves at once if the writer is idle, because a commit waits for it. So
-        does an ordinary message that comes alone, such as a forwarded request. The rest waits for
-        the writer, which sends several with one system call.
+        A Raft message is sent immediately if the writer is idle, because a commit waits for it. So
+        is an ordinary message that is not part of a burst, such as a forwarded request. Other
+        messages wait for the writer, which sends several with one system call.
         """
         is_prompt = lane <= _URGENT or (
             lane is _COMMON and self._bursts.is_alone(trio.current_time())
@@ -169,7 +169,7 @@ class Connection:
             size += len(fragment)
         return b"".join(parts)
 
-    # -- life
+    # -- lifecycle
 
     async def run(
         self, take: Callable[[Connection, bytes], None], wall: Callable[[], float]
@@ -194,7 +194,7 @@ class Connection:
         self._scope.cancel()
 
     async def _read(self, take: Callable[[Connection, bytes], None]) -> None:
-        early, self._early = self._early, []
+        early, self._early_messages = self._early_messages, []
         for message in early:
             take(self, message)
 
@@ -241,10 +241,10 @@ class Connection:
     async def drain(self) -> None:
         """Send the waiting messages, within :data:`DRAIN_S`."""
         with trio.move_on_after(DRAIN_S):
-            while self._has_words():  # noqa: ASYNC110 - once, at the end of a node
+            while self._has_unsent_data():  # noqa: ASYNC110 - once, at the end of a node
                 await trio.sleep(0.005)
 
-    def _has_words(self) -> bool:
+    def _has_unsent_data(self) -> bool:
         is_sending = self.queue or self._is_writing or self.channel.pending
         return bool(is_sending) and not self._scope.cancel_called
 

@@ -27,7 +27,7 @@ from pyswarm.model import Identity, TLSInfo
 from pyswarm.model.session import Trust
 
 TRAFFIC = "pyswarm-traffic"
-"""The ALPN protocol of connections that carry clients to tasks, and no messages."""
+"""The ALPN protocol of connections that forward client traffic to tasks instead of messages."""
 
 BLOB = "certificate"  # name of the record in the node's state
 BLOB_FORMAT = 2  # 1 had no `as_of`
@@ -55,7 +55,8 @@ class Credentials:
     coming_pem: bytes = attrs.field(default=b"", repr=False)
     """The next root, trusted as well while a rotation is in progress."""
     as_of: tuple[float, int] = (0.0, 0)
-    """When the swarm named these roots: see :class:`pyswarm.model.session.Trust`."""
+    """The time and version at which the swarm announced these roots; see
+    :class:`pyswarm.model.session.Trust`."""
 
     @property
     def certificate(self) -> NodeCertificate:
@@ -74,7 +75,7 @@ class Credentials:
 
     @property
     def tls(self) -> TLSInfo:
-        """The node's report of its TLS state."""
+        """The TLS state that the node reports to the leader."""
         issuer = self.issuer
         return TLSInfo(self.root_pem, issuer.subject, issuer.public_key)
 
@@ -175,7 +176,7 @@ class Credentials:
         context.set_alpn_protocols(
             [TRAFFIC, CONTROL_PROTOCOL]
         )  # without ALPN, a peer sends messages
-        return self._with_own(context)
+        return self._load_into(context)
 
     def client_context(self, *, for_traffic: bool = False) -> ssl.SSLContext:
         """Return the context for connections to members. Certificates identify them, not host
@@ -186,9 +187,9 @@ class Credentials:
         context.verify_mode = ssl.CERT_REQUIRED
         if for_traffic:
             context.set_alpn_protocols([TRAFFIC])
-        return self._with_own(context)
+        return self._load_into(context)
 
-    def _with_own(self, context: ssl.SSLContext) -> ssl.SSLContext:
+    def _load_into(self, context: ssl.SSLContext) -> ssl.SSLContext:
         context.load_verify_locations(cadata=(self.root_pem + self.coming_pem).decode())
         with as_private_file(self.chain_pem + self.key_pem) as path:
             context.load_cert_chain(path)

@@ -52,27 +52,28 @@ from pyswarm.runtime.tls.external import ExternalCA
 from pyswarm.runtime.tls.frames import FRAGMENT_BYTES_MAX, SendQueue
 
 CONNECT_S = 3.0
-"""The timeout of connecting: a host that is up takes a fraction of it, even around the world."""
+"""The timeout for connecting. A running host needs a fraction of it, even on another continent."""
 
 BACKOFF_FIRST_S = 0.1
 BACKOFF_MAX_S = 2.0  # a manager that restarts is connected again within an election or two
 
 HANDSHAKES_MAX = 64
-"""Callers' handshakes at once; beyond that the oldest is dropped: normal ones are short."""
+"""The limit of concurrent incoming handshakes. Beyond it the oldest is dropped, since normal
+handshakes are short."""
 
 STRANGERS_MAX = 64  # concurrent callers without a certificate; beyond that the oldest is dropped
 
 MEMBERS_MAX = 4096
-"""The most connections with members: twice what a thousand agents and all their managers need."""
+"""The limit of connections to members: twice what a thousand agents and their managers need."""
 
 LINKS_MAX = 4096  # links to peers; beyond that, idle ones are dropped
 ANONYMOUS = "stranger:"
 
-UNREACHED = (*Broken, Refused, InvalidArgument, ValueError)
+CONNECT_ERRORS = (*Broken, Refused, InvalidArgument, ValueError)
 """The errors of a failed connection attempt. ``ValueError`` is among them because a peer may claim
 an address that is not a valid host name."""
 
-ABOUT_TRUST = ("CERTIFICATE", "UNKNOWN_CA", "UNKNOWN CA")
+TRUST_ERROR_MARKERS = ("CERTIFICATE", "UNKNOWN_CA", "UNKNOWN CA")
 """Parts of OpenSSL's error messages when one side rejects the other's certificate, whether this
 side (``CERTIFICATE_VERIFY_FAILED``) or the peer, by an alert."""
 
@@ -138,7 +139,7 @@ class TlsEndpoint:
         self._nursery: trio.Nursery | None = None
         self.use(credentials)
 
-    # -- what the node sees
+    # -- the interface for the node
 
     @property
     def addr(self) -> str:
@@ -162,20 +163,21 @@ class TlsEndpoint:
         certificate. A connection also ends if its peer's root is no longer trusted: the peer has
         another certificate by now, or is no longer a member.
         """
-        former: Credentials | None = getattr(self, "credentials", None)
-        self._server, self._client, self._for_traffic = (  # all or nothing: each opens a file
+        previous: Credentials | None = getattr(self, "credentials", None)
+        # Assigned together, because each call opens a file and may fail.
+        self._server, self._client, self._for_traffic = (
             credentials.server_context(),
             credentials.client_context(),
             credentials.client_context(for_traffic=True),
         )
         self.credentials = credentials
         self.identity: Identity = credentials.identity
-        if former is None:
+        if previous is None:
             return
-        is_renamed = former.identity != self.identity
-        distrusts = former.root_pem != credentials.root_pem
+        identity_changed = previous.identity != self.identity
+        roots_changed = previous.root_pem != credentials.root_pem
         for connection in list(self._members):
-            if is_renamed or (distrusts and not credentials.has_signed(connection.leaf)):
+            if identity_changed or (roots_changed and not credentials.has_signed(connection.leaf)):
                 self._replace(connection)
 
     def _replace(self, connection: Connection) -> None:
@@ -249,7 +251,7 @@ class TlsEndpoint:
 
     def _link(self, node_id: str, addr: str) -> PeerLink | None:
         """Return the link to a node, or None if there are too many links."""
-        link = self._by_node.get(node_id) if node_id else self._by_claim(addr)
+        link = self._by_node.get(node_id) if node_id else self._link_by_address(addr)
         if link is None:
             if len(self._by_node) + len(self._by_addr) >= LINKS_MAX:
                 self._forget_idle()
@@ -267,7 +269,7 @@ class TlsEndpoint:
             link.connection.addr = addr
         return link
 
-    def _by_claim(self, addr: str) -> PeerLink | None:
+    def _link_by_address(self, addr: str) -> PeerLink | None:
         """Return the link to the node at ``addr``, if there is one. A manager's claim to have that
         address is trusted, a worker's is not.
         """
@@ -293,14 +295,14 @@ class TlsEndpoint:
             assert connection.identity is not None
             if link.node_id and connection.identity.node_id != link.node_id:
                 raise Refused("another node answers there")
-        except UNREACHED as problem:
+        except CONNECT_ERRORS as problem:
             if connection is not None:
                 connection.close()
             self._dial_failed(link, problem)
             return
         link.dialing = False
         connection.addr = link.addr
-        await self._live(self._adopt(connection, link), connection)
+        await self._run_connection(self._adopt(connection, link), connection)
 
     def _dial_failed(self, link: PeerLink, problem: BaseException) -> None:
         link.dialing = False
@@ -317,7 +319,7 @@ class TlsEndpoint:
         """Open a connection for the traffic of another node's tasks, or return None."""
         try:
             connection = await self._call(addr, self._for_traffic)
-        except UNREACHED as problem:
+        except CONNECT_ERRORS as problem:
             self._refuse("tunnel", addr=addr, error=str(problem))
             return None
         peer = connection.identity
@@ -331,7 +333,7 @@ class TlsEndpoint:
         address = split(addr)
         with trio.move_on_after(CONNECT_S):
             tcp = await trio.open_tcp_stream(address.host, address.port)
-            _tune(tcp)
+            _set_socket_options(tcp)
             connection = Connection(Channel(tcp, context or self._client), dialed=True)
             try:
                 hello = Hello(self._addr, self.identity.node_id)
@@ -366,40 +368,40 @@ class TlsEndpoint:
                     known.queue.put(lane, data)
         known.node_id = node_id
         known.failures = 0
-        former = known.connection
-        if former is not None and not self._replaces(connection, former):
+        previous = known.connection
+        if previous is not None and not self._replaces(connection, previous):
             for lane, data in known.queue.take_whole():
-                former.put_bytes(lane, data)
+                previous.put_bytes(lane, data)
             connection.retire()
             return known
-        for queue in (former.queue, known.queue) if former is not None else (known.queue,):
+        for queue in (previous.queue, known.queue) if previous is not None else (known.queue,):
             for lane, data in queue.take_whole():
                 connection.queue.put(lane, data)
         connection.addr = connection.addr or connection.hello.addr
         known.connection = connection
         known.queue = SendQueue()
         connection.wake()
-        if former is not None:
-            former.retire()
+        if previous is not None:
+            previous.retire()
         return known
 
-    def _replaces(self, connection: Connection, former: Connection) -> bool:
+    def _replaces(self, connection: Connection, previous: Connection) -> bool:
         """Return whether a connection replaces the current one.
 
         If both sides opened one at once, that of the smaller node id stays. If the same side opened
         both, the newer one stays.
         """
         assert connection.identity is not None
-        if connection.dialed is former.dialed or former.retired:
+        if connection.dialed is previous.dialed or previous.retired:
             return True
-        if connection.identity != former.identity:
+        if connection.identity != previous.identity:
             return True  # the peer's role has changed: the new certificate counts
-        if connection.hello.addr != former.hello.addr:
+        if connection.hello.addr != previous.hello.addr:
             return True  # the peer has restarted elsewhere, and could not close its old connection
         ours_is_smaller = self.identity.node_id < connection.identity.node_id
         return connection.dialed is ours_is_smaller
 
-    async def _live(self, link: PeerLink | None, connection: Connection) -> None:
+    async def _run_connection(self, link: PeerLink | None, connection: Connection) -> None:
         """Run a connection from its handshake to its end."""
         self._members[connection] = None
         try:
@@ -420,10 +422,10 @@ class TlsEndpoint:
 
     async def _accept(self, tcp: trio.SocketStream) -> None:
         """Serve an incoming connection, of a member, a client or a node that wants to join."""
-        _tune(tcp)
+        _set_socket_options(tcp)
         try:
             connection = Connection(Channel(tcp, self._server, server=True), dialed=False)
-        except OSError as problem:  # this process may have no more open files
+        except OSError as problem:  # this process may have run out of file descriptors
             self._refuse("handshake", error=str(problem))
             tcp.socket.close()
             return
@@ -433,7 +435,7 @@ class TlsEndpoint:
             self._refuse("crowd")
             self._handshakes.pop(next(iter(self._handshakes))).cancel()
         self._handshakes[connection] = scope
-        begun = False
+        is_established = False
         try:
             with scope:
                 await connection.begin(Hello(self._addr, self.identity.node_id), now=time.time())
@@ -441,17 +443,17 @@ class TlsEndpoint:
                     if self.on_client is None:
                         raise Refused("this node serves no clients")
                     await self.on_client(connection)
-                begun = True
-        except UNREACHED as problem:
+                is_established = True
+        except CONNECT_ERRORS as problem:
             self._refuse("handshake", error=str(problem) or type(problem).__name__)
         finally:
             self._handshakes.pop(connection, None)
-            if not begun:
+            if not is_established:
                 connection.close()
-        if begun and not is_client:
-            await self._welcome(connection)
+        if is_established and not is_client:
+            await self._serve_peer(connection)
 
-    async def _welcome(self, connection: Connection) -> None:
+    async def _serve_peer(self, connection: Connection) -> None:
         if connection.identity is None:
             await self._serve_anonymous(connection)
             return
@@ -462,16 +464,16 @@ class TlsEndpoint:
                     raise Refused(REMOVED.format(connection.identity.node_id))
                 self.on_tunnel(connection.channel, connection.identity.node_id)
                 return
-            self._check_claim(connection)
+            self._check_claimed_address(connection)
             if len(self._members) >= MEMBERS_MAX:
                 raise Refused("too many connections")
         except Refused as problem:
             self._refuse("peer", error=str(problem))
             connection.close()
             return
-        await self._live(self._adopt(connection), connection)
+        await self._run_connection(self._adopt(connection), connection)
 
-    def _check_claim(self, connection: Connection) -> None:
+    def _check_claimed_address(self, connection: Connection) -> None:
         """Refuse a worker that claims a manager's address.
 
         It could end that manager's sessions by closing its connection.
@@ -520,8 +522,8 @@ class TlsEndpoint:
             self._refuse("garbage", addr=connection.addr, **about)
             raise
         if type(message) is RaftPacket or type(message) is OpenSession:
-            # These tell where a node is now. ``connection.addr`` is the address by which this node
-            # last called it, which may be a former one.
+            # These messages report the peer's current address. ``connection.addr`` is the address
+            # that this node last dialed, which may be outdated.
             self._receive(peer, connection.hello.addr, message)
         elif isinstance(message, RootRequest):
             at = time.time() if message.with_time else 0.0
@@ -545,8 +547,8 @@ class TlsEndpoint:
             self._refuse("removed", node=peer.node_id, kind=kind.cls.__name__)
             if kind.cls in (OpenSession, Heartbeat, ReportStatus):
                 message = wire.decode_content(kind, content)
-                sentence = REMOVED.format(peer.node_id)
-                connection.put(SessionRefused(message.session_id, REMOVED_CODE, sentence))
+                reason = REMOVED.format(peer.node_id)
+                connection.put(SessionRefused(message.session_id, REMOVED_CODE, reason))
             return False
         if kind.sender is wire.Sender.MANAGER and not peer.is_manager:
             self._refuse("role", node=peer.node_id, kind=kind.cls.__name__)
@@ -562,7 +564,7 @@ def why_broken(addr: str, problem: BaseException) -> SessionBroken:
     """Describe a failed connection, with its underlying cause, for an error message."""
     cause = cause_of(problem)
     tls = isinstance(cause, ssl.SSLError)
-    about_trust = tls and any(word in str(cause).upper() for word in ABOUT_TRUST)
+    about_trust = tls and any(word in str(cause).upper() for word in TRUST_ERROR_MARKERS)
     reason = (cause.strerror if isinstance(cause, OSError) else "") or str(cause)
     if tls:
         reason = f"TLS: {reason}"
@@ -571,7 +573,7 @@ def why_broken(addr: str, problem: BaseException) -> SessionBroken:
     return SessionBroken(addr, reason or type(cause).__name__, about_trust)
 
 
-def _tune(tcp: trio.SocketStream) -> None:
+def _set_socket_options(tcp: trio.SocketStream) -> None:
     """Disable Nagle's algorithm, and keep the kernel's send queue short, so that urgent messages do
     not wait behind large ones."""
     tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

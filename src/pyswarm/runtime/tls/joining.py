@@ -43,7 +43,7 @@ PAUSE_S = 0.3  # the pause between two rounds through all managers
 
 
 class Contact:
-    """A connection to one manager, for single questions and answers."""
+    """A connection to one manager, for one request at a time."""
 
     def __init__(self, connection: Connection, answers: trio.MemoryReceiveChannel[Any]) -> None:
         self.connection = connection
@@ -108,7 +108,7 @@ async def contact(remote: str, context: ssl.SSLContext) -> AsyncIterator[Contact
         try:
             yield Contact(connection, receive)
         except SwarmError as error:
-            refusal = error  # raised outside, so that it is not in a group
+            refusal = error  # raised outside the nursery, to avoid an exception group
         finally:
             connection.close()
             nursery.cancel_scope.cancel()
@@ -123,45 +123,45 @@ async def fetch_root(remote: str, token: JoinToken, *, with_time: bool = True) -
     ``FingerprintMismatch``, ``ClockRefused`` and ``Unavailable``.
     """
     async with contact(remote, blind_context()) as manager:
-        given = await manager.ask(RootRequest(with_time), RootResponse)
-        token.check_root(given.root)
+        response = await manager.ask(RootRequest(with_time), RootResponse)
+        token.check_root(response.root)
         leaf = manager.connection.channel.peer_certificate
-        check_clock(remote, leaf, given.root, theirs=given.at, ours=time.time())
-        return given.root, manager.local_host
+        check_clock(remote, leaf, response.root, theirs=response.at, ours=time.time())
+        return response.root, manager.local_host
 
 
 async def pinned_root(remotes: Sequence[str], token: JoinToken) -> tuple[bytes, str]:
     """Call :func:`fetch_root` for the first of ``remotes`` that answers."""
-    last: SwarmError = Unavailable(f"no manager answers at {', '.join(remotes)}")
+    last_error: SwarmError = Unavailable(f"no manager answers at {', '.join(remotes)}")
     with trio.move_on_after(JOIN_TIMEOUT_S):
         for with_time in cycle((True, False)):
             for remote in remotes:
                 try:
                     return await fetch_root(remote, token, with_time=with_time)
                 except (FingerprintMismatch, ClockRefused, Unavailable) as problem:
-                    last = problem
-            if not isinstance(last, Unavailable):
-                raise last  # a retry cannot correct a wrong root or clock
+                    last_error = problem
+            if not isinstance(last_error, Unavailable):
+                raise last_error  # a retry cannot correct a wrong root or clock
             await trio.sleep(PAUSE_S)
-    raise last
+    raise last_error
 
 
 async def join(
     remotes: Sequence[str], root_pem: bytes, wanted: JoinRequest, key_pem: bytes
 ) -> tuple[JoinReply, Credentials]:
     """Join the swarm. Raises the manager's refusal, or ``Unavailable`` if none answered."""
-    last: SwarmError = Unavailable(f"no manager answers at {', '.join(remotes)}")
+    last_error: SwarmError = Unavailable(f"no manager answers at {', '.join(remotes)}")
     context, began = trusting_context(root_pem), trio.current_time()
     with TrackedWrites():
         with trio.move_on_after(JOIN_TIMEOUT_S):
-            while MANAGERS not in last.details or trio.current_time() < began + NO_LEADER_S:
+            while MANAGERS not in last_error.details or trio.current_time() < began + NO_LEADER_S:
                 for remote in remotes:
                     try:
                         return await _ask_one(remote, context, wanted, key_pem)
                     except Unavailable as problem:
-                        last = problem
+                        last_error = problem
                 await trio.sleep(PAUSE_S)
-        raise last
+        raise last_error
 
 
 async def _ask_one(
@@ -172,14 +172,16 @@ async def _ask_one(
         if peer is None or not peer.is_manager:
             raise Unavailable(f"the node at {remote} is not a manager")
         with write_attempt():
-            given = await manager.ask(wanted, JoinReply)
-            if given.error is not None:
-                raise given.error
-        credentials = Credentials(key_pem, given.chain, given.root, given.coming, given.as_of)
-        check_given(credentials, given.node_id, peer.swarm_id)
-        if given.swarm_id != peer.swarm_id or credentials.identity.role is not given.role:
+            response = await manager.ask(wanted, JoinReply)
+            if response.error is not None:
+                raise response.error
+        credentials = Credentials(
+            key_pem, response.chain, response.root, response.coming, response.as_of
+        )
+        check_given(credentials, response.node_id, peer.swarm_id)
+        if response.swarm_id != peer.swarm_id or credentials.identity.role is not response.role:
             raise Unauthenticated("the certificate is not the one that the manager reported")
-        return given, credentials
+        return response, credentials
 
 
 def check_given(credentials: Credentials, node_id: str, swarm_id: str) -> None:

@@ -46,8 +46,8 @@ KEY, NEXT_KEY = "swarm-node.key", ".swarm-node.key"
 PUBLIC_MODE = 0o644
 WHAT = "the node's certificate"
 WAS_UNENCRYPTED = "laid-open: yes"
-"""The line above a key that was on the disk in clear before it was encrypted, so that the key must
-be replaced."""
+"""The header of a key that was stored unencrypted before it was encrypted. Such a key must be
+replaced."""
 
 
 class CertificateStore(Protocol):
@@ -135,21 +135,21 @@ class CertificateFiles:
         with read_errors():
             names = self._files.list(self.path)
             if KEY not in names:
-                return self._taken_over(was_here=CERTIFICATE in names)
+                return self._migrate_from_record(was_here=CERTIFICATE in names)
             for name in (ROOT, CERTIFICATE):
                 if name not in names and f".{name}" not in names:
                     raise MissingFile(name)
             key, name = self._read_key()
             roots = self._read(ROOT), self._read(COMING), self._read_as_of()
-            found = Credentials(key, self._fitting(key), *roots)
+            found = Credentials(key, self._matching_certificate(key), *roots)
             load_bundle(found.root_pem)
             with disk_errors(WHAT):
-                self._finish(key, name)
+                self._complete_interrupted_update(key, name)
         self._key_pem = key
         return found
 
-    def _taken_over(self, *, was_here: bool) -> Credentials | None:
-        """Move the credentials from the small state, where a backup of a running node has them, to
+    def _migrate_from_record(self, *, was_here: bool) -> Credentials | None:
+        """Move the credentials from the node's records, where a hot backup stores them, to
         files."""
         blob = self._state.load(BLOB)
         if blob is None:
@@ -178,14 +178,14 @@ class CertificateFiles:
             raise damaged(AS_OF, 0, "it is not a time and a version") from None
 
     def _read_key(self) -> tuple[bytes, str]:
-        """Return the key in clear, and the name of its file."""
+        """Return the decrypted key and the name of its file."""
         for name in (KEY, NEXT_KEY):
             key = _opened(self._read(name), self._ring.kek)
             if key is not None:
                 return key, name
         raise damaged(KEY, 0, "the unlock key that opens the data keys does not decrypt it")
 
-    def _finish(self, key: bytes, name: str) -> None:
+    def _complete_interrupted_update(self, key: bytes, name: str) -> None:
         """Complete an update that a crash interrupted. The key is in the file ``name``."""
         kek, text = self._ring.kek, self._read(name)
         if name == NEXT_KEY:
@@ -196,7 +196,7 @@ class CertificateFiles:
         remove_file(self._files, self.path / NEXT_KEY)
         self.was_unencrypted |= WAS_UNENCRYPTED.encode() in text
 
-    def _fitting(self, key: bytes) -> bytes:
+    def _matching_certificate(self, key: bytes) -> bytes:
         for name in (CERTIFICATE, NEXT_CERTIFICATE):
             chain = self._read(name)
             if chain and fit(key, chain):
@@ -236,22 +236,22 @@ class CertificateFiles:
             if not self._key_pem or kek == before:
                 return await rewrap()
             is_first = before is None
-            await trio.to_thread.run_sync(partial(self._lay_beside, kek, is_first))
+            await trio.to_thread.run_sync(partial(self._write_next_key, kek, is_first))
             try:
                 return await rewrap()
             finally:
-                follows = self._ring.kek == kek
-                self.was_unencrypted |= follows and is_first
+                is_rewrapped = self._ring.kek == kek
+                self.was_unencrypted |= is_rewrapped and is_first
                 with trio.CancelScope(shield=True):
-                    await trio.to_thread.run_sync(self._settle, follows)
+                    await trio.to_thread.run_sync(self._finish_key_change, is_rewrapped)
 
-    def _lay_beside(self, kek: UnlockKey | None, is_first: bool) -> None:
+    def _write_next_key(self, kek: UnlockKey | None, is_first: bool) -> None:
         with disk_errors(WHAT):
             self._write_key(self._key_pem, kek, NEXT_KEY, laid_open=is_first)
 
-    def _settle(self, follows: bool) -> None:
+    def _finish_key_change(self, is_rewrapped: bool) -> None:
         with disk_errors(WHAT):
-            if follows:
+            if is_rewrapped:
                 self._rename(NEXT_KEY, KEY)
             else:
                 remove_file(self._files, self.path / NEXT_KEY)
@@ -286,7 +286,7 @@ class CertificateFiles:
 
 
 def _opened(text: bytes, kek: UnlockKey | None) -> bytes | None:
-    """Return the key in clear, or None if ``kek`` does not decrypt it."""
+    """Return the decrypted key, or None if ``kek`` does not decrypt it."""
     if b"ENCRYPTED" not in text:
         return text or None
     try:

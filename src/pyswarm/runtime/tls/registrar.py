@@ -58,7 +58,8 @@ from pyswarm.runtime.tls.keyfiles import CertificateStore
 from pyswarm.runtime.tls.wire import pack_error, unpack_error
 
 ANSWERING_MAX = 64
-"""Requests for certificates at once. Signing takes a third of a ms, waiting for the leader more."""
+"""The limit of concurrent certificate requests. Signing takes about 0.3 ms; waiting for the leader
+takes longer."""
 
 JOIN_REQUEST_S = 7.0
 """How long a join waits for the leader: less than the joining node waits for this manager."""
@@ -70,19 +71,19 @@ POLL_S = 0.2  # the interval between two checks of this node's own role
 
 
 class Registrar:
-    """A manager's answers to requests for certificates."""
+    """Answers certificate requests on a manager."""
 
     def __init__(self, node: RunningNode, endpoint: TlsEndpoint, nursery: trio.Nursery) -> None:
         self._node = node
         self._endpoint = endpoint
         self._nursery = nursery
-        self._answering = 0
+        self._pending_requests = 0
         self._joining: dict[str, JoinRequest] = {}  # by request id, until the machine answers
         self._revoked: tuple[Any, frozenset[str]] = ((), frozenset())
-        node.taps[JoinRequest] = self._ask_machine
+        node.taps[JoinRequest] = self._on_join_request
         node.completing[JoinReply] = self._complete
-        node.taps[CertificateRequest] = self._hear
-        node.taps[ExpiredCertificateRequest] = self._hear_expired
+        node.taps[CertificateRequest] = self._on_message
+        node.taps[ExpiredCertificateRequest] = self._on_expired_request
         endpoint.is_revoked = self.is_revoked
         endpoint.present_root = self.present_root
 
@@ -107,7 +108,7 @@ class Registrar:
             return self._endpoint.credentials.root_pem
         return manager.store.swarm.root_ca.cert
 
-    def _ask_machine(self, _: Identity | None, addr: str, request: JoinRequest) -> None:
+    def _on_join_request(self, _: Identity | None, addr: str, request: JoinRequest) -> None:
         """Pass a join to the machine, without TLS info: otherwise a root rotation would wait for
         this node."""
         if self._node.machine.manager is None:
@@ -127,35 +128,39 @@ class Registrar:
         elif self._is_full:
             self._refuse(addr, reply.request_id, Unavailable(TOO_MANY))
         else:
-            self._answering += 1
+            self._pending_requests += 1
             self._nursery.start_soon(self._certify, addr, request, reply)
 
     async def _certify(self, addr: str, request: JoinRequest, reply: JoinReply) -> None:
         try:
-            reply = await self._certified(request, reply)
+            reply = await self._add_certificate(request, reply)
         except SwarmError as error:
             self._refuse(addr, reply.request_id, error)
         else:
             self._endpoint.send(addr, reply, "")
         finally:
-            self._answering -= 1
+            self._pending_requests -= 1
 
     def _refuse(self, addr: str, request_id: str, error: SwarmError) -> None:
         self._endpoint.send(addr, JoinReply(request_id, error=error), "")
 
     @property
     def _is_full(self) -> bool:
-        return self._answering >= ANSWERING_MAX or self._nursery.cancel_scope.cancel_called
+        return self._pending_requests >= ANSWERING_MAX or self._nursery.cancel_scope.cancel_called
 
-    def _hear(self, identity: Identity | None, addr: str, wanted: CertificateRequest) -> None:
+    def _on_message(
+        self, identity: Identity | None, addr: str, request: CertificateRequest
+    ) -> None:
         assert identity is not None, "the endpoint accepts this request only from members"
-        self._answer(addr, identity.node_id, wanted.number, partial(self._renew, identity, wanted))
+        self._answer(
+            addr, identity.node_id, request.number, partial(self._renew, identity, request)
+        )
 
-    def _hear_expired(
-        self, identity: Identity | None, addr: str, wanted: ExpiredCertificateRequest
+    def _on_expired_request(
+        self, identity: Identity | None, addr: str, request: ExpiredCertificateRequest
     ) -> None:
         node_id = "" if identity is None else identity.node_id
-        self._answer(addr, node_id, 0, partial(self._replace_expired, wanted))
+        self._answer(addr, node_id, 0, partial(self._replace_expired, request))
 
     def _answer(
         self,
@@ -175,32 +180,32 @@ class Registrar:
             except SwarmError as error:
                 refuse(error)
             finally:
-                self._answering -= 1
+                self._pending_requests -= 1
 
         if self._is_full:
             refuse(Unavailable(TOO_MANY))
         else:
-            self._answering += 1
+            self._pending_requests += 1
             self._nursery.start_soon(run)
 
-    async def _renew(self, identity: Identity, wanted: CertificateRequest) -> CertificateResponse:
-        return await self.give(await self._settled(), identity.node_id, wanted)
+    async def _renew(self, identity: Identity, request: CertificateRequest) -> CertificateResponse:
+        return await self.give(await self._current_store(), identity.node_id, request)
 
-    async def _replace_expired(self, wanted: ExpiredCertificateRequest) -> CertificateResponse:
+    async def _replace_expired(self, request: ExpiredCertificateRequest) -> CertificateResponse:
         own, now = self._endpoint.credentials, self._node.clock.realtime()
-        node_id = expiry.authenticate(wanted, own, now).node_id
-        store = await self._settled()
+        node_id = expiry.authenticate(request, own, now).node_id
+        store = await self._current_store()
         expiry.check_absent(store, node_id)
-        return await self.give(store, node_id, CertificateRequest(0, wanted.csr))
+        return await self.give(store, node_id, CertificateRequest(0, request.csr))
 
-    async def _settled(self) -> Any:
+    async def _current_store(self) -> Any:
         if self._node.machine.manager is None:
             raise FailedPrecondition(NOT_A_MANAGER)
         return await self._node.barrier(timeout_s=JOIN_REQUEST_S)
 
-    async def _certified(self, request: JoinRequest, reply: JoinReply) -> JoinReply:
+    async def _add_certificate(self, request: JoinRequest, reply: JoinReply) -> JoinReply:
         """Return the answer with the new member's certificate."""
-        store = await self._settled()
+        store = await self._current_store()
         role = role_of_token(
             request.token,
             manager=JoinToken.parse(store.swarm.root_ca.manager_token),
@@ -265,27 +270,27 @@ class Renewer:
         self._rng = Rng(int.from_bytes(system_entropy(16), "big"))
         self._number = self._rng.getrandbits(32)
         self._answers: trio.MemorySendChannel[CertificateResponse] | None = None
-        node.taps[CertificateResponse] = self._hear
+        node.taps[CertificateResponse] = self._on_message
         self._renewal = Renewal(self._rng)
-        self._read(endpoint.credentials)
-        self._plan()
+        self._parse_certificate(endpoint.credentials)
+        self._schedule_renewal()
 
-    def _plan(self) -> None:
+    def _schedule_renewal(self) -> None:
         certificate = self._endpoint.credentials.certificate
         self._renewal.issued(certificate.not_before, certificate.not_after)
 
-    def _read(self, credentials: Credentials) -> None:
+    def _parse_certificate(self, credentials: Credentials) -> None:
         """Parse the certificate once, for the frequent checks."""
         self._tls, self._certificate = credentials.tls, credentials.certificate
-        wanted = Issuer.of(load_bundle(credentials.coming_pem or credentials.root_pem)[0])
-        self._is_outdated = credentials.issuer != wanted
+        request = Issuer.of(load_bundle(credentials.coming_pem or credentials.root_pem)[0])
+        self._is_outdated = credentials.issuer != request
 
     async def _adopt(self, credentials: Credentials) -> None:
         await self._store.save(credentials)
         self._endpoint.use(credentials)
-        self._read(credentials)
+        self._parse_certificate(credentials)
 
-    def _hear(self, _: object, __: str, message: CertificateResponse) -> None:
+    def _on_message(self, _: object, __: str, message: CertificateResponse) -> None:
         if self._answers is not None and message.number == self._number:
             try:
                 self._answers.send_nowait(message)
@@ -318,8 +323,9 @@ class Renewer:
                 self._report({"error": str(problem), "failures": renewal.failures})
 
     def _is_unusable(self, now: float) -> bool:
-        """Return whether peers refuse the certificate for its dates. One from the future was issued
-        while a clock was wrong, unless a worker's session shows that its own clock is slow."""
+        """Return whether peers reject the certificate because of its validity period. A certificate
+        that is not yet valid was issued while a clock was wrong, unless this is a worker with an
+        open session, which shows that its own clock is slow."""
         machine = self._node.machine
         if now < self._certificate.not_before:
             return machine.manager is not None or not machine.agent.session_id
@@ -341,7 +347,7 @@ class Renewer:
             refused = SessionRefused("", answer.refusal.code, answer.refusal.message)
             self._node.driver.post(FromPeer(answer.peer, answer.addr, refused))
             raise answer.refusal from None
-        self._plan()
+        self._schedule_renewal()
 
     def _is_forced(self) -> bool:
         """Return whether the certificate must be renewed early."""
@@ -371,42 +377,42 @@ class Renewer:
         current = self._endpoint.credentials
         if self._node.machine.manager is not None and self._signs_itself():
             store = await self._node.barrier(timeout_s=RENEW_ANSWER_S)
-            wanted = CertificateRequest(self._number, csr)
-            given = await self._registrar.give(store, self._node.machine.node_id, wanted)
+            request = CertificateRequest(self._number, csr)
+            response = await self._registrar.give(store, self._node.machine.node_id, request)
         else:
-            given = await self._ask(csr)
-        as_of = max(current.as_of, given.as_of)
-        credentials = attrs.evolve(current, key_pem=key, chain_pem=given.chain, as_of=as_of)
+            response = await self._ask(csr)
+        as_of = max(current.as_of, response.as_of)
+        credentials = attrs.evolve(current, key_pem=key, chain_pem=response.chain, as_of=as_of)
         trusted = current.root_pem, current.coming_pem
-        roots = given.root, given.coming
+        roots = response.root, response.coming
         check_given(credentials, current.identity.node_id, current.identity.swarm_id)
         problem = objection(self._node.machine, credentials.identity.role, roots, trusted)
         if problem is not None:
             raise Unavailable(problem)
         await self._adopt(credentials)
-        self._plan()
+        self._schedule_renewal()
 
     def _signs_itself(self) -> bool:
-        """Return whether this manager may sign its own certificate: only once its current one names
-        the role."""
+        """Return whether this manager may sign its own certificate, which requires that its current
+        certificate has the manager role."""
         return self._endpoint.identity.is_manager
 
     async def _ask(self, csr: bytes) -> CertificateResponse:
-        last: SwarmError = Unavailable("no manager is known")
+        last_error: SwarmError = Unavailable("no manager is known")
         own = self._node.machine.node_id
         for manager in self._node.machine.managers:
             if manager.node_id == own:
                 continue
             self._number += 1
             self._answers, answers = trio.open_memory_channel[CertificateResponse](1)
-            last = Unavailable(f"the manager at {manager.addr} does not answer")
-            wanted = CertificateRequest(self._number, csr)
-            if not self._endpoint.send(manager.addr, wanted, manager.node_id):
+            last_error = Unavailable(f"the manager at {manager.addr} does not answer")
+            request = CertificateRequest(self._number, csr)
+            if not self._endpoint.send(manager.addr, request, manager.node_id):
                 continue
             with trio.move_on_after(RENEW_ANSWER_S):
-                given = await answers.receive()
-                problem = unpack_error(given.error)
+                response = await answers.receive()
+                problem = unpack_error(response.error)
                 if problem is None:
-                    return given
-                last = problem
-        raise last
+                    return response
+                last_error = problem
+        raise last_error

@@ -62,12 +62,12 @@ class Lane(IntEnum):
     """
 
     PULSE = 0
-    """Raft's heartbeats, votes and reads: small, and late ones cost an election."""
+    """Raft's heartbeats, votes and reads. They are small, and a delay can cause an election."""
     LOG = 1
     """Entries and their acknowledgements."""
     COMMON = 2
     BULK = 3
-    """Snapshots and tasks' logs: large, and no heartbeat waits for them."""
+    """Snapshots and task logs. They are large, and must not delay heartbeats."""
 
 
 Encode = Callable[[Any], Any]
@@ -140,7 +140,8 @@ def decode(data: bytes, limit: int = MESSAGE_BYTES_MAX) -> tuple[Kind, Any]:
 
 
 def open_envelope(data: bytes, limit: int = MESSAGE_BYTES_MAX) -> tuple[Kind, Any]:
-    """Return the kind and the raw content, by which a sender can be refused cheaply."""
+    """Return the kind and the undecoded content, so that a sender can be rejected before the cost
+    of decoding."""
     if len(data) > limit:
         raise InvalidArgument(f"a message of {len(data)} bytes is over {limit}")
     try:
