@@ -156,7 +156,8 @@ def run(tx: Transaction, body: Any, context: Context) -> Any:
 
 
 def _adopt(tx: Transaction, mark: int, context: Context) -> bool:
-    """If a controller sent the request, give what it created since ``mark`` to its object."""
+    """If a controller sent the request, make the controller's object the owner of everything that
+    was created since ``mark``. Return whether a controller sent it."""
     if context.scope is None or not context.scope.owner:
         return False
     objects.adopt(tx, mark, context.scope.owner)

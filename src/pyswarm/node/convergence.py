@@ -56,8 +56,8 @@ from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.store import Reader
 
 FAILURES_MAX = 3
-"""Tasks of one slot that must fail before a wait gives up on the service. A slot's history keeps
-five by default."""
+"""The number of tasks of one slot that must fail before a wait gives up on the service. By default,
+a slot's history keeps five tasks."""
 
 MONITOR_S = 5.0
 """How long new tasks are monitored if their service sets no period; the docker CLI's value."""
@@ -89,7 +89,7 @@ class Watcher:
     def progress(self) -> Progress:
         """The progress as of the last check. It is computed on demand."""
         if self._uncounted is not None:
-            self._slots(*self._uncounted)
+            self._check_slots(*self._uncounted)
         return self._progress
 
     def look(self, view: Reader) -> Outcome | None:
@@ -99,7 +99,7 @@ class Watcher:
             reason = f"the service is set aside, because reconciling it failed: {service.set_aside}"
             return Failed(service, reason)
         if is_job(service):
-            return self._job(view, service)
+            return self._check_job(view, service)
         self._uncounted = view, service
         status = service.update_status
         if status is not None:
@@ -111,7 +111,7 @@ class Watcher:
             if service.spec_version < self._newest:  # only a rollback lowers it
                 self._rolled_back = self._rolled_back or f"the update was undone: {status.message}"
         self._newest = max(self._newest, service.spec_version)
-        outcome = None if _is_starting_a_task(view, service) else self._slots(view, service)
+        outcome = None if _is_starting_a_task(view, service) else self._check_slots(view, service)
         if outcome is None and self._monitored and not is_updating(service):
             return keeps_failing(view, service)
         if not isinstance(outcome, Converged):
@@ -119,8 +119,8 @@ class Watcher:
         if self._monitored and is_updating(service):
             return None
         if self._rolled_back:
-            left = _failures(view, service, service.previous_spec_version)
-            return Failed(service, self._rolled_back, left)
+            failed_tasks = _failures(view, service, service.previous_spec_version)
+            return Failed(service, self._rolled_back, failed_tasks)
         return outcome
 
     def late(self, timeout: float) -> DeadlineExceeded:
@@ -130,7 +130,7 @@ class Watcher:
             details={"wanted": self.progress.wanted, "done": self.progress.done},
         )
 
-    def _slots(self, view: Reader, service: Service) -> Outcome | None:
+    def _check_slots(self, view: Reader, service: Service) -> Outcome | None:
         self._uncounted = None
         if running := _all_running(view, service):
             self._progress = Progress(len(running), len(running))
@@ -143,25 +143,25 @@ class Watcher:
             keys = _node_slots(view, service)
             count = len(keys)
         outdated = Outdated(service)
-        good: list[Task] = []
+        up_to_date: list[Task] = []
         unfinished: list[list[Task]] = []
         for key in keys:
             tasks = slots.get(key, [])
             live = [task for task in tasks if is_wanted(task)]
             if len(live) == 1 and _is_seen_running(view, live[0]) and not outdated(live[0], view):
-                good.append(live[0])
+                up_to_date.append(live[0])
             else:
                 unfinished.append(tasks)
-        self._progress = Progress(count, len(good), _reasons(unfinished))
+        self._progress = Progress(count, len(up_to_date), _waiting_reasons(unfinished))
         if len(keys) < count:
             return None
         if len(slots) > count and sum(any(map(is_wanted, one)) for one in slots.values()) > count:
             return None
         if not unfinished:
-            return Converged(service, tuple(good))
-        return self._stuck(view, service, unfinished)
+            return Converged(service, tuple(up_to_date))
+        return self._stuck_outcome(view, service, unfinished)
 
-    def _job(self, view: Reader, service: Service) -> Outcome | None:
+    def _check_job(self, view: Reader, service: Service) -> Outcome | None:
         status, mode = service.job_status, service.spec.mode
         iteration = status.iteration if status is not None else 0
         tasks = [t for t in view.tasks_of_service(service.id) if t.job_iteration == iteration]
@@ -180,19 +180,21 @@ class Watcher:
             for in_slot in slots.values()
             if not any(task.state is TaskState.COMPLETE for task in in_slot)
         ]
-        self._progress = Progress(wanted, len(done), _reasons(unfinished))
+        self._progress = Progress(wanted, len(done), _waiting_reasons(unfinished))
         if len(done) >= wanted:
             return Converged(service, tuple(done))
         if isinstance(mode, ReplicatedJob) and not mode.max_concurrent:
             return Blocked(service, "the job may run no task, since max_concurrent is 0", (), ())
-        return self._stuck(view, service, unfinished) if unfinished else None
+        return self._stuck_outcome(view, service, unfinished) if unfinished else None
 
-    def _stuck(self, view: Reader, service: Service, slots: list[list[Task]]) -> Outcome | None:
+    def _stuck_outcome(
+        self, view: Reader, service: Service, slots: list[list[Task]]
+    ) -> Outcome | None:
         """Return Blocked or Failed if none of the unfinished ``slots`` can advance by itself."""
         others = [view.need("service", id) for id in awaited_services(view, service)]
-        if held := starts_after(service, [o for o in others if self._will_not_start(view, o)]):
-            return held
-        stuck = _Stuck(view, service)
+        if blocked := starts_after(service, [o for o in others if self._will_not_start(view, o)]):
+            return blocked
+        stuck = _StuckSlots(view, service)
         if not all(map(stuck.add, slots)):
             return None
         if stuck.queued and not (
@@ -215,14 +217,14 @@ class Watcher:
         return Blocked(service, "; ".join(reasons), tuple(stuck.unplaced), explanations)
 
     def _will_not_start(self, view: Reader, other: Service) -> bool:
-        """Return whether a service that another one starts after is stuck, or has no node."""
+        """Return whether a dependency of the watched service is stuck or has no eligible node."""
         outcome = Watcher(other, self._make_scheduler).look(view)
         if isinstance(outcome, Converged):
             return is_global(other) and not outcome.tasks
         return outcome is not None
 
 
-class _Stuck:
+class _StuckSlots:
     """Sorts the unfinished slots of a service by what they wait for."""
 
     def __init__(self, view: Reader, service: Service) -> None:
@@ -238,10 +240,10 @@ class _Stuck:
         """Record what a slot waits for; return False if it is making progress."""
         view, service = self._view, self._service
         live = [task for task in tasks if _is_live(task)]
-        coming = [task for task in live if not _is_seen_running(view, task)]
-        if coming:
-            self.unplaced += coming
-            return all(waits_for_place(view, task) for task in coming)
+        starting = [task for task in live if not _is_seen_running(view, task)]
+        if starting:
+            self.unplaced += starting
+            return all(waits_for_place(view, task) for task in starting)
         if live:
             node = view.node(live[0].node_id)
             if is_global(service) and node and node.spec.availability is Availability.PAUSE:
@@ -316,7 +318,7 @@ def _all_running(view: Reader, service: Service) -> tuple[Task, ...]:
     by_slot = {task.slot: task for task in live if task.state is running}
     if not len(live) == len(by_slot) == len(slots) == service.spec.mode.replicas:
         return ()
-    samples = {  # tasks that agree in these get the same verdict
+    samples = {  # tasks that are equal in these fields have the same result
         (one.node_id, id(one.spec), id(one.endpoint), one.spec_version == service.spec_version): one
         for one in live
     }
@@ -343,7 +345,8 @@ def _is_live(task: Task) -> bool:
 
 
 def _failures(view: Reader, service: Service, spec_version: int) -> tuple[Task, ...]:
-    """Return the tasks of a spec that ended with an error: why its update was given up."""
+    """Return the tasks of a spec version that ended with an error. They explain why its update was
+    abandoned."""
     tasks = view.tasks_of_service(service.id)
     return tuple(task for task in tasks if task.err and task.spec_version == spec_version)
 
@@ -383,24 +386,25 @@ def _needs_spare_room(view: Reader, service: Service, unplaced: list[Task]) -> b
 def _ended(tasks: Iterable[Task]) -> str:
     """Explain in one sentence why tasks ended and are not restarted."""
     reasons = dict.fromkeys(
-        _error(task) or (f"the task is {task.state}" if has_ended(task) else "its node is down")
+        _error_message(task)
+        or (f"the task is {task.state}" if has_ended(task) else "its node is down")
         for task in tasks
     )
     return f"{'; '.join(reasons)}; the restart policy does not replace it"
 
 
-def _error(task: Task) -> str:
+def _error_message(task: Task) -> str:
     """Return a task's error in Docker's wording, with the output of its health check."""
     note = split(task.message)[1]
     return f"{task.err} ({note})" if task.err and note else task.err
 
 
-def _reasons(slots: Iterable[list[Task]]) -> tuple[str, ...]:
+def _waiting_reasons(slots: Iterable[list[Task]]) -> tuple[str, ...]:
     """Return why the unfinished slots wait, each reason once."""
     found: dict[str, None] = {}
     for tasks in filter(None, slots):
         # A new task has no error yet, but the one before it may.
         failed = [task for task in tasks if task.err]
         last = max(failed or tasks, key=lambda task: (_is_live(task), task.status_at))
-        found[_error(last) or f"{last.name} is {last.state}"] = None
+        found[_error_message(last) or f"{last.name} is {last.state}"] = None
     return tuple(found)[:5]

@@ -42,7 +42,7 @@ class PeerState:
     """What a replica reports about itself to a peer that knows the secret."""
 
     run: str
-    """A random id, which changes whenever the replica has stopped answering for a while."""
+    """A random id that changes whenever the replica resumes answering after a pause."""
     addr: str = ""
     """The advertised address; "" if it is not known yet."""
     name: str = ""
@@ -106,8 +106,8 @@ class Formation:
         self._members: dict[str, str] = {}
 
     def list_peers(self, addrs: Iterable[str], now: float) -> None:
-        """Note the addresses that ``peers`` stands for now. Forget those that it no longer lists,
-        unless a member of a swarm answers there."""
+        """Record the addresses that ``peers`` currently resolves to. Forget addresses that it no
+        longer lists, unless a member of a swarm answers there."""
         self._listed_at.update(dict.fromkeys((*addrs, *self._members), now))
         self._listed_at = {
             addr: at for addr, at in self._listed_at.items() if now < at + FORGET_AFTER_S
@@ -127,7 +127,7 @@ class Formation:
         members = {addr: one.swarm_id for addr, one in states.items() if one.swarm_id}
         self._members = members
         if len(set(members.values())) > 1:
-            error = _foreign("the peers belong to different swarms", members)
+            error = _foreign_peer_error("the peers belong to different swarms", members)
             self._confirming = {addr: runs[addr] for addr in members}
             if self._confirming == previous:  # otherwise one swarm may have ended during the survey
                 raise error
@@ -151,7 +151,7 @@ class Formation:
     def _obstacle(self, survey: Survey, is_first: bool | None) -> SwarmError | None:
         """Return the reason why this replica must not found a swarm, or None."""
         if is_first is not None:
-            absent = _silent(survey, "unreachable")
+            absent = _unanswered_peers(survey, "unreachable")
             survey = {addr: one for addr, one in survey.items() if addr not in absent}
         if (silence := explain_silence(survey)) is not None:
             return silence
@@ -232,7 +232,9 @@ def check_member(own: PeerState, survey: Survey) -> ForeignPeer | None:
     others = {addr: one.swarm_id for addr, one in states if one.swarm_id not in ("", own.swarm_id)}
     if not others:
         return None
-    error = _foreign(f"this replica belongs to swarm {own.swarm_id}, but peers do not", others)
+    error = _foreign_peer_error(
+        f"this replica belongs to swarm {own.swarm_id}, but peers do not", others
+    )
     if 2 * len(others) >= len(survey):
         raise error
     return error
@@ -240,19 +242,19 @@ def check_member(own: PeerState, survey: Survey) -> ForeignPeer | None:
 
 def explain_silence(survey: Survey) -> SwarmError | None:
     """Return an error that names the peers which reported no state, or None if all did."""
-    if addrs := list(_silent(survey, "wrong-secret")):
+    if addrs := list(_unanswered_peers(survey, "wrong-secret")):
         return WrongSecret(
             f"these peers have a different secret: {', '.join(addrs)}",
             hint="give every replica the same secret",
             details={"peers": addrs},
         )
-    if addrs := list(_silent(survey, "not-forming")):
+    if addrs := list(_unanswered_peers(survey, "not-forming")):
         return ForeignPeer(
             f"these peers are nodes that were not started with Cluster.form: {', '.join(addrs)}",
             hint="correct the peers, or restart those nodes with Cluster.form",
             details={"peers": addrs},
         )
-    if silent := _silent(survey, "unreachable"):
+    if silent := _unanswered_peers(survey, "unreachable"):
         listed = ", ".join(f"{addr} ({one.detail})" for addr, one in silent.items())
         return PeerUnreachable(
             f"waiting for these peers to answer: {listed}",
@@ -263,16 +265,18 @@ def explain_silence(survey: Survey) -> SwarmError | None:
 
 
 def _check_accepted(survey: Survey) -> None:
-    """Raise an error if this replica, which no peer accepts, is the misconfigured one: it is
-    rejected by a swarm, or by at least half of the peers."""
-    rejections = _silent(survey, "wrong-secret") | _silent(survey, "not-forming")
+    """Raise an error if this replica, which no peer accepts, is the misconfigured one. That is the
+    case if a swarm member or at least half of the peers reject it."""
+    rejections = _unanswered_peers(survey, "wrong-secret") | _unanswered_peers(
+        survey, "not-forming"
+    )
     is_by_swarm = any(one.is_member for one in rejections.values())
     error = explain_silence(rejections)
     if error is not None and (is_by_swarm or 2 * len(rejections) >= len(survey)):
         raise error
 
 
-def _silent(survey: Survey, cause: str) -> dict[str, NoAnswer]:
+def _unanswered_peers(survey: Survey, cause: str) -> dict[str, NoAnswer]:
     return {
         addr: one
         for addr, one in survey.items()
@@ -286,7 +290,7 @@ def _waiting(what: str, peers: Iterable[str]) -> PeerUnreachable:
     return PeerUnreachable(f"waiting for {what}{listed}", details={"peers": addrs})
 
 
-def _foreign(message: str, swarms: Mapping[str, str]) -> ForeignPeer:
+def _foreign_peer_error(message: str, swarms: Mapping[str, str]) -> ForeignPeer:
     listed = ", ".join(f"{addr} is in swarm {swarm_id}" for addr, swarm_id in swarms.items())
     return ForeignPeer(
         f"{message}: {listed}",

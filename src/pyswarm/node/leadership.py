@@ -81,20 +81,21 @@ OBJECTS_PER_STEP = 2_000
 """Objects read in one step of rebuilding. Most take 1 to 3 µs, and one with leases takes 30."""
 
 UNSETTLED_PER_TURN = TURN_CHANGES_MAX // 2
-"""Nodes that a new leader sets to *unknown* in one turn."""
+"""The number of nodes that a new leader sets to *unknown* in one turn."""
 
-HALF_A_TURN = TURN_BYTES_MAX // 2 + 1
-"""The size counted for such a part, so that each turn has only one, with small requests beside
-it."""
+UNKNOWN_BATCH_BYTES = TURN_BYTES_MAX // 2 + 1
+"""The size that is charged for each such batch of nodes, so that a turn contains only one batch and
+still has room for small requests."""
 
 UNHEARD = f"{RECONNECTING}, and has not answered the new leader"
-"""The message of a manager whose failure may have caused the election; it gets no new tasks."""
+"""The status message of a manager whose failure may have caused the election. Such a manager gets
+no new tasks."""
 
 FORMING = "the swarm is still forming: too few replicas have joined it to store a write safely"
 _ALLOWED_WHILE_FORMING = JoinNode | UpdateNode | LeaveNode | RemoveNode | InternalBody
 
 
-class _Deciding(NamedTuple):
+class _PendingDecision(NamedTuple):
     """A turn that is being decided, in slices."""
 
     works: list[Work]
@@ -133,7 +134,7 @@ class Leadership:
         )
         self._succession = Succession(config, replica, store, out)
         self._queue: deque[Work] = deque()
-        self._deciding: _Deciding | None = None
+        self._deciding: _PendingDecision | None = None
         self._turn: Turn | None = None
         self._membership: int | None = None
         self._supervisor = Supervisor(
@@ -147,14 +148,14 @@ class Leadership:
         self._lock_timers.align(store, now)
         self.dispatcher: Dispatcher | None = None
         self.members: RaftMembership | None = None
-        self._has_just_begun = False
+        self._built_in_this_step = False
         if store.has_swarm:
-            self._furnish(now)
+            self._start_components(now)
         else:
             assert config.bootstrap is not None, (
                 "only the first node can have a log without a swarm"
             )
-            self._queue.append(Work(self._found, _nobody))
+            self._queue.append(Work(self._create_swarm, _ignore_outcome))
 
     def _make_scheduler(self) -> Scheduler:
         return scheduler_for(self._store, self._config.plugins, self._config.make_scheduler)()
@@ -162,33 +163,34 @@ class Leadership:
     def _admit_rollback(self, tx: Transaction, service: Service) -> Service:
         return admit_automatic_rollback(tx, service, self._context)
 
-    def _furnish(self, now: float) -> None:
+    def _start_components(self, now: float) -> None:
         """Start rebuilding the reconcilers from the committed store; sessions may open at once."""
         self._supervisor.start(self.clock.at(now))
         self._build(now)
-        self._has_just_begun = bool(self._supervisor.unbuilt)
+        self._built_in_this_step = bool(self._supervisor.unbuilt)
         period = heartbeat_period(self._store.swarm.spec.heartbeat_period)
         self.dispatcher = Dispatcher(self._store, now, self._rng.child("dispatch"), period=period)
         self.members = RaftMembership(self._store)
         nodes = [node.id for node in self._store.nodes()]
         for first in range(0, len(nodes), UNSETTLED_PER_TURN):
-            part = nodes[first : first + UNSETTLED_PER_TURN]
+            batch = nodes[first : first + UNSETTLED_PER_TURN]
             self._queue.appendleft(
                 Work(
-                    partial(_unsettle, node_ids=part, replica=self._replica),
-                    _nobody,
-                    size=HALF_A_TURN,
+                    partial(_mark_nodes_unknown, node_ids=batch, replica=self._replica),
+                    _ignore_outcome,
+                    size=UNKNOWN_BATCH_BYTES,
                 )
             )
 
     def _build(self, now: float) -> None:
-        """Rebuild some reconcilers, in a large swarm one in each step: if the leader sent nothing
-        until all are done, the followers would elect another leader, with the same problem."""
-        each = sum(map(self._store.count, ("task", "node", "service")))
+        """Rebuild the next reconcilers; in a large swarm, only one per step. If the leader sent
+        nothing until all were rebuilt, the followers would elect another leader, which would have
+        the same problem."""
+        object_count = sum(map(self._store.count, ("task", "node", "service")))
         spent = 0
         while self._supervisor.unbuilt and spent < OBJECTS_PER_STEP:
             self._supervisor.build_next(self.clock.at(now))
-            spent += each
+            spent += object_count
         if not self._supervisor.unbuilt:
             self._share_leases()
 
@@ -201,7 +203,7 @@ class Leadership:
     # -- work -------------------------------------------------------------------------------
 
     def submit(self, request: Request, done: Callable[[Any, SwarmError | None], None]) -> None:
-        """Queue a request for the next turn; ``done`` is called when it is settled."""
+        """Queue a request for the next turn. ``done`` is called with its outcome."""
         if len(self._queue) >= QUEUE_MAX:
             done(None, Unavailable(f"{QUEUE_MAX} requests are waiting", hint="retry later"))
             return
@@ -220,7 +222,8 @@ class Leadership:
                 replaced = replacement.predecessors(
                     self._store, request, self._replica, self._config
                 )
-            if self._store.has_swarm:  # a manager of an older version forwards what it cannot check
+            # A manager of an older version forwards fields that it cannot check.
+            if self._store.has_swarm:
                 check_within(body, self._store.swarm.format)
         except Unavailable as error:
             done(None, error)
@@ -247,7 +250,7 @@ class Leadership:
                 control.payload_size(body),
                 request.caller,
                 request.call_id,
-                wants_current=isinstance(body, JoinNode),  # a node acts on its present role
+                wants_current=isinstance(body, JoinNode),  # a joining node needs its current role
             )
         )
 
@@ -262,12 +265,14 @@ class Leadership:
         return node
 
     def do(self, body: Any, done: Callable[[Any, SwarmError | None], None] | None = None) -> None:
-        """Queue the leader's own work; it leaves no record."""
-        self._queue.append(Work(lambda tx: control.run(tx, body, self._context), done or _nobody))
+        """Queue an internal request of the leader. No request record is stored for it."""
+        self._queue.append(
+            Work(lambda tx: control.run(tx, body, self._context), done or _ignore_outcome)
+        )
 
     def register(self, identity: Identity, addr: str, body: RegisterNode, now: float) -> None:
-        """Register the node of an agent that opens a session; it is ready once the turn is
-        settled."""
+        """Register the node of an agent that opens a session. The node is ready once the turn is
+        committed."""
         assert self.dispatcher is not None
         dispatcher, node_id = self.dispatcher, identity.node_id
         known = self._store.node(node_id)
@@ -287,8 +292,9 @@ class Leadership:
         self.do(body, done)
 
     def _rejoin_request(self, identity: Identity, body: RegisterNode) -> JoinNode | None:
-        """Return the request that admits an unknown node again, if it is a replica that the swarm
-        gave up on. Its manager certificate entitles it to that, unless a user has removed it."""
+        """Return the request that readmits an unknown node, if it is a replica that the swarm
+        removed as dead. Its manager certificate authorizes this, unless a user has removed the
+        node."""
         policy, swarm = policy_in(body.description), self._store.swarm
         is_revoked = any(one.node_id == identity.node_id for one in swarm.revoked)
         if policy is None or not identity.is_manager or is_revoked:
@@ -319,11 +325,13 @@ class Leadership:
         if self.dispatcher is not None and (silent := self.dispatcher.expired(self._store, now)):
             self.do(SetNodeStates(silent))
         for id, renewals in self._lock_timers.take_expired(now):
-            self._queue.append(Work(partial(expire_lock, id=id, renewals=renewals), _nobody))
+            self._queue.append(
+                Work(partial(expire_lock, id=id, renewals=renewals), _ignore_outcome)
+            )
         if self._supervisor.unbuilt:
-            if not self._has_just_begun:  # that step has also read the store for the dispatcher
+            if not self._built_in_this_step:  # that step has also read the store for the dispatcher
                 self._build(now)
-            self._has_just_begun = False
+            self._built_in_this_step = False
             return
         if self._schedules.are_used:
             self._run_schedules(now)
@@ -337,7 +345,7 @@ class Leadership:
                 break
 
     def post(self) -> None:
-        """Send what the dispatcher has for the agents."""
+        """Send the dispatcher's pending messages to the agents."""
         if self.dispatcher is not None and self.dispatcher.out:
             for one in self.dispatcher.take():
                 self._out.send(one.node_id, one.addr, one.message)
@@ -351,7 +359,7 @@ class Leadership:
             if not (self._queue or self._is_due(cluster_now)):
                 return False
             works = self._collect()
-            deciding = _Deciding(works, self._decide(works, cluster_now))
+            deciding = _PendingDecision(works, self._decide(works, cluster_now))
         self._deciding = None
         try:
             next(deciding.slices)
@@ -440,7 +448,7 @@ class Leadership:
         wall = self.clock.wall(self.clock.at(now))
         for service_id in self._schedules.take_due(self._store, wall):
             run = partial(run_due, service_id=service_id, wall=wall)
-            self._queue.append(Work(run, _nobody))
+            self._queue.append(Work(run, _ignore_outcome))
 
     def settles(self, index: int, term: int) -> Transaction | None:
         """Return the transaction that was committed as this entry, if this leadership proposed
@@ -451,16 +459,15 @@ class Leadership:
         return turn.tx
 
     def settled(self, commit: Commit, now: float) -> None:
-        """Answer the callers of the turn that was just installed, and tell the nodes that it
-        concerns."""
+        """Answer the callers of the turn that was just installed, and notify the affected nodes."""
         self._now = now
         turn, self._turn = self._turn, None
         assert turn is not None and turn.tx.version == commit.version
         if self.dispatcher is None and self._store.has_swarm:
-            self._furnish(now)
+            self._start_components(now)
         self._times.transactions.add(max(self.clock.at(now) - commit.stamp, 0.0))
         if concerns_reconcilers(commit.changes):  # otherwise no node is affected either
-            self._note(commit.changes)
+            self._note_changes(commit.changes)
             if self.dispatcher is not None:
                 self.dispatcher.committed(commit.changes, self._store, self.managers(), now)
         self._answer(turn)
@@ -472,7 +479,7 @@ class Leadership:
         if self.dispatcher is not None:
             self.dispatcher.managers_changed(self._store, self.managers())
 
-    def _note(self, changes: Iterable[Change]) -> None:
+    def _note_changes(self, changes: Iterable[Change]) -> None:
         if self.members is not None:
             self.members.committed(changes)
         for change in changes:
@@ -488,9 +495,9 @@ class Leadership:
 
     def _answer(self, turn: Turn) -> None:
         for answer in turn.answers:
-            answer.work.done(self._as_settled(answer.value), answer.error)
+            answer.work.done(self._committed_value(answer.value), answer.error)
 
-    def _as_settled(self, value: Any) -> Any:
+    def _committed_value(self, value: Any) -> Any:
         """Return the object that a request wrote, with the changes of its turn's reconcilers."""
         if value is None:
             return None
@@ -505,7 +512,9 @@ class Leadership:
             return False
         if self.members.behind(self._store, configuration):
             members = self.members
-            self._queue.appendleft(Work(lambda tx: members.write(tx, configuration), _nobody))
+            self._queue.appendleft(
+                Work(lambda tx: members.write(tx, configuration), _ignore_outcome)
+            )
             return False
         caught_up = self._replica.caught_up()
         for change in self.members.changes(self._store, configuration, caught_up):
@@ -540,13 +549,13 @@ class Leadership:
                     self._out.observe("voter.removed", replica=nodes[change.id].id)
                 return True
         if store.swarm.is_forming and voters.has_gathered(states):
-            self._queue.appendleft(Work(_end_forming, _nobody))
+            self._queue.appendleft(Work(_end_forming, _ignore_outcome))
         for node in voters.dead_replicas(states, cluster_now):
             self._out.observe("replica.removed", replica=node.id)
-            self._queue.appendleft(Work(partial(drop_replica, node=node), _nobody))
+            self._queue.appendleft(Work(partial(drop_replica, node=node), _ignore_outcome))
         return False
 
-    # -- deadlines and the end ---------------------------------------------------------------
+    # -- deadlines and shutdown --------------------------------------------------------------
 
     @property
     def is_deciding(self) -> bool:
@@ -555,7 +564,7 @@ class Leadership:
 
     @property
     def is_idle(self) -> bool:
-        """True if no work is in progress or waiting: all changes are settled."""
+        """True if no work is in progress or queued, so that all changes are committed."""
         reports = self.dispatcher is not None and self.dispatcher.has_reports
         waiting = self._queue or self._supervisor.unbuilt or self._deciding or reports
         return self._turn is None and self._membership is None and not waiting
@@ -594,9 +603,9 @@ class Leadership:
         for work in (*(deciding.works if deciding is not None else ()), *queue):
             work.done(None, Unavailable(reason, outcome="not_applied"))
 
-    # -- founding ---------------------------------------------------------------------------
+    # -- creating the swarm -----------------------------------------------------------------
 
-    def _found(self, tx: Transaction) -> None:
+    def _create_swarm(self, tx: Transaction) -> None:
         """Create the swarm's first objects: the swarm itself, its first node and its networks."""
         config, swarm = self._config, self._config.bootstrap
         assert swarm is not None
@@ -632,11 +641,11 @@ def _end_forming(tx: Transaction) -> None:
     tx.update(replace(tx.swarm, is_forming=False), Reason("formed"))
 
 
-def _nobody(value: Any, error: SwarmError | None) -> None:
+def _ignore_outcome(value: Any, error: SwarmError | None) -> None:
     """Ignore the outcome."""
 
 
-def _unsettle(tx: Transaction, node_ids: Iterable[str], replica: Replica) -> None:
+def _mark_nodes_unknown(tx: Transaction, node_ids: Iterable[str], replica: Replica) -> None:
     """Set nodes to *unknown* until they report. The scheduler continues using them, except for the
     managers that Raft has not heard from in this term."""
     heard = [one.id for one in replica.status().followers if one.heard_ticks_ago is not None]

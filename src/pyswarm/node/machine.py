@@ -97,7 +97,7 @@ NOT_A_MANAGER = (
 NEVER_FOUNDED = "This node stopped before its swarm was created."
 FOUND_AGAIN = "initialise the swarm again in a new state directory"
 
-_address_of = lru_cache(maxsize=4096)(ManagerAddress)  # one is needed for every message
+_address_of = lru_cache(maxsize=4096)(ManagerAddress)  # cached, because every message needs one
 
 
 class NodeMachine:
@@ -110,7 +110,7 @@ class NodeMachine:
         self._rng = Rng(config.seed).child(config.identity.node_id).child(config.incarnation)
         self._out = Outbox(config.identity.node_id)
         self._now = now
-        self._wall_ahead = 0.0
+        self._wall_offset = 0.0
         self._calls = Calls(self._out, self._rng.child("calls"))
         self._managers = config.managers
         self._shutdown: Shutdown | None = None
@@ -127,13 +127,14 @@ class NodeMachine:
         )
         if config.log is not None and config.log.member_id:
             self._join_raft_group(config.log)
-        self._leader: ManagerAddress | None = None  # as the agent was last told
-        # the agent or the replica may know of a change in this node's Raft membership
-        self._has_heard = False
-        self._agent_at = self.agent.wake_at()
+        self._leader: ManagerAddress | None = None  # the leader that was last reported to the agent
+        # Set when the agent or the replica may have learned of a change to this node's Raft
+        # membership.
+        self._membership_may_have_changed = False
+        self._agent_deadline = self.agent.wake_at()
         self._has_seeded_managers = False
 
-    # -- what others may see ----------------------------------------------------------------
+    # -- public state -----------------------------------------------------------------------
 
     @property
     def node_id(self) -> str:
@@ -142,7 +143,7 @@ class NodeMachine:
 
     @property
     def store(self) -> Store:
-        """The settled state; raises ``FailedPrecondition`` on a worker."""
+        """The committed state. Raises ``FailedPrecondition`` on a worker."""
         if self.manager is None:
             raise FailedPrecondition(NOT_A_MANAGER)
         return self.manager.store
@@ -166,7 +167,7 @@ class NodeMachine:
             return ()
         if self.manager is not None:
             self.manager.catch_up(now)
-        if type(input) is FromPeer:  # most of them
+        if type(input) is FromPeer:  # the most common input
             self._from_peer(input.identity, input.addr, input.message)
         else:
             self._take(input)
@@ -177,7 +178,7 @@ class NodeMachine:
         """Return the monotonic time of the next deadline, or None."""
         if self._out.to_self:
             return self._now
-        first = self._agent_at
+        first = self._agent_deadline
         if self.manager is not None:
             at = self.manager.wake_at()
             if first is None or at < first:
@@ -196,7 +197,7 @@ class NodeMachine:
             case Call():
                 self._call(input)
             case Wake(wall):
-                self._wall_ahead = wall - self._now
+                self._wall_offset = wall - self._now
                 self._seed_known_managers()
                 if self.manager is not None:
                     self.manager.woken(wall, self._now)
@@ -223,28 +224,28 @@ class NodeMachine:
             manager.advance_time(now)
         if self._calls.forwarded:
             self._calls.expire(now)
-        if self._agent_at is not None and self._agent_at <= now:
+        if self._agent_deadline is not None and self._agent_deadline <= now:
             self._step_agent(Tick())
-        moved = True
-        while moved or out.to_self:
+        made_progress = True
+        while made_progress or out.to_self:
             if out.to_self:
                 self._deliver_to_self()
             if self._shutdown is not None:
                 self._shutdown.work(manager, now)
             if manager is None:
-                moved = False
+                made_progress = False
                 continue
             manager.work(now)
-            moved = not manager.replica.is_idle and manager.drain(now)
+            made_progress = not manager.replica.is_idle and manager.drain(now)
             if manager.leadership is not None:
                 manager.leadership.post()
             if manager.has_changed:
                 self._follow_leader(manager)
             if out.to_self and out.has_many_own_tasks():
-                break  # deciding it took long, so the agent gets it in the next step
+                break  # the decision took long, so the agent gets the tasks in the next step
         if manager is not None and not manager.store.has_swarm:
             self._check_founded(manager)
-        if self._has_heard:
+        if self._membership_may_have_changed:
             self._check_membership()
         if self._shutdown is not None and self._shutdown.is_over(self.manager, now):
             self._halt(self._halt_reason)
@@ -258,7 +259,7 @@ class NodeMachine:
 
     def _from_peer(self, identity: Identity | None, addr: str, message: object) -> None:
         if isinstance(message, JoinRequest):
-            self._let_in(addr, message)
+            self._handle_join(addr, message)
             return
         if identity is None or identity.swarm_id != self.identity.swarm_id:
             self._out.observe("peer.refused", "warning", addr=addr)
@@ -283,7 +284,7 @@ class NodeMachine:
                 self._calls.answered(identity.node_id, number, value, error)
             case LeaveNotice(request_id, force):
                 body = LeaveNode(identity.node_id, force)
-                self._submit(Request(request_id, body, identity), _nobody, None)
+                self._submit(Request(request_id, body, identity), _ignore_outcome, None)
             case JoinReply():
                 pass
             case SessionRefused():
@@ -348,7 +349,7 @@ class NodeMachine:
 
     # -- joining ----------------------------------------------------------------------------
 
-    def _let_in(self, addr: str, message: JoinRequest) -> None:
+    def _handle_join(self, addr: str, message: JoinRequest) -> None:
         """Pass a join request, with its token, to the leader."""
 
         def answer(value: object, error: SwarmError | None) -> None:
@@ -405,7 +406,8 @@ class NodeMachine:
         try:
             control.check_caller(request.identity, request.body)
             control.check_request(request)
-            if self.manager is not None and self.manager.leadership is None:  # else `submit` does
+            # On the leader, `submit` checks this.
+            if self.manager is not None and self.manager.leadership is None:
                 self.manager.check_known(request.body)
         except SwarmError as error:
             done(None, error)
@@ -470,7 +472,7 @@ class NodeMachine:
                     self._shutdown.tasks_ended(self._now)
                 case _:
                     self._out.add(effect)
-        self._agent_at, self._has_heard = self.agent.wake_at(), True
+        self._agent_deadline, self._membership_may_have_changed = self.agent.wake_at(), True
 
     def _seed_known_managers(self) -> None:
         """Give the agent, as its first input, the managers' addresses of the node's last run."""
@@ -479,10 +481,10 @@ class NodeMachine:
             self._step_agent(ManagersKnown(self._managers))
 
     def _follow_leader(self, manager: Manager) -> None:
-        """Notify a manager's agent of a new leader: the replica knows it before any refusal
-        comes."""
+        """Notify a manager's agent of a new leader. The replica learns of it before the agent's
+        session is refused."""
         replica, leader = manager.replica, manager.leader
-        self._has_heard = True
+        self._membership_may_have_changed = True
         if replica.role.name == "LEADER" and manager.leadership is None:
             return
         if leader is not None and leader != self._leader:
@@ -491,7 +493,7 @@ class NodeMachine:
             known = tuple(self._known_managers()) or self._managers
             # The leader comes last, in case another manager had its address before.
             self._step_agent(ManagersKnown((*known, leader), leader.addr))
-        # A leader that the log does not list yet may still turn up at another address.
+        # If the configuration does not list the leader yet, its address may still change.
         manager.has_changed = (
             replica.leader is not None and replica.leader not in replica.configuration
         )
@@ -502,13 +504,13 @@ class NodeMachine:
         self.manager = Manager(
             self.config, log, self._out, self._rng.child(f"seat {log.member_id}"), now=self._now
         )
-        self.manager.woken(self._now + self._wall_ahead, self._now)
+        self.manager.woken(self._now + self._wall_offset, self._now)
 
     def _note_managers(self, managers: tuple[ManagerAddress, ...]) -> None:
         if managers and managers != self._managers:
             self._managers = managers
             self._save_record()
-            # A session may know newer managers, but these are worth a try too.
+            # A session may have reported newer managers, but the agent should try these too.
             self._step_agent(ManagersKnown(managers))
 
     def _check_founded(self, manager: Manager) -> None:
@@ -522,8 +524,8 @@ class NodeMachine:
             self._halt("failed", FailedPrecondition(NEVER_FOUNDED, hint=FOUND_AGAIN))
 
     def _check_membership(self) -> None:
-        """Join or leave the Raft group, as the leader's last session message says."""
-        manager, node, self._has_heard = self.manager, self.agent.node, False
+        """Join or leave the Raft group, according to the leader's last session message."""
+        manager, node, self._membership_may_have_changed = self.manager, self.agent.node, False
         if manager is not None:
             if manager.replica.removed:
                 self._leave_raft_group()
@@ -532,22 +534,24 @@ class NodeMachine:
                 return
         if node is None:
             return
-        seat = node.manager
+        manager_status = node.manager
         if (
             self.manager is not None
-            and _was_removed_from_group(self.manager, seat)
+            and _was_removed_from_group(self.manager, manager_status)
             and self.agent.session_id
         ):
             self._leave_raft_group()
         if (
             self.manager is None
-            and seat is not None
-            and seat.member_id not in self._former_member_ids
+            and manager_status is not None
+            and manager_status.member_id not in self._former_member_ids
         ):
             self.identity = Identity(self.node_id, Role.MANAGER, self.identity.swarm_id)
-            self._join_raft_group(RecoveredLog(seat.member_id, HardState(epoch=seat.epoch)))
+            self._join_raft_group(
+                RecoveredLog(manager_status.member_id, HardState(epoch=manager_status.epoch))
+            )
             self._save_record()
-            self._out.observe("seat.taken", member=seat.member_id)
+            self._out.observe("seat.taken", member=manager_status.member_id)
 
     def _leave_raft_group(self) -> None:
         manager, self.manager = self.manager, None
@@ -576,7 +580,7 @@ class NodeMachine:
     def _save_record(self) -> None:
         self._out.add(SaveBlob(RECORD, self.record().to_bytes()))
 
-    # -- the end ----------------------------------------------------------------------------
+    # -- shutdown ---------------------------------------------------------------------------
 
     def _stop(self, *, keep_tasks: bool = False) -> None:
         """End the tasks, hand over this node's duties (:mod:`~pyswarm.node.shutdown`), then
@@ -603,7 +607,7 @@ class NodeMachine:
                 self.manager.replica.transfer_leadership()
 
     def _leave(self, token: int) -> None:
-        """Leave the swarm: a worker tells its leader; a manager was demoted before."""
+        """Leave the swarm. A worker notifies the leader; a manager must have been demoted first."""
         self._halt_reason = "left"
         manager = self.agent.manager
         if self.manager is None and manager is not None:
@@ -622,7 +626,7 @@ class NodeMachine:
         self._out.add(Halted(reason, error))
 
 
-def _was_removed_from_group(manager: Manager, seat: ManagerStatus | None) -> bool:
+def _was_removed_from_group(manager: Manager, manager_status: ManagerStatus | None) -> bool:
     """Return whether the leader of the session has removed this member from the Raft group.
 
     A replica usually learns that from the log, or from other members. It cannot if the log never
@@ -630,10 +634,12 @@ def _was_removed_from_group(manager: Manager, seat: ManagerStatus | None) -> boo
     member, even if another swarm, recreated by force from one member, says otherwise.
     """
     replica = manager.replica
-    if seat is not None and (seat.member_id == replica.id or seat.epoch != replica.epoch):
+    if manager_status is not None and (
+        manager_status.member_id == replica.id or manager_status.epoch != replica.epoch
+    ):
         return False
     return manager.leader is None
 
 
-def _nobody(value: object, error: SwarmError | None) -> None:
+def _ignore_outcome(value: object, error: SwarmError | None) -> None:
     """Ignore the outcome."""

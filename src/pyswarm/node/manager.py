@@ -47,9 +47,9 @@ from pyswarm.raft.log import NORMAL
 from pyswarm.raft.role import LEADER
 from pyswarm.store import Store
 
-READ_TIMEOUT_S = 5.0  # a read fails if it cannot be proved linearizable within this time
+READ_TIMEOUT_S = 5.0  # a read fails if its read index is not confirmed within this time
 
-NAP_TICKS_MAX = 20
+SLEEP_TICKS_MAX = 20
 """A member wakes at least once in this number of ticks (a second), even if its replica needs no
 tick: it may become leader at any time and then needs a fresh wall clock, and the driver measures
 how late it wakes."""
@@ -86,13 +86,14 @@ class Manager:
         self.config = config
         self.out = out
         self.leadership: Leadership | None = None
-        self._wall_ahead = 0.0
+        self._wall_offset = 0.0
         self._woken_at = now
         self._rng = rng
         self._now = now
         self._next_tick = now + config.tick_s
         self.disk_error: str = ""
-        """Why nothing can be written now; this member neither leads nor votes meanwhile."""
+        """The error that currently prevents writes. While it is set, this member neither leads nor
+        votes."""
         self._unapplied: deque[Ready] = deque()
         self._restorer: SnapshotRestorer | None = None
         self._wrapped_by: bytes | None = None
@@ -101,19 +102,23 @@ class Manager:
         self._next_read = 0
         self._peers: dict[int, ManagerAddress] = {}
         self._indexed_configuration: Configuration | None = None
-        self._recorded: dict[int, ManagerAddress] = {}  # the members of that configuration
-        self._holders: dict[int, ManagerAddress] = {}  # the same, at their latest known addresses
+        self._configured_addresses: dict[
+            int, ManagerAddress
+        ] = {}  # the members of that configuration
+        self._member_addresses: dict[
+            int, ManagerAddress
+        ] = {}  # the same, at their latest known addresses
         self._standing: tuple[object, ...] = ()
         self.has_changed: bool = True
         """Set when the replica's ``standing`` or the leadership changes; the node resets it."""
-        self._heard: dict[int, float] = {}
+        self._last_heard_at: dict[int, float] = {}
         self.confirmed_at: float = 0.0
         """The wall-clock time of the last message from the leader, or to this member as leader."""
         self._began = self._leader_heard_at = now
         self.store: Store = restore(log.snapshot.chunks) if log.snapshot else Store()
-        self._timings = attrs.evolve(config.raft or RaftConfig(id=1), id=log.member_id)
+        self._raft_config = attrs.evolve(config.raft or RaftConfig(id=1), id=log.member_id)
         if policy_in(config.description) is not None:
-            self._timings = attrs.evolve(self._timings, batch_learners=True)
+            self._raft_config = attrs.evolve(self._raft_config, batch_learners=True)
         self.replica: Replica = self._replica(log)
         self._pipeline = Pipeline(self.replica)
         self.notices: CommitNotices = CommitNotices(self.replica)
@@ -128,7 +133,7 @@ class Manager:
 
     def _replica(self, log: RecoveredLog) -> Replica:
         return Replica(
-            self._timings,
+            self._raft_config,
             self._rng.child("raft"),
             hard_state=log.hard_state,
             snapshot=log.snapshot,
@@ -147,7 +152,7 @@ class Manager:
         me = Member(log.member_id, True, context(config.identity.node_id, config.addr))
         return Configuration((me,), log.member_id + 1)
 
-    # -- what happens -----------------------------------------------------------------------
+    # -- inputs -----------------------------------------------------------------------------
 
     def received(self, peer: ManagerAddress, message: Message) -> None:
         """Process a peer's Raft message, if the sender's member id belongs to that peer."""
@@ -158,10 +163,10 @@ class Manager:
         if member_node is not None and member_node.addr != peer.addr:
             self.locate(peer)
         self._peers[message.from_] = peer
-        self._heard[message.from_] = self._now
+        self._last_heard_at[message.from_] = self._now
         self.replica.step(message)
         if self.replica.leader in (message.from_, self.replica.id):
-            self.confirmed_at = self._now + self._wall_ahead
+            self.confirmed_at = self._now + self._wall_offset
         if self.replica.leader == message.from_:
             self._leader_heard_at = self._now
 
@@ -174,24 +179,24 @@ class Manager:
 
     def woken(self, wall: float, now: float) -> None:
         """Note the wall clock's time."""
-        self._wall_ahead = wall - now
+        self._wall_offset = wall - now
         self._woken_at = now
         if self.leadership is not None:
             self.leadership.clock.read(wall, now)
 
     def catch_up(self, now: float) -> None:
-        """Give the replica the ticks that passed while this member slept and that only advance its
-        clock. This comes before any input that depends on the time."""
-        if now < self._next_tick or not (quiet := self.replica.quiet_ticks()):
+        """Apply the ticks that passed while this member slept, as far as they only advance the
+        replica's clock. Call this before any input that depends on the time."""
+        if now < self._next_tick or not (idle_ticks := self.replica.quiet_ticks()):
             return
         passed = 0
-        while passed < quiet and now >= self._next_tick:
+        while passed < idle_ticks and now >= self._next_tick:
             self._next_tick += self.config.tick_s
             passed += 1
         self.replica.skip_ticks(passed)
         if (late := now - self._next_tick) >= 0 and self.replica.role is not LEADER:
-            # A follower that slept too long first reads what its leader sent meanwhile.
-            self._slept(late)
+            # A follower that woke late first reads the messages that its leader sent meanwhile.
+            self._extend_timeouts(late)
             self._next_tick = now + self.config.tick_s / 2
 
     def advance_time(self, now: float) -> None:
@@ -201,7 +206,7 @@ class Manager:
         if now >= self._next_tick:
             tick_s = self.config.tick_s
             if (late := now - self._next_tick) > tick_s:
-                self._slept(late)
+                self._extend_timeouts(late)
             self._next_tick = max(self._next_tick + tick_s, now + tick_s / 2)
             self.replica.tick()
         if self._reads:
@@ -211,11 +216,12 @@ class Manager:
         if self.leadership is not None:
             self.notices.release_if_due(now)
 
-    def _slept(self, seconds: float) -> None:
-        """Extend all timeouts by the time that this node slept: its peers were not silent."""
+    def _extend_timeouts(self, seconds: float) -> None:
+        """Extend all timeouts by the time that this node overslept, because it cannot conclude that
+        its peers were silent during that time."""
         self._began += seconds
         self._leader_heard_at += seconds
-        self._heard = {id: at + seconds for id, at in self._heard.items()}
+        self._last_heard_at = {id: at + seconds for id, at in self._last_heard_at.items()}
         if self.leadership is not None and self.leadership.dispatcher is not None:
             self.leadership.dispatcher.slept(seconds)
 
@@ -223,11 +229,15 @@ class Manager:
         """Return the monotonic time of the next deadline or tick that has work."""
         if self.snapshots.is_taking or self._unapplied:
             return self._now
-        tick_s, nap, leadership = self.config.tick_s, self.replica.quiet_ticks(), self.leadership
-        if nap and leadership is None and self.replica.role is not LEADER:
-            nap -= 1  # see ``catch_up``
-        at = self._next_tick + nap * tick_s
-        if at > (latest := self._woken_at + NAP_TICKS_MAX * tick_s):
+        tick_s, idle_ticks, leadership = (
+            self.config.tick_s,
+            self.replica.quiet_ticks(),
+            self.leadership,
+        )
+        if idle_ticks and leadership is None and self.replica.role is not LEADER:
+            idle_ticks -= 1  # see ``catch_up``
+        at = self._next_tick + idle_ticks * tick_s
+        if at > (latest := self._woken_at + SLEEP_TICKS_MAX * tick_s):
             at = latest
         if self._reads:
             at = min(at, next(iter(self._reads.values())).deadline)
@@ -241,35 +251,35 @@ class Manager:
         return at
 
     def disk_answered(self, answer: Persisted | SnapshotSaved | KeysWrapped) -> None:
-        """Take the disk's answer to a write, a snapshot or new keys."""
+        """Handle the result of a log write, a snapshot write or a change of keys."""
         if not isinstance(answer, KeysWrapped) and answer.seat != self.replica.id:
             return  # an answer about the log of a former member id
         match answer:
             case Persisted() if answer.error is None:
-                self._persisted(answer.number)
+                self._on_persisted(answer.number)
             case Persisted(_, _, error, is_final):
                 assert error is not None
-                self._refused(error, is_final)
+                self._on_write_failed(error, is_final)
             case SnapshotSaved(index, _, error):
                 self.snapshots.saved(index, error, self._now)
             case KeysWrapped(needs_snapshot):
                 if needs_snapshot:
                     self.snapshots.need(self.replica.last_index)
 
-    def _refused(self, error: str, is_final: bool) -> None:
+    def _on_write_failed(self, error: str, is_final: bool) -> None:
         if not self.disk_error:
             self.out.observe("disk.failed", "error", error=error, final=is_final)
         self.disk_error = error
         self._pipeline.refused(self._now, is_final=is_final)
 
-    def _persisted(self, number: int) -> None:
+    def _on_persisted(self, number: int) -> None:
         if self._pipeline.is_refused:
             self.disk_error = ""
             self.out.observe("disk.recovered")
             self._write(self._pipeline.recovered())
-        self._keep_promises(number)
+        self._send_after_sync(number)
 
-    def _keep_promises(self, number: int) -> None:
+    def _send_after_sync(self, number: int) -> None:
         for ready in self._pipeline.safe(number):
             if ready.messages_after_sync:
                 self._post(ready.messages_after_sync)
@@ -279,12 +289,12 @@ class Manager:
         for ready in readies:
             self.out.add(PersistLog(ready, self.replica.id))
 
-    # -- Raft's instructions ----------------------------------------------------------------
+    # -- handling Ready batches -------------------------------------------------------------
 
     def drain(self, now: float) -> bool:
         """Carry out the replica's instructions; return True if there is more work at once."""
         self._now = now
-        replica, leadership, did = self.replica, self.leadership, False
+        replica, leadership, made_progress = self.replica, self.leadership, False
         while not replica.is_idle and (ready := replica.ready()) is not None:
             if ready.messages:
                 self._post(ready.messages)
@@ -297,17 +307,17 @@ class Manager:
             elif self._pipeline.take(ready):
                 self._write((ready,))
             else:
-                self._keep_promises(0)
+                self._send_after_sync(0)
             has_results = bool(ready.committed or ready.reads or ready.aborted_reads)
             if has_results or ready.restore is not None:
-                did = did or has_results
+                made_progress = made_progress or has_results
                 self._apply(ready)
         if (standing := replica.standing) != self._standing:
             self._standing, self.has_changed = standing, True
-            self._follow_role()
-        elif did and leadership is None:
-            self._follow_role()  # a new leader becomes active once its first entry is applied
-        return did or self.leadership is not leadership
+            self._sync_leadership()
+        elif made_progress and leadership is None:
+            self._sync_leadership()  # a new leader becomes active once its first entry is applied
+        return made_progress or self.leadership is not leadership
 
     def _post(self, messages: Iterable[Message]) -> None:
         members = self._member_nodes()
@@ -321,19 +331,21 @@ class Manager:
         address from which their last message came."""
         if (configuration := self.replica.configuration) is not self._indexed_configuration:
             self._indexed_configuration = configuration
-            before = self._recorded
-            self._recorded = {member.id: holder(member) for member in configuration.members}
-            self._holders = {
-                id: self._holders[id] if before.get(id) == node else node
-                for id, node in self._recorded.items()
+            before = self._configured_addresses
+            self._configured_addresses = {
+                member.id: holder(member) for member in configuration.members
             }
-            if (own := self._holders.get(self.replica.id)) is not None:
-                self._holders[self.replica.id] = attrs.evolve(own, addr=self.config.addr)
-        return self._holders
+            self._member_addresses = {
+                id: self._member_addresses[id] if before.get(id) == node else node
+                for id, node in self._configured_addresses.items()
+            }
+            if (own := self._member_addresses.get(self.replica.id)) is not None:
+                self._member_addresses[self.replica.id] = attrs.evolve(own, addr=self.config.addr)
+        return self._member_addresses
 
     @property
     def disk_lost(self) -> DiskLost | None:
-        """Why this member must stop: its log is an older copy of the one that it had."""
+        """The error with which this member must stop if its log is an outdated copy, or None."""
         if not self.replica.forgot:
             return None
         return DiskLost(self.replica.id, is_copy=True, hint=JOIN_ANEW)
@@ -372,7 +384,7 @@ class Manager:
         else:
             self._unapplied.popleft()
         self._apply_now(ready)
-        self._follow_role()
+        self._sync_leadership()
 
     def _apply_now(self, ready: Ready) -> None:
         for entry in ready.committed:
@@ -397,7 +409,7 @@ class Manager:
             self.out.add(Published(commit))
             leadership.settled(commit, self._now)
             self.notices.committed(self._now)
-            if self._timings.batch_learners:
+            if self._raft_config.batch_learners:
                 for kind, _, new, _ in commit.changes:
                     if kind == "lock" and new is not None and new.is_held:
                         self.expedite(new.node_id)  # its caller may be waiting for the grant
@@ -407,7 +419,8 @@ class Manager:
         self._lock_timers.note(commit.changes, self._now)
 
     def expedite(self, node_id: str) -> None:
-        """Send a spare replica its entries at once for a moment, since a caller there waits."""
+        """For a short time, send entries to a spare replica without batching, because a caller on
+        that replica is waiting."""
         if (member_id := self.member_id_of(node_id)) is not None:
             self.replica.expedite(member_id)
 
@@ -426,7 +439,7 @@ class Manager:
             and self.replica.term == leadership.term
         )
 
-    def _follow_role(self) -> None:
+    def _sync_leadership(self) -> None:
         if self.leadership is None:
             if self.replica.role is not LEADER:  # the usual case
                 return
@@ -437,9 +450,9 @@ class Manager:
         if self.is_restoring or not self.replica.is_leader_ready:
             return
         if self.store.has_swarm or self.config.bootstrap is not None:
-            self._take_office()
+            self._begin_leadership()
 
-    def _take_office(self) -> None:
+    def _begin_leadership(self) -> None:
         term = self.replica.term
         self.leadership = Leadership(
             self.config,
@@ -448,7 +461,7 @@ class Manager:
             self.out,
             self._rng.child(f"office {term}"),
             now=self._now,
-            wall=self._now + self._wall_ahead,
+            wall=self._now + self._wall_offset,
             times=self.times,
             lock_timers=self._lock_timers,
         )
@@ -473,7 +486,7 @@ class Manager:
             self._apply_slice()
             return
         leadership = self.leadership
-        # Whatever ends a leadership gives the replica work, and then `drain` notices it.
+        # Any event that ends a leadership makes the replica non-idle, so `drain` notices it.
         if leadership is not None and (self.replica.is_idle or self._still_leads()):
             try:
                 leadership.work(now)
@@ -505,8 +518,8 @@ class Manager:
         return self.leadership is not None and len(self.replica.configuration.voters) == 1
 
     def read(self, done: Callable[[SwarmError | None], None], now: float) -> None:
-        """Call ``done`` once the store holds everything that was settled before this moment.
-        The reads of one step share the read index that :meth:`work` asks for."""
+        """Call ``done`` once the store contains everything that was committed before this call. The
+        reads of one step share the read index that :meth:`work` requests."""
         if self._new_read is None:
             self._new_read = _Read([], now + READ_TIMEOUT_S)
         self._new_read.callers.append(done)
@@ -550,11 +563,12 @@ class Manager:
         )
 
     def hears(self, member_id: int) -> bool:
-        """Return whether the member was heard within three election timeouts: in that time every
-        member that is up campaigns or votes. After a start, all members get that time."""
-        timeout_s = self._timings.election_timeout_ticks * self.config.tick_s
-        # Followers hear only their leader, so silence counts from the loss of that leader.
-        heard_at = max(self._heard.get(member_id, self._began), self._leader_heard_at)
+        """Return whether a message from the member arrived within three election timeouts, in which
+        every running member campaigns or votes. After a start, all members count as reachable for
+        that long."""
+        timeout_s = self._raft_config.election_timeout_ticks * self.config.tick_s
+        # Followers get messages only from their leader, so silence counts from its loss.
+        heard_at = max(self._last_heard_at.get(member_id, self._began), self._leader_heard_at)
         return self._now - heard_at <= 3 * timeout_s
 
     @property

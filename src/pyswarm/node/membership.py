@@ -68,7 +68,7 @@ class RaftMembership:
         self._members: dict[str, None] = {}
         self.replicas: dict[str, None] = {}
         """The ids of the managers that ``Cluster.form`` started."""
-        self._still: Configuration | None = None
+        self._reconciled_configuration: Configuration | None = None
         for node in view.nodes():
             self._note(node.id, node)
 
@@ -76,7 +76,7 @@ class RaftMembership:
         """Note nodes that joined, left, or have another desired role."""
         for change in changes:
             if change.kind == "node" and _concerns_membership(change.old, change.new):
-                self._still = None
+                self._reconciled_configuration = None
                 self._note(change.id, change.new)
 
     def _note(self, node_id: str, node: Node | None) -> None:
@@ -96,7 +96,7 @@ class RaftMembership:
     def is_still(self, configuration: Configuration) -> bool:
         """Return True if the configuration is as desired, and nothing has changed since. This is
         called in every turn, so it must be fast."""
-        return self._still is configuration
+        return self._reconciled_configuration is configuration
 
     def changes(
         self, view: Reader, configuration: Configuration, caught_up: Iterable[int]
@@ -104,33 +104,33 @@ class RaftMembership:
         """Yield the membership changes that are needed now, the most urgent first. Only one can be
         proposed at a time, and the replica may refuse one that would cost the quorum; the caller
         then tries the next. New voters come before removals."""
-        taken = {holder(member).node_id: member for member in configuration.members}
+        members = {holder(member).node_id: member for member in configuration.members}
         ready = tuple(caught_up)
         found = False
         for node_id in self._wanted:
             node = view.node(node_id)
-            if node is not None and node_id not in taken:
+            if node is not None and node_id not in members:
                 found = True
                 yield AddMember(context(node_id, node.addr))
-        for node_id, member in taken.items():
+        for node_id, member in members.items():
             node = view.node(node_id)
             if node is not None and node_id in self.replicas and node.addr != holder(member).addr:
                 found = True
                 yield UpdateMember(member.id, context(node_id, node.addr))
-        for node_id, member in taken.items():
+        for node_id, member in members.items():
             if not member.voter and node_id in self._wanted and not self._is_spare(view, member):
                 found = True
                 if member.id in ready:
                     yield PromoteMember(member.id)
-        for node_id, member in taken.items():
+        for node_id, member in members.items():
             if node_id not in self._wanted:
                 found = True
                 yield RemoveMember(member.id)
         if not found:
-            self._still = configuration
+            self._reconciled_configuration = configuration
 
     def _is_spare(self, view: Reader, member: Member) -> bool:
-        """Return whether a member is a replica without a vote, which may stay so."""
+        """Return whether a member is a non-voting replica that does not have to be promoted."""
         may_stay = view.swarm.format >= REPLICAS_FORMAT and holder(member).node_id in self.replicas
         return may_stay and not member.voter
 
@@ -139,8 +139,8 @@ class RaftMembership:
         return ManagerStatus(member.id, holder(member).addr, epoch, is_voter)
 
     def behind(self, view: Reader, configuration: Configuration) -> bool:
-        """Return True if the node objects, or the swarm's ``format`` and ``plugins``, do not show
-        the configuration yet."""
+        """Return True if the node objects, or the swarm's ``format`` and ``plugins``, do not
+        reflect the configuration yet."""
         members = {holder(member).node_id: member for member in configuration.members}
         for node_id, member in members.items():
             node = view.node(node_id)
@@ -164,7 +164,7 @@ class RaftMembership:
     def write(self, tx: Transaction, configuration: Configuration) -> None:
         """Write the configuration into the node objects."""
         members = {holder(member).node_id: member for member in configuration.members}
-        self._dismiss(tx, configuration, members)
+        self._demote_lost_managers(tx, configuration, members)
         if (common := self._format(tx, members)) > tx.swarm.format:
             tx.update(replace(tx.swarm, format=common), Reason("format", (common,)))
         if (plugins := self._plugins(tx, members)) != tx.swarm.plugins:
@@ -183,12 +183,12 @@ class RaftMembership:
             if node is not None and node_id not in members:
                 tx.update(replace(node, role=Role.WORKER, manager=None), Reason("no-seat"))
 
-    def _dismiss(
+    def _demote_lost_managers(
         self, tx: Transaction, configuration: Configuration, members: Mapping[str, Member]
     ) -> None:
-        """If the cluster was recreated by force from one member, make the managers that are not
-        Raft members workers, since they are considered lost. They get no tasks unless they return.
-        Such a cluster has nodes whose member id is from another epoch."""
+        """If the cluster was recreated by force from one member, demote the managers that are not
+        Raft members, since they are considered lost. They get no tasks unless they return. Such a
+        cluster is recognized by nodes whose member id is from another epoch."""
         member_nodes = [tx.node(node_id) for node_id in self._members]
         statuses = [node.manager for node in member_nodes if node is not None and node.manager]
         if all(status.epoch == configuration.epoch for status in statuses):

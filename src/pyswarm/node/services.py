@@ -57,7 +57,7 @@ from pyswarm.templating import check_container
 
 def create_service(tx: Transaction, request: CreateService, context: Context) -> Service:
     """Create a service; the reconcilers create its tasks in the same turn."""
-    spec = _admitted(tx, _checked(tx, request.spec, context), None, context)
+    spec = _run_admission(tx, _validate_spec(tx, request.spec, context), None, context)
     context.check_ports(tx, spec, "")
     if tx.by_name("service", spec.name) is not None:
         raise AlreadyExists(
@@ -93,27 +93,28 @@ def update_service(tx: Transaction, request: UpdateService, context: Context) ->
     """Give a service a new spec, roll it back to the previous one, or resume its paused update."""
     service: Service = tx.need("service", request.service_id)
     if request.resume:
-        return _resumed(tx, service, request.version)
+        return _resume_update(tx, service, request.version)
     if request.rollback or request.spec is None:
-        return _rolled_back(tx, service, request.version, context)
+        return _roll_back(tx, service, request.version, context)
     if request.reason:
-        return _rescaled(tx, service, request.spec, request, context)
+        return _rescale(tx, service, request.spec, request, context)
     earlier = (service.spec, service.previous_spec)
-    wanted = _checked(tx, _with_present_names(tx, request.spec, *earlier), context)
-    spec = _admitted(tx, wanted, service.spec, context)
+    wanted = _validate_spec(tx, _with_current_names(tx, request.spec, *earlier), context)
+    spec = _run_admission(tx, wanted, service.spec, context)
     if spec != wanted and spec == service.spec:
         # `apply` and stacks cannot tell that admission will restore the stored spec. Writing it
         # again would run a job again, and lose the previous spec.
-        return tx.update(service, Reason(""), expect=_expected(service, request.version))
-    return _updated(tx, service, spec, request, context)
+        return tx.update(service, Reason(""), expect=_expected_version(service, request.version))
+    return _write_update(tx, service, spec, request, context)
 
 
-def _updated(
+def _write_update(
     tx: Transaction, service: Service, spec: ServiceSpec, request: UpdateService, context: Context
 ) -> Service:
     """Write a spec that was checked and admitted."""
     _check_same_mode(spec, service.spec)
-    # Equal parts may list their sets in another order, which the log would not record.
+    # Reuse the stored parts if they are equal. The new ones may order their sets differently, and
+    # the log would not record that difference.
     if spec.task == service.spec.task:
         spec = replace(spec, task=service.spec.task)
     if spec.endpoint == service.spec.endpoint:
@@ -123,19 +124,19 @@ def _updated(
     if spec.name != service.spec.name:
         raise Unimplemented("renaming services is not supported")
     check_update_order(tx, service, spec)
-    because = Reason("update-service", (spec.name,))
+    reason = Reason("update-service", (spec.name,))
     status = None
     if (spec.task, spec.endpoint) == (service.spec.task, service.spec.endpoint):
         if awaits_approval(service):
-            return _beside_update(tx, service, spec, because, request.version)
+            return _write_without_rollout(tx, service, spec, reason, request.version)
     elif pause_after(spec):
         status = UpdateStatus(UpdateState.UPDATING, "update in progress", tx.now)
     last = _last_approved(service)
-    return _with_spec(tx, last, spec, tx.version, status, because, request.version, context)
+    return _write_spec(tx, last, spec, tx.version, status, reason, request.version, context)
 
 
-def _check_same_mode(spec: ServiceSpec, present: ServiceSpec) -> None:
-    if type(spec.mode) is not type(present.mode):
+def _check_same_mode(spec: ServiceSpec, current: ServiceSpec) -> None:
+    if type(spec.mode) is not type(current.mode):
         hint = "remove the service first, or give the one with the new mode another name"
         raise Unimplemented("service mode change is not allowed", hint=hint)
 
@@ -149,14 +150,15 @@ def _last_approved(service: Service) -> Service:
     return replace(service, spec=before, spec_version=service.previous_spec_version)
 
 
-def _beside_update(
-    tx: Transaction, service: Service, spec: ServiceSpec, because: Reason, seen: int
+def _write_without_rollout(
+    tx: Transaction, service: Service, spec: ServiceSpec, reason: Reason, seen_version: int
 ) -> Service:
-    """Write a spec that replaces no task (another number of replicas, other labels), and leave the
-    update as it is. An update that awaits approval continues if ``pause-after`` was removed."""
+    """Write a spec that replaces no task (such as a new replica count or new labels), without
+    affecting the rolling update. An update that awaits approval continues if ``pause-after`` was
+    removed."""
     status, before = service.update_status, service.previous_spec
     if status is not None and awaits_approval(service) and not pause_after(spec):
-        status = _continued(status, tx.now)
+        status = _resumed_status(status, tx.now)
     changed = replace(
         service,
         spec=spec,
@@ -164,14 +166,14 @@ def _beside_update(
         previous_spec=before and attrs.evolve(before, mode=spec.mode),
         update_status=status,
     )
-    written: Service = tx.update(changed, because, expect=_expected(service, seen))
+    written: Service = tx.update(changed, reason, expect=_expected_version(service, seen_version))
     return written
 
 
-def _rescaled(
+def _rescale(
     tx: Transaction, service: Service, spec: ServiceSpec, request: UpdateService, context: Context
 ) -> Service:
-    """Write another number of replicas, with the reason given by the program that chose it."""
+    """Change the replica count, and record the reason that the caller gave."""
     before, after = service.spec.mode, spec.mode
     if not isinstance(before, Replicated) or not isinstance(after, Replicated):
         raise InvalidArgument("only replicated services can be scaled with a reason")
@@ -181,14 +183,14 @@ def _rescaled(
         raise InvalidArgument("a reason can only be given for a change of the number of replicas")
     if len(request.reason) > REASON_MAX:
         raise InvalidArgument(f"a reason has at most {REASON_MAX} characters")
-    spec = _admitted(tx, spec, service.spec, context)
+    spec = _run_admission(tx, spec, service.spec, context)
     if not isinstance(spec.mode, Replicated) or attrs.evolve(spec, mode=before) != service.spec:
-        return _updated(tx, service, spec, request, context)
-    because = scaled(before.replicas, spec.mode.replicas, request.reason)
-    return _beside_update(tx, service, spec, because, request.version)
+        return _write_update(tx, service, spec, request, context)
+    reason = scaled(before.replicas, spec.mode.replicas, request.reason)
+    return _write_without_rollout(tx, service, spec, reason, request.version)
 
 
-def _resumed(tx: Transaction, service: Service, seen: int) -> Service:
+def _resume_update(tx: Transaction, service: Service, seen_version: int) -> Service:
     """Let a paused update or rollback continue."""
     status = service.update_status
     if status is None or status.state not in _CONTINUED:
@@ -197,9 +199,9 @@ def _resumed(tx: Transaction, service: Service, seen: int) -> Service:
             f"service {service.spec.name} has no paused update, but {state}",
             hint="only a paused update can be resumed",
         )
-    changed = replace(service, update_status=_continued(status, tx.now))
-    because = Reason("resume-service", (service.spec.name,))
-    written: Service = tx.update(changed, because, expect=_expected(service, seen))
+    changed = replace(service, update_status=_resumed_status(status, tx.now))
+    reason = Reason("resume-service", (service.spec.name,))
+    written: Service = tx.update(changed, reason, expect=_expected_version(service, seen_version))
     return written
 
 
@@ -209,22 +211,23 @@ _CONTINUED = {
 }
 
 
-def _continued(status: UpdateStatus, now: float) -> UpdateStatus:
+def _resumed_status(status: UpdateStatus, now: float) -> UpdateStatus:
     state, message = _CONTINUED.get(status.state, (status.state, status.message))
     return attrs.evolve(status, state=state, message=message, resumed_at=now)
 
 
-def _with_spec(
+def _write_spec(
     tx: Transaction,
     service: Service,
     spec: ServiceSpec,
     spec_version: int,
     status: UpdateStatus | None,
-    because: Reason,
-    seen: int,
+    reason: Reason,
+    seen_version: int,
     context: Context,
 ) -> Service:
-    """Write ``spec`` and keep the current one as the previous; the caller saw version ``seen``."""
+    """Write ``spec`` and keep the current one as the previous; the caller saw version
+    ``seen_version``."""
     changed = replace(
         service,
         spec=spec,
@@ -236,7 +239,7 @@ def _with_spec(
         job_status=_job_status(tx, service, spec, context),
         placement_format=placement_format(spec, service.spec),
     )
-    written: Service = tx.update(changed, because, expect=_expected(service, seen))
+    written: Service = tx.update(changed, reason, expect=_expected_version(service, seen_version))
     return written
 
 
@@ -257,21 +260,24 @@ def _job_status(
     return status
 
 
-def _expected(service: Service, seen: int) -> int:
-    """Return the version to expect from a caller that has read version ``seen``. That is the
-    current version if only the orchestrator has written since (an update's progress, an address):
-    its writes are kept, and no other caller's spec is lost."""
-    knows_spec = 0 < service.spec_written <= seen <= service.version
-    return service.version if knows_spec else seen
+def _expected_version(service: Service, seen_version: int) -> int:
+    """Return the version to expect from a caller that has read version ``seen_version``. That is
+    the current version if only the orchestrator has written since (an update's progress, an
+    address): its writes are kept, and no other caller's spec is lost."""
+    knows_spec = 0 < service.spec_written <= seen_version <= service.version
+    return service.version if knows_spec else seen_version
 
 
-def _rolled_back(tx: Transaction, service: Service, version: int, context: Context) -> Service:
+def _roll_back(tx: Transaction, service: Service, version: int, context: Context) -> Service:
     previous = service.previous_spec
     if previous is None:
         raise FailedPrecondition(f"service {service.id} does not have a previous spec")
-    previous = _with_present_names(tx, previous, previous)
+    previous = _with_current_names(tx, previous, previous)
     check_references(previous.task, tx.get)  # secrets and configs may have been removed
-    wanted, previous = previous, _admitted(tx, previous, service.spec, context, is_rollback=True)
+    wanted, previous = (
+        previous,
+        _run_admission(tx, previous, service.spec, context, is_rollback=True),
+    )
     _check_same_mode(previous, service.spec)
     if previous.endpoint != service.spec.endpoint:
         context.check_ports(tx, previous, service.id)  # another service may use the ports now
@@ -279,9 +285,9 @@ def _rolled_back(tx: Transaction, service: Service, version: int, context: Conte
     status = None
     if service.job_status is None:  # a job has no rolling update
         status = UpdateStatus(UpdateState.ROLLBACK_STARTED, "manually requested rollback", tx.now)
-    because = Reason("roll-back-service", (service.spec.name,))
+    reason = Reason("roll-back-service", (service.spec.name,))
     before = service.previous_spec_version if previous == wanted else tx.version
-    return _with_spec(tx, service, previous, before, status, because, version, context)
+    return _write_spec(tx, service, previous, before, status, reason, version, context)
 
 
 def admit_automatic_rollback(tx: Transaction, service: Service, context: Context) -> Service:
@@ -295,7 +301,7 @@ def admit_automatic_rollback(tx: Transaction, service: Service, context: Context
     admission = attrs.evolve(context.admission, caller=Caller(via="swarm"))
     context = attrs.evolve(context, admission=admission)
     try:
-        spec = _admitted(tx, previous, service.spec, context, is_rollback=True)
+        spec = _run_admission(tx, previous, service.spec, context, is_rollback=True)
         if spec == previous:
             return service
         _check_same_mode(spec, service.spec)
@@ -313,7 +319,7 @@ def admit_automatic_rollback(tx: Transaction, service: Service, context: Context
     )
 
 
-def _with_present_names(
+def _with_current_names(
     tx: Transaction, spec: ServiceSpec, *earlier: ServiceSpec | None
 ) -> ServiceSpec:
     """Return ``spec`` with the current names of the secrets and configs that an ``earlier`` spec
@@ -346,7 +352,7 @@ def remove_task(tx: Transaction, request: RemoveTask, context: Context) -> None:
     tx.delete("task", request.task_id, Reason("remove-task"))
 
 
-def _checked(tx: Transaction, spec: ServiceSpec, context: Context) -> ServiceSpec:
+def _validate_spec(tx: Transaction, spec: ServiceSpec, context: Context) -> ServiceSpec:
     """Return ``spec`` as it will be stored, or raise the error of the first rule that it breaks."""
     if (converted := shares_from_labels(spec)) is not spec:
         check_within(spec := converted, tx.swarm.format)
@@ -361,7 +367,7 @@ def _checked(tx: Transaction, spec: ServiceSpec, context: Context) -> ServiceSpe
     return spec
 
 
-def _admitted(
+def _run_admission(
     tx: Transaction,
     spec: ServiceSpec,
     old: ServiceSpec | None,
@@ -369,28 +375,28 @@ def _admitted(
     *,
     is_rollback: bool = False,
 ) -> ServiceSpec:
-    """Return what the admission functions make of a valid spec, which is then checked again."""
+    """Run the admission functions on a valid spec, and validate and return their result."""
     admitted = context.admission.admit(tx, spec, old, is_rollback=is_rollback)
     if admitted is spec:
         return spec
     check_spec(admitted, old)
     check_within(admitted, tx.swarm.format)
     step: Any = with_ids(tx, CreateService(admitted))
-    return _checked(tx, step.spec, context)
+    return _validate_spec(tx, step.spec, context)
 
 
 def _with_network_ids(reader: Reader, spec: ServiceSpec) -> ServiceSpec:
     """Replace the names of networks by their ids, which are what is stored."""
     if not spec.task.networks:
         return spec
-    wanted = tuple(_resolved(reader, config) for config in spec.task.networks)
+    wanted = tuple(_resolve_network(reader, config) for config in spec.task.networks)
     if wanted == spec.task.networks:
         return spec
     task: TaskSpec = attrs.evolve(spec.task, networks=wanted)
     return attrs.evolve(spec, task=task)
 
 
-def _resolved(reader: Reader, config: NetworkAttachmentConfig) -> NetworkAttachmentConfig:
+def _resolve_network(reader: Reader, config: NetworkAttachmentConfig) -> NetworkAttachmentConfig:
     network: Any = reader.network(config.target) or reader.by_name("network", config.target)
     if network is None:
         raise NotFound(f"network {config.target} not found")
@@ -417,7 +423,7 @@ def _is_job(spec: ServiceSpec) -> bool:
     return isinstance(spec.mode, (ReplicatedJob, GlobalJob))
 
 
-FORMS_FORMAT = 2  # the format that introduced the forms which are not Swarm's
+FORMS_FORMAT = 2  # the format that introduced the constraint forms that Docker Swarm lacks
 
 
 def check_constraints(view: Reader, spec: ServiceSpec) -> None:

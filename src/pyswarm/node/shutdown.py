@@ -55,7 +55,7 @@ class Shutdown:
         self._deadline = inf
 
     def tasks_ended(self, now: float) -> None:
-        """Note that the node's tasks have ended, from which moment the deadline counts."""
+        """Record that the node's tasks have ended. The deadline counts from this time."""
         self._tasks_ended_at = now
 
     def work(self, manager: Manager | None, now: float) -> None:
@@ -103,7 +103,8 @@ class Shutdown:
         if manager is None:
             return self._is_announced or not (self._unanswered or self._rounds)
         if self._is_announced:
-            # Only a store that has the announcement is recent enough to tell about the vote.
+            # Until the store contains the announcement, it is too old to show whether the vote must
+            # be handed over.
             own = manager.store.node(manager.config.identity.node_id)
             return (own is None or has_stopped(own)) and manager.replica.transferee is None
         if self._unanswered and policy_in(manager.config.description) is not None:
@@ -163,5 +164,5 @@ def _hands_over_vote(manager: Manager) -> bool:
     if wanted is None:  # no other replica is running
         return False
     has_spare = any(may_vote(node) for id, node in others.items() if id not in voters)
-    has_heir = any(not has_stopped(node) for id, node in others.items() if id in voters)
-    return has_spare or (has_heir and (policy.is_elastic or len(voters) > wanted))
+    has_other_voter = any(not has_stopped(node) for id, node in others.items() if id in voters)
+    return has_spare or (has_other_voter and (policy.is_elastic or len(voters) > wanted))

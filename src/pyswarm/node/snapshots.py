@@ -74,7 +74,7 @@ class SnapshotRestorer:
 
 
 class Snapshots:
-    """Decides when a member takes a snapshot, and follows it until it takes effect."""
+    """Decides when a member takes a snapshot, and tracks the snapshot until it takes effect."""
 
     def __init__(self, replica: Replica, out: Outbox, index: int) -> None:
         self.index: int = index  # the last log index that the latest snapshot covers
@@ -86,21 +86,21 @@ class Snapshots:
         self._saving: Snapshot | None = None
         self._needed: int | None = None
         self._not_before = float("-inf")
-        self._looked_at = -1
+        self._checked_index = -1
         self._keep_entries = 0
         self._size = 0  # of the last snapshot that this member took
 
     def need(self, index: int) -> None:
         """Take a snapshot as soon as ``index`` is applied."""
         self._needed = max(index, self._needed or 0)
-        self._looked_at = -1
+        self._checked_index = -1
 
     def work(self, store: Store, now: float) -> None:
         """Begin a snapshot if one is due, or encode the next slice."""
         taker = self._taker
         if taker is None:
             applied = self._replica.applied_index
-            is_new = applied != self._looked_at
+            is_new = applied != self._checked_index
             if is_new and self._saving is None and self._is_due(store, applied, now):
                 self._taker, self.is_taking = SnapshotTaker(store, applied), True
         elif taker.step():
@@ -114,7 +114,7 @@ class Snapshots:
     def _is_due(self, store: Store, applied: int, now: float) -> bool:
         if now < self._not_before or not store.has_swarm:
             return False
-        self._looked_at = applied  # only a new entry can make a snapshot due
+        self._checked_index = applied  # only a new entry can make a snapshot due
         if applied <= self.index:
             return False
         if self._needed is not None and applied >= self._needed:
@@ -126,15 +126,14 @@ class Snapshots:
         return is_large or applied >= self.index + interval
 
     def saved(self, index: int, error: str | None, now: float) -> None:
-        """Take the disk's answer: it has saved the snapshot at ``index``, or failed with
-        ``error``."""
+        """Handle the result of saving the snapshot at ``index``. ``error`` is None on success."""
         snapshot = self._saving
         if snapshot is None or snapshot.index != index:
             return
         self._saving = None
         if error is not None:
             self._not_before = now + SAVE_RETRY_S
-            self._looked_at = -1
+            self._checked_index = -1
             self._out.observe("snapshot.failed", "error", index=index, error=error)
             return
         keep = self._keep_entries
@@ -142,7 +141,7 @@ class Snapshots:
             keep //= 2
         self._replica.compact(snapshot, keep)
         self._size = snapshot.size
-        self._now_at(index)
+        self._set_index(index)
         self.count += 1
         self._out.observe("log.compacted", index=index, size_bytes=snapshot.size)
 
@@ -150,9 +149,9 @@ class Snapshots:
         """Note that the leader's snapshot at ``index`` replaces the whole store."""
         self._taker = self._saving = None
         self.is_taking = False
-        self._now_at(index)
+        self._set_index(index)
 
-    def _now_at(self, index: int) -> None:
+    def _set_index(self, index: int) -> None:
         self.index = index
         if self._needed is not None and index >= self._needed:
             self._needed = None

@@ -40,12 +40,12 @@ SUSPECT_KINDS = ("network", "node", "service")
 """Of several objects that only fail together, the one whose kind comes last is set aside."""
 
 SUSPECTS_PER_TURN_MAX = 16
-"""The most objects that one turn sets aside or tries again, since each costs several trials. If
-more objects fail at once, the fault is taken to be the reconciler's."""
+"""The maximum number of objects that one turn sets aside or retries, since each costs several
+trials. If more objects fail at once, the reconciler is assumed to be at fault."""
 
 RETRY_FIRST_S = 5.0
 RETRY_MAX_S = 300.0
-"""The delay before the next trial of what is set aside doubles between these two."""
+"""The delay before a suspect is retried doubles from ``RETRY_FIRST_S`` up to this limit."""
 
 ERROR_CHARACTERS_MAX = 500  # the longest exception message that is stored as the reason
 
@@ -120,7 +120,8 @@ class Supervisor:
         self.reconcilers, self._is_broken = decided.reconcilers, False
         self._schedule_retry(tx.now)
         if any(change.id in retried and change.id in self.set_aside for change in requested):
-            # Reconcilers are rebuilt from the settled store, which has the change only next turn.
+            # Reconcilers are rebuilt from the committed store, which contains this change only in
+            # the next turn.
             self._retry_at = tx.now
         return decided
 
@@ -146,13 +147,15 @@ class Supervisor:
     def _recover(
         self, requests: _Requests, retried: list[str]
     ) -> Generator[None, None, DecidedTurn]:
-        """Resume those of ``retried`` that pass, then set suspects aside until a trial passes."""
+        """Resume the suspects in ``retried`` whose trial passes, then set further suspects aside
+        until a trial passes."""
         for suspect in retried:
             error = self.set_aside.pop(suspect)
             if isinstance((yield from self._trial(requests)), DecidedTurn):
                 self._out.observe("object.resumed", **self._describe(suspect, requests))
             else:
-                self.set_aside[suspect] = error  # now the last, so that the others get their turn
+                # Moves it to the end, so that others are retried first.
+                self.set_aside[suspect] = error
         found = 0
         while not isinstance(outcome := (yield from self._trial(requests)), DecidedTurn):
             suspects = self._suspects(requests, objects_last=found < SUSPECTS_PER_TURN_MAX)
@@ -167,7 +170,7 @@ class Supervisor:
         return outcome
 
     def _suspects(self, requests: _Requests, *, objects_last: bool) -> list[str]:
-        """Return all that may be set aside. Bisection prefers the later ones."""
+        """Return every suspect that could be set aside. Bisection prefers later entries."""
         tx = requests.replay(self._store)
         objects = [one.id for kind in SUSPECT_KINDS for one in tx.all(kind)]
         objects += [task.service_id for task in tx.tasks()]  # a service may have been removed

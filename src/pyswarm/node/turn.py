@@ -39,8 +39,8 @@ RECORDED_CHARACTERS_MAX = 4096
 """The record of a request keeps this much of an error message, which may quote the request."""
 
 APPLIED = "applied"
-"""The key in an error's details that marks a request which was applied, but whose result is gone.
-Repeating it is useless."""
+"""The key in an error's details that marks a request which was applied, but whose result is no
+longer available. Retrying such a request is useless."""
 
 _RECORDED = Reason("request")
 
@@ -50,7 +50,8 @@ class Work:
     """One piece of a turn: a function of the store, and the callback for its outcome."""
 
     run: Callable[[Transaction], Any]
-    """If it returns a generator, that runs in slices and returns the value."""
+    """The function to run. If it returns a generator, the generator is run in slices, and its
+    return value is the result."""
     done: Callable[[Any, SwarmError | None], None]
     request_id: str = ""
     """If set, a retry with the same id gets the recorded outcome instead of a second run."""
@@ -71,7 +72,7 @@ class Answer:
 
 @attrs.define
 class Turn:
-    """A decided turn on its way through the log."""
+    """A turn that has been decided and is waiting to be committed."""
 
     tx: Transaction
     answers: list[Answer]
@@ -89,7 +90,7 @@ def run_requests(
     size = tx.size
     for work in works:
         if work.request_id and (record := tx.get("request", work.request_id)) is not None:
-            answers.append(_recorded(store, tx, work, record))
+            answers.append(_answer_from_record(store, tx, work, record))
             continue
         savepoint = tx.savepoint()
         answer = yield from _run(tx, work, savepoint, size)
@@ -123,8 +124,8 @@ def _run(
     value, error = None, None
     tx.caller = work.caller
     try:
-        made = work.run(tx)
-        value = (yield from made) if made.__class__ is GeneratorType else made
+        result = work.run(tx)
+        value = (yield from result) if result.__class__ is GeneratorType else result
         REQUEST_BYTES.check(tx.size - size)
     except SwarmError as refused:
         tx.rollback(savepoint)
@@ -155,7 +156,7 @@ def _record(tx: Transaction, work: Work, value: Any, error: SwarmError | None) -
     tx.create(record, _RECORDED)
 
 
-def _recorded(store: Store, tx: Transaction, work: Work, record: Any) -> Answer:
+def _answer_from_record(store: Store, tx: Transaction, work: Work, record: Any) -> Answer:
     """Return the answer of the request's first execution. A later version of the object would let
     the caller's next update overwrite a change that the caller has never seen."""
     if record.error is not None:

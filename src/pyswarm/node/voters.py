@@ -59,9 +59,10 @@ class MemberState:
     is_voter: bool
     is_leader: bool = False
     is_active: bool = True
-    """It was heard within an election timeout."""
+    """Whether the leader received a message from the member within an election timeout."""
     is_current: bool = True
-    """It answered the last heartbeat, and has stored the latest change of any member's node."""
+    """Whether the member answered the last heartbeat and has stored the latest change to any
+    member's node."""
     is_caught_up: bool = True
     silent_s: float = 0.0
 
@@ -76,8 +77,8 @@ class MemberState:
         return self.policy is not None and not self.is_active and is_gone
 
     def is_leaving(self, now: float) -> bool:
-        """Return whether this is a replica that waits to hand over its vote. The state of one that
-        stopped long ago, and has just restarted, does not count."""
+        """Return whether this is a replica that is waiting to hand over its vote. A replica that
+        stopped long ago and has just restarted does not count."""
         node = self.node
         is_recent = (
             node.state is NodeState.DISCONNECTED and now < node.updated_at + HAND_OVER_VOTE_S
@@ -109,7 +110,7 @@ def member_states(
                 is_active=id in active,
                 is_current=answers and follower.match >= latest,
                 is_caught_up=follower.caught_up,
-                # A member that was never heard may have been added only a moment ago.
+                # A member that has never answered may have been added only a moment ago.
                 silent_s=min(led_s, now - node.updated_at) if ticks is None else ticks * tick_s,
             )
         )
@@ -154,7 +155,7 @@ def _to_change(members: Sequence[MemberState], now: float) -> Iterator[MemberSta
     elif not spares and any(one.is_active and not has_stopped(one.node) for one in staying):
         elastic = [one for one in leaving if one.policy is not None and one.policy.is_elastic]
         if elastic:
-            # A voter that does not answer goes first: it must not be left with half of the votes.
+            # Demote unresponsive voters first, so that they never end up with half of the votes.
             yield from (one for one in voters if one.policy is not None and not one.is_active)
             yield from elastic
     if len(staying) > wanted:
@@ -180,11 +181,11 @@ def dead_replicas(members: Iterable[MemberState], now: float) -> list[Node]:
 
 
 def has_gathered(members: Sequence[MemberState]) -> bool:
-    """Return whether as many replicas hold a new swarm as its leader expects."""
+    """Return whether a new swarm has been replicated to as many replicas as its leader expects."""
     policy = next((one.policy for one in members if one.is_leader), None)
     if policy is None:
         return True
-    holders = [one for one in members if one.is_caught_up]
+    caught_up = [one for one in members if one.is_caught_up]
     expected = policy.bootstrap_expect
-    voters = sum(one.is_voter for one in holders)
-    return len(holders) >= expected and voters >= min(expected, policy.managers)
+    voters = sum(one.is_voter for one in caught_up)
+    return len(caught_up) >= expected and voters >= min(expected, policy.managers)

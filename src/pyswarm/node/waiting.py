@@ -34,14 +34,14 @@ def lasting_obstacles(
 ) -> tuple[Explanation, ...]:
     """Return one explanation for each reason why these unplaced tasks of one service wait.
 
-    The result is empty unless only a change can give any of them a place.
+    The result is empty if any of the tasks may still be placed without intervention.
     """
     if any(task.state is TaskState.PENDING and not task.err for task in tasks):
         return ()  # the scheduler has not decided yet
     if any(node.state is NodeState.UNKNOWN for node in view.nodes()):
         return ()  # such a node soon reports, or is declared down
     if _has_stopping_task(view, tasks[0].service_id):
-        return ()  # what it still holds may hide the real reason
+        return ()  # the resources that it still holds may hide the real reason
     leaving = _Leaving(view)
     samples = {(task.state, task.spec_version, task.node_id): task for task in tasks}
     for task in samples.values():

@@ -258,7 +258,7 @@ async def test_a_thousand_connections_that_say_nothing(monkeypatch: pytest.Monke
                 lambda: door(founder).refused["crowd"] >= 1000 - endpoint.HANDSHAKES_MAX, 2 * WAIT_S
             )
             assert len(door(founder)._handshakes) <= endpoint.HANDSHAKES_MAX
-            assert len(door(founder)._strangers) <= endpoint.STRANGERS_MAX
+            assert len(door(founder)._anonymous_peers) <= endpoint.ANONYMOUS_PEERS_MAX
             assert not door(founder)._members
             monkeypatch.setattr(connection, "HANDSHAKE_S", patient_s)
             token = await founder.join_token("worker")

@@ -61,7 +61,9 @@ HANDSHAKES_MAX = 64
 """The limit of concurrent incoming handshakes. Beyond it the oldest is dropped, since normal
 handshakes are short."""
 
-STRANGERS_MAX = 64  # concurrent callers without a certificate; beyond that the oldest is dropped
+ANONYMOUS_PEERS_MAX = (
+    64  # concurrent callers without a certificate; beyond that the oldest is dropped
+)
 
 MEMBERS_MAX = 4096
 """The limit of connections to members: twice what a thousand agents and their managers need."""
@@ -131,7 +133,7 @@ class TlsEndpoint:
         self._on_broken: OnBroken = lambda broken: None
         self._by_node: dict[str, PeerLink] = {}
         self._by_addr: dict[str, PeerLink] = {}
-        self._strangers: dict[str, Connection] = {}
+        self._anonymous_peers: dict[str, Connection] = {}
         self._handshakes: dict[Connection, trio.CancelScope] = {}
         self._members: dict[Connection, None] = {}
         self._next_anonymous = 0
@@ -204,7 +206,7 @@ class TlsEndpoint:
             self._refuse("oversized", addr=addr, kind=kind.cls.__name__, bytes=len(data))
             return False
         if addr.startswith(ANONYMOUS):
-            connection = self._strangers.get(addr)
+            connection = self._anonymous_peers.get(addr)
             return connection is not None and connection.put_bytes(lane, data)
         link = self._link(node_id, addr)
         if link is None:
@@ -244,7 +246,7 @@ class TlsEndpoint:
     async def _drain(self) -> None:
         """Send the last messages of a stopping node."""
         async with trio.open_nursery() as nursery:
-            for connection in [*self._members, *self._strangers.values()]:
+            for connection in [*self._members, *self._anonymous_peers.values()]:
                 nursery.start_soon(connection.drain)
 
     # -- links
@@ -492,16 +494,16 @@ class TlsEndpoint:
                 raise Refused("it claims a manager's address")
 
     async def _serve_anonymous(self, connection: Connection) -> None:
-        if len(self._strangers) >= STRANGERS_MAX:
+        if len(self._anonymous_peers) >= ANONYMOUS_PEERS_MAX:
             self._refuse("crowd")
-            self._strangers.pop(next(iter(self._strangers))).cancel()
+            self._anonymous_peers.pop(next(iter(self._anonymous_peers))).cancel()
         self._next_anonymous += 1
         connection.addr = f"{ANONYMOUS}{self._next_anonymous}"
-        self._strangers[connection.addr] = connection
+        self._anonymous_peers[connection.addr] = connection
         try:
             await connection.run(self._take, time.time)
         finally:
-            self._strangers.pop(connection.addr, None)
+            self._anonymous_peers.pop(connection.addr, None)
             connection.close()
 
     # -- messages
