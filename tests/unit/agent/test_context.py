@@ -1,4 +1,4 @@
-"""What a task is told of itself, and what it is handed."""
+"""The task context: environment variables, secrets and configs that a task receives."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ WEB = PortConfig(80, 8080)
 DNS = PortConfig(53, 5353, Protocol.UDP, PublishMode.HOST)
 
 
-def test_what_the_swarm_says_of_a_task() -> None:
+def test_task_context_sets_pyswarm_environment_variables() -> None:
     attached = (NetworkAttachment("n1", ("10.20.0.5/26",)), NetworkAttachment("n2", ("fd::5/64",)))
     task = make_task(networks=attached, endpoint=Endpoint(EndpointSpec(), (WEB, DNS)))
     assert task_context(task, hostname="node-1").env == {
@@ -33,12 +33,12 @@ def test_what_the_swarm_says_of_a_task() -> None:
     }
 
 
-def test_without_networks_and_ports_nothing_is_said_of_them() -> None:
+def test_address_and_port_variables_are_omitted_without_networks() -> None:
     env = task_context(make_task(), hostname="h").env
     assert not [name for name in env if "ADDR" in name or "PORT" in name]
 
 
-def test_what_a_service_sets_wins() -> None:
+def test_service_environment_overrides_generated_variables() -> None:
     container = ContainerSpec(image="host", env=("PYSWARM_TASK_SLOT=mine", "A=1"))
     env = task_context(make_task(container=container), hostname="h").env
     assert (env["PYSWARM_TASK_SLOT"], env["A"]) == ("mine", "1")
@@ -52,11 +52,11 @@ def test_what_a_service_sets_wins() -> None:
         (("A", "=x", ""), {}),
     ],
 )
-def test_entries_of_the_environment(entries: tuple[str, ...], env: dict[str, str]) -> None:
+def test_environment_entries_are_parsed(entries: tuple[str, ...], env: dict[str, str]) -> None:
     assert parse_environment(entries) == env
 
 
-def test_secrets_and_configs_by_name() -> None:
+def test_secrets_and_configs_are_available_by_name() -> None:
     files = {
         "/run/secrets/a": TaskFile("secret", "a", "/run/secrets/a", b"hunter2"),
         "/etc/b": TaskFile("config", "b", "/etc/b", b"x"),
@@ -72,7 +72,7 @@ def test_secrets_and_configs_by_name() -> None:
     )
 
 
-def test_what_is_no_program_is_refused() -> None:
+def test_task_without_a_container_spec_is_rejected() -> None:
     task = Task("t1", "s1", TaskSpec(attachment=AttachmentSpec("c")))
     with pytest.raises(TaskRejected, match="container spec"):
         task_context(task, hostname="h")

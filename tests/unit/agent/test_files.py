@@ -27,7 +27,7 @@ from unit.agent.world import World, make_task, performed
         (CONFIGS_ROOT, "../x", "/x"),
     ],
 )
-def test_target_paths(root: str, target: str, path: str) -> None:
+def test_target_paths_are_resolved_under_the_root(root: str, target: str, path: str) -> None:
     assert target_path(root, target) == path
 
 
@@ -44,7 +44,7 @@ CONTAINER = ContainerSpec(
 )
 
 
-def test_files_travel_with_prepare() -> None:
+def test_prepare_operation_includes_the_files() -> None:
     world = World()
     world.open()
     effects = world.assign(make_task(container=CONTAINER), dependencies=(SECRET, CONFIG))
@@ -78,7 +78,7 @@ def test_a_target_that_is_no_file_rejects_the_task(target: str) -> None:
     assert status.err == "secret password: invalid target file name provided"
 
 
-def test_a_secret_made_for_one_task_comes_first() -> None:
+def test_task_specific_secret_takes_precedence() -> None:
     world = World()
     world.open()
     own = Dependency("secret", "sid.t1", "password", Plain(b"just for t1"))

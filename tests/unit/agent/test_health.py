@@ -1,4 +1,4 @@
-"""Docker's health check, probe by probe, in numbers instead of time."""
+"""Docker's health check state machine, tested probe by probe without a clock."""
 
 from __future__ import annotations
 
@@ -63,7 +63,9 @@ def played(check: Healthcheck, codes: str, took: float = 0.0) -> list[tuple[floa
         ),
     ],
 )
-def test_probes(check: Healthcheck, codes: str, expected: list[tuple[float, str]]) -> None:
+def test_probe_results_determine_the_health_state(
+    check: Healthcheck, codes: str, expected: list[tuple[float, str]]
+) -> None:
     assert played(check, codes) == expected
 
 
@@ -87,11 +89,11 @@ def test_a_task_that_was_healthy_before_has_no_start_period() -> None:
         ("x" * 5000, f": {'x' * 200}…"),
     ],
 )
-def test_a_failure_says_the_last_line_as_text(output: str, said: str) -> None:
+def test_probe_failure_reports_the_last_output_line(output: str, said: str) -> None:
     assert probe_failure(7, output) == f"exit code 7{said}"
 
 
-def test_what_failures_mean() -> None:
+def test_probe_failures_are_described_in_the_task_notes() -> None:
     health = Health(Healthcheck(TEST, interval=10, retries=2, start_period=9), 0.0)
     notes = []
     for now, code in ((5, 1), (10, 1), (20, 0), (30, 1), (40, 1)):
@@ -107,17 +109,17 @@ def test_what_failures_mean() -> None:
 
 
 @pytest.mark.parametrize("test", [(), ("NONE",)])
-def test_no_check(test: tuple[str, ...]) -> None:
+def test_disabled_or_missing_health_check_is_none(test: tuple[str, ...]) -> None:
     assert healthcheck_of(ContainerSpec("host", healthcheck=Healthcheck(test))) is None
     assert healthcheck_of(ContainerSpec("host")) is None
 
 
-def test_commands() -> None:
+def test_cmd_and_cmd_shell_become_probe_commands() -> None:
     assert probe_command(Healthcheck(("CMD", "curl", "-f", "x y"))) == ("curl", "-f", "x y")
     assert probe_command(Healthcheck(("CMD-SHELL", "a | b"))) == ("/bin/sh", "-c", "a | b")
 
 
-def test_an_unhealthy_task_takes_no_traffic_and_fails_with_dockers_words() -> None:
+def test_unhealthy_task_takes_no_traffic_and_fails_with_dockers_message() -> None:
     running = TaskStatus(TaskState.RUNNING, "started")
     told = unhealthy(running)
     task = Task("t", "s", TaskSpec(), state=told.state, message=told.message)

@@ -23,7 +23,7 @@ def restarted(stop: Stop, *, has_started: bool = True) -> World:
 
 
 @pytest.mark.parametrize("has_started", [True, False])
-def test_it_has_failed_after_the_restart_although_it_exited_with_zero(has_started: bool) -> None:
+def test_interrupted_task_fails_after_restart_despite_exit_code_zero(has_started: bool) -> None:
     world = restarted(Stop(), has_started=has_started)
     assert performed(world.step(Tick())) == [Operation.SHUTDOWN]
     world.done(Operation.SHUTDOWN)

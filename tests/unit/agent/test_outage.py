@@ -1,4 +1,4 @@
-"""A node that gets no session says so, once in a while, and what a person can do."""
+"""A node without a session reports the outage periodically, with a reason and a hint."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Alone:
             self.take(self.world.step(Tick()))
 
 
-def test_it_is_said_after_a_while_and_then_more_and_more_seldom() -> None:
+def test_missing_session_is_reported_after_a_delay_with_back_off() -> None:
     alone = Alone()
     alone.run(29.0)
     assert alone.said == [] and alone.world.agent.missing is None
@@ -61,7 +61,7 @@ def test_it_is_said_after_a_while_and_then_more_and_more_seldom() -> None:
     assert all(due <= pause < due + 15.0 for pause, due in zip(pauses, doubled, strict=True))
 
 
-def test_it_names_who_was_tried_why_it_failed_and_the_next_step() -> None:
+def test_outage_report_lists_addresses_reason_and_hint() -> None:
     alone = Alone()
     alone.run(60.0)
     missing = alone.said[0][1]
@@ -72,7 +72,7 @@ def test_it_names_who_was_tried_why_it_failed_and_the_next_step() -> None:
     assert alone.world.agent.missing == missing
 
 
-def test_where_nobody_is_there_joining_again_is_no_help() -> None:
+def test_connection_refused_does_not_suggest_rejoining() -> None:
     alone = Alone("Connection refused", untrusted=False)
     alone.run(60.0)
     missing = alone.said[0][1]
@@ -80,7 +80,7 @@ def test_where_nobody_is_there_joining_again_is_no_help() -> None:
     assert "join" not in missing.hint
 
 
-def test_a_line_that_is_not_tried_again_yet_failed_as_before() -> None:
+def test_connection_awaiting_retry_keeps_its_last_failure_reason() -> None:
     alone = Alone()
     alone.run(5.0)
     alone.reason, alone.untrusted = "", False
@@ -88,7 +88,7 @@ def test_a_line_that_is_not_tried_again_yet_failed_as_before() -> None:
     assert alone.said[0][1].reason == TRUST
 
 
-def test_managers_that_never_answer_at_all() -> None:
+def test_unresponsive_managers_are_reported_as_a_timeout() -> None:
     world = World()
     world.step(ManagersKnown((LEADER,)))
     while world.now < 160.0:
@@ -100,7 +100,7 @@ def test_managers_that_never_answer_at_all() -> None:
     assert world.agent.missing.reason == "session initiation timed out"
 
 
-def test_a_refusal_counts_too() -> None:
+def test_session_refusal_is_reported_as_the_outage_reason() -> None:
     world = World()
     world.step(ManagersKnown((LEADER,)))
     world.now += 31.0
@@ -109,7 +109,7 @@ def test_a_refusal_counts_too() -> None:
     assert world.agent.missing.reason == "this manager does not lead"
 
 
-def test_a_session_ends_the_silence() -> None:
+def test_opening_a_session_clears_the_outage() -> None:
     alone = Alone()
     alone.run(60.0)
     world = alone.world
@@ -125,7 +125,7 @@ def test_a_session_ends_the_silence() -> None:
     assert not any(isinstance(one, SessionFound) for one in world.say(opened, LEADER))
 
 
-def test_a_node_that_stops_says_nothing() -> None:
+def test_stopping_node_reports_no_outage() -> None:
     alone = Alone()
     alone.world.step(Stop())
     alone.world.now += 100.0

@@ -48,7 +48,7 @@ def test_the_table_has_every_state() -> None:
 
 
 @pytest.mark.parametrize(("state", "desired"), [(s, d) for s in TaskState for d in DESIRED_STATES])
-def test_next_step(state: TaskState, desired: TaskState) -> None:
+def test_next_step_follows_the_transition_table(state: TaskState, desired: TaskState) -> None:
     step = next_step(state, desired)
     expected = TABLE[state].split()[DESIRED_STATES.index(desired)]
     assert (str(step.to) if step else "-") == expected
@@ -63,7 +63,7 @@ def run_to(world: World, state: TaskState) -> None:
         world.done(Op.START, Started("c1", 77))
 
 
-def test_a_good_life() -> None:
+def test_task_is_prepared_started_and_reported_as_running() -> None:
     world = World()
     world.open()
     assert performed(world.assign(make_task())) == [Op.PREPARE]
@@ -79,7 +79,7 @@ def test_a_good_life() -> None:
     assert saved(world.effects)["t1"].status == status
 
 
-def test_what_is_reported_carries_no_time_of_the_assignment() -> None:
+def test_reported_status_omits_the_assignment_timestamp() -> None:
     world = World()
     world.open()
     world.assign(make_task(status_at=12.0))
@@ -130,7 +130,7 @@ FAILURES = [
 
 
 @pytest.mark.parametrize(("operation", "error", "state", "message", "err"), FAILURES)
-def test_failing_for_good(
+def test_permanent_error_puts_the_task_in_a_terminal_state(
     operation: Operation, error: SwarmError, state: TaskState, message: str, err: str
 ) -> None:
     world = World()
@@ -152,7 +152,7 @@ def test_failing_for_good(
         (Exited(137, "unhealthy"), "task: non-zero exit (137): unhealthy"),
     ],
 )
-def test_a_bad_exit(exited: Exited, err: str) -> None:
+def test_nonzero_exit_fails_the_task(exited: Exited, err: str) -> None:
     world = World()
     world.open()
     world.assign(make_task())
@@ -179,7 +179,7 @@ def test_a_temporary_failure_is_tried_again_after_a_second(operation: Operation)
     assert performed(world.step(Tick())) == [operation]
 
 
-def test_people_see_what_a_task_waits_for_until_it_goes_on() -> None:
+def test_status_shows_the_wait_reason_until_the_task_proceeds() -> None:
     world = World()
     world.open()
     world.assign(make_task())
@@ -202,7 +202,7 @@ def test_people_see_what_a_task_waits_for_until_it_goes_on() -> None:
     assert said() == ("starting", "")
 
 
-def test_a_task_that_was_refused_keeps_its_last_good_step() -> None:
+def test_rejected_task_keeps_the_message_of_its_last_step() -> None:
     world = World()
     world.open()
     world.assign(make_task())
@@ -214,7 +214,7 @@ def test_a_task_that_was_refused_keeps_its_last_good_step() -> None:
 
 
 @pytest.mark.parametrize("at", [S.PREPARING, S.STARTING, S.RUNNING])
-def test_shutting_down(at: TaskState) -> None:
+def test_desired_shutdown_stops_the_task(at: TaskState) -> None:
     world = World()
     world.open()
     world.assign(make_task())
@@ -231,7 +231,7 @@ def test_shutting_down(at: TaskState) -> None:
     assert status.exit_code == (143 if at is S.RUNNING else 0)
 
 
-def test_the_exit_code_may_come_with_the_end() -> None:
+def test_exit_code_is_recorded_when_it_arrives_with_the_shutdown() -> None:
     world = World()
     world.open()
     world.assign(make_task())
@@ -241,7 +241,7 @@ def test_the_exit_code_may_come_with_the_end() -> None:
     assert world.agent.status("t1") == TaskStatus(S.SHUTDOWN, "shutdown", "", 0.0, "c1", 77, 143)
 
 
-def test_the_exit_code_may_come_after_the_end() -> None:
+def test_exit_code_is_recorded_when_it_arrives_after_the_shutdown() -> None:
     world = World()
     world.open()
     world.assign(make_task())
@@ -259,7 +259,7 @@ def test_a_task_that_never_came_to_the_executor_is_shut_down_at_once() -> None:
     assert world.state() is S.SHUTDOWN
 
 
-def test_what_does_not_stop_is_ended_by_force_until_it_is() -> None:
+def test_task_that_does_not_stop_is_killed_repeatedly() -> None:
     world = World()
     world.open()
     world.assign(make_task())
@@ -274,7 +274,7 @@ def test_what_does_not_stop_is_ended_by_force_until_it_is() -> None:
     assert world.state() is S.SHUTDOWN
 
 
-def test_shutting_down_what_is_gone_is_done() -> None:
+def test_shutdown_of_a_missing_task_succeeds() -> None:
     world = World()
     world.open()
     world.assign(make_task())
@@ -284,7 +284,7 @@ def test_shutting_down_what_is_gone_is_done() -> None:
     assert world.state() is S.SHUTDOWN
 
 
-def test_what_left_the_assignments_is_removed() -> None:
+def test_unassigned_task_is_removed() -> None:
     world = World()
     world.open()
     world.assign(make_task("t1"), make_task("t2"))
@@ -303,7 +303,7 @@ def test_what_left_the_assignments_is_removed() -> None:
     assert world.agent.tasks() == []
 
 
-def test_what_comes_back_while_it_is_removed_begins_anew() -> None:
+def test_task_reassigned_during_removal_starts_again() -> None:
     world = World()
     world.open()
     world.assign(make_task())
@@ -329,7 +329,7 @@ RESUMED = [
 
 
 @pytest.mark.parametrize(("state", "desired", "operation"), RESUMED)
-def test_saved_tasks_go_on(
+def test_saved_tasks_resume_after_a_restart(
     state: TaskState, desired: TaskState, operation: Operation | None
 ) -> None:
     world = World({"t1": SavedTask(make_task(desired=desired), TaskStatus(state, "m"))})
@@ -339,7 +339,7 @@ def test_saved_tasks_go_on(
 
 
 @pytest.mark.parametrize("state", [S.STARTING, S.RUNNING])
-def test_what_cannot_be_proven_alive_has_failed(state: TaskState) -> None:
+def test_resumed_task_fails_unless_proven_alive(state: TaskState) -> None:
     world = World({"t1": SavedTask(make_task(), TaskStatus(state, "started"))})
     asked = performed(world.step(Tick()))
     world.done(asked[0], error=TaskGone("No such container: web.1.t1"))
@@ -350,7 +350,7 @@ def test_what_cannot_be_proven_alive_has_failed(state: TaskState) -> None:
     assert reports(world.effects)[0].statuses == (("t1", status),)
 
 
-def test_what_was_prepared_is_prepared_again_and_started() -> None:
+def test_prepared_task_is_prepared_again_and_started_after_a_restart() -> None:
     world = World({"t1": SavedTask(make_task(desired=S.READY), TaskStatus(S.READY, "prepared"))})
     assert performed(world.step(Tick())) == []
     world.open()
@@ -360,7 +360,7 @@ def test_what_was_prepared_is_prepared_again_and_started() -> None:
     assert world.state() is S.STARTING
 
 
-def test_a_removal_that_was_cut_short_is_done_in_the_next_life() -> None:
+def test_interrupted_removal_completes_after_a_restart() -> None:
     world = World()
     world.open()
     world.assign(make_task())

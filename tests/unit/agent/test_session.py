@@ -102,7 +102,7 @@ def test_a_session_without_assignments_is_given_up() -> None:
     assert (world.agent.session_id, world.agent.reason) == ("", "assignments timed out")
 
 
-def test_the_back_off_grows_to_a_period_and_is_forgotten() -> None:
+def test_back_off_grows_to_one_period_and_is_reset() -> None:
     world = World()
     world.step(ManagersKnown((LEADER,)))
     backoff, waited = 0.0, []
@@ -147,7 +147,7 @@ def test_a_refusal_that_names_the_leader_is_followed_at_once_but_only_once() -> 
     assert world.agent.manager.addr == OTHER.addr
 
 
-def test_the_news_of_a_leader_ends_the_waiting() -> None:
+def test_learning_of_a_leader_ends_the_back_off() -> None:
     world = World()
     world.open()
     world.assign()
@@ -178,7 +178,7 @@ def test_lost_last_assignments_are_noticed_by_the_heartbeats() -> None:
     assert len(opened(world.say(HeartbeatAnswer("session-1", 5.0, world.sequence + 1)))) == 1
 
 
-def test_lost_news_of_the_node_is_noticed_by_the_heartbeats() -> None:
+def test_lost_node_update_is_detected_by_heartbeats() -> None:
     world = World()
     world.open()
     world.assign()
@@ -187,7 +187,7 @@ def test_lost_news_of_the_node_is_noticed_by_the_heartbeats() -> None:
     assert len(opened(world.say(answer))) == 1
 
 
-def test_older_news_of_the_node_comes_too_late() -> None:
+def test_stale_node_update_is_ignored() -> None:
     world = World()
     world.open()
     world.assign()
@@ -196,7 +196,7 @@ def test_older_news_of_the_node_comes_too_late() -> None:
     assert world.agent.node == Node("n1", version=9)
 
 
-def test_roots_that_a_deposed_leader_names_late_are_not_those_to_trust() -> None:
+def test_stale_trust_roots_from_a_deposed_leader_are_ignored() -> None:
     world = World()
     world.open()
     newer = Trust(b"new root", as_of=(20.0, 9))
@@ -212,7 +212,7 @@ def test_roots_that_a_deposed_leader_names_late_are_not_those_to_trust() -> None
     assert world.agent.trust == again, "an old backup begins at an old version, but later"
 
 
-def test_the_networks_of_a_node_are_those_it_was_last_told() -> None:
+def test_node_networks_follow_the_latest_update() -> None:
     world = World()
     world.step(ManagersKnown((LEADER,)))
     ingress, private = (Network(id, NetworkSpec(name=id)) for id in ("ingress", "private"))
@@ -226,7 +226,7 @@ def test_the_networks_of_a_node_are_those_it_was_last_told() -> None:
     assert world.agent.networks == (ingress, private), "without a session too"
 
 
-def test_a_repeated_difference_changes_nothing() -> None:
+def test_duplicate_incremental_assignment_is_ignored() -> None:
     world = World()
     world.open()
     world.assign(make_task())
@@ -256,7 +256,7 @@ def test_messages_of_another_session_are_ignored(message: object) -> None:
     assert (world.agent.session_id, world.agent.tasks(), world.agent.manager) == before
 
 
-def test_another_manager_is_not_listened_to() -> None:
+def test_messages_from_another_manager_are_ignored() -> None:
     world = World()
     world.open()
     told = Assignments("session-1", 1, True, (make_task("t9"),))
@@ -281,7 +281,7 @@ def test_a_new_description_opens_the_session_again_at_once() -> None:
     assert opened(out)[0].session_id == "session-1"
 
 
-def test_a_description_that_changes_before_the_session_is_open_is_told_as_well() -> None:
+def test_description_changed_while_opening_a_session_is_sent() -> None:
     """What was asked for with the old one is answered, and there would be no reason to ask again: a
     rotation of the root waited for ever for a node that had renewed at this moment."""
     world = World()
@@ -294,7 +294,7 @@ def test_a_description_that_changes_before_the_session_is_open_is_told_as_well()
     assert (opened(again), world.agent.session_id) == ([], "session-2"), "once is enough"
 
 
-def test_a_session_that_a_request_from_before_an_upgrade_opened_is_opened_again() -> None:
+def test_session_opened_by_a_pre_upgrade_request_is_reopened() -> None:
     """It came late. Whoever seems to run the old version is told nothing of published ports."""
     world = World()
     world.step(ManagersKnown((LEADER,)))
@@ -342,7 +342,7 @@ def test_a_task_that_waits_to_be_started_is_reported_at_once() -> None:
     assert [(id, s.state) for id, s in ready.statuses] == [("t1", TaskState.READY)]
 
 
-def test_one_report_is_under_way_and_the_last_status_counts() -> None:
+def test_only_one_report_is_in_flight_and_the_latest_status_wins() -> None:
     world = World()
     world.open()
     world.assign(make_task())
@@ -371,7 +371,7 @@ def test_an_unanswered_report_is_sent_again_as_it_was() -> None:
     assert reports(world.step(Tick())) == []
 
 
-def test_a_new_session_hears_everything_again() -> None:
+def test_all_statuses_are_resent_in_a_new_session() -> None:
     world = World()
     world.open()
     world.assign(make_task("t1"), make_task("t2"))
@@ -397,7 +397,7 @@ def test_a_report_holds_at_most_1024_statuses() -> None:
 # -- stopping --------------------------------------------------------------------------------------
 
 
-def test_stopping_shuts_everything_down_and_then_says_so() -> None:
+def test_stop_shuts_down_all_tasks_before_reporting_stopped() -> None:
     world = World()
     world.open()
     world.assign(make_task("t1"), make_task("t2"), make_task("t3", desired=TaskState.READY))
@@ -427,7 +427,7 @@ def test_stopping_with_saved_tasks_waits_for_them() -> None:
 # -- the choice of a manager -----------------------------------------------------------------------
 
 
-def test_good_managers_are_chosen_more_often_and_none_never() -> None:
+def test_manager_choice_favours_healthy_managers_but_excludes_none() -> None:
     remotes = Remotes()
     managers = tuple(attrs.evolve(LEADER, node_id=n, addr=n) for n in "abc")
     remotes.add(managers)

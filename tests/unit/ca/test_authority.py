@@ -1,4 +1,4 @@
-"""The authority as the swarm keeps it, and what an external one may and may not sign."""
+"""The swarm's stored CA state, and validation of certificates from an external CA."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ NODE = Identity("node000000000000000000000", Role.WORKER, "swarm0000000000000000
 STATE = first_state(OLD, entropy=Rng("tokens").bytes)
 
 
-def test_a_new_swarms_authority() -> None:
+def test_new_authority_has_a_root_and_distinct_join_tokens() -> None:
     assert (STATE.cert, STATE.key, STATE.digest) == (OLD.cert_pem, OLD.key_pem, OLD.digest)
     assert JoinToken.parse(STATE.worker_token).digest == OLD.digest
     assert STATE.worker_token != STATE.manager_token
@@ -38,7 +38,7 @@ def test_a_new_swarms_authority() -> None:
     assert signer(STATE).key_pem == OLD.key_pem
 
 
-def test_a_rotation_brings_what_the_swarm_will_have() -> None:
+def test_rotation_holds_the_future_root_and_tokens() -> None:
     state = apply_rotation_request(STATE, cert_pem=NEW.cert_pem, key_pem=NEW.key_pem, now=NOW)
     rotation = state.rotation
     assert rotation is not None
@@ -64,7 +64,7 @@ def test_a_fips_swarm_keeps_its_form_of_token() -> None:
     assert JoinToken.parse(state.rotation.worker_token).fips
 
 
-def test_to_an_external_authority_and_back() -> None:
+def test_switching_to_an_external_ca_and_back_restores_the_state() -> None:
     with pytest.raises(InvalidArgument, match="corresponding to the desired CA certificate"):
         apply_rotation_request(STATE, cert_pem=NEW.cert_pem, now=NOW)
     state = apply_rotation_request(STATE, cert_pem=NEW.cert_pem, external=True, now=NOW)
@@ -97,7 +97,7 @@ def test_to_an_external_authority_and_back() -> None:
     assert adopted == STATE, "the key of the present root may be handed in"
 
 
-def test_what_an_external_authority_must_not_sign() -> None:
+def test_invalid_certificates_from_an_external_ca_are_rejected() -> None:
     root = RootCA.load(OLD.cert_pem)
     good = OLD.sign(CSR, NODE, NOW)
     assert root.accept(good, CSR, NODE, NOW) == good
@@ -116,7 +116,7 @@ def test_what_an_external_authority_must_not_sign() -> None:
         root.accept(b"no PEM", CSR, NODE, NOW)
 
 
-def test_the_plan_of_a_renewal() -> None:
+def test_renewal_is_scheduled_and_retried_after_failures() -> None:
     renewal = Renewal(Rng("renewal"))
     renewal.issued(1000.0, 2000.0 + 60_000.0)
     assert 1000.0 + 30_000.0 <= renewal.at <= 1000.0 + 49_000.0

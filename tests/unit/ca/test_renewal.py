@@ -26,7 +26,7 @@ def test_renewal_is_a_whole_minute_between_half_and_four_fifths() -> None:
 
 
 @pytest.mark.parametrize(("validity", "after"), [(60.0, 0.0), (120.0, 60.0), (180.0, 60.0)])
-def test_renewal_of_a_short_certificate(validity: float, after: float) -> None:
+def test_short_lived_certificate_is_renewed_in_time(validity: float, after: float) -> None:
     assert renewal_time(0.0, validity, Rng(1)) == after
 
 
@@ -47,19 +47,19 @@ def test_retries_wait_longer_each_time() -> None:
         assert 0 <= min(drawn) < longest * 0.1
 
 
-def test_expiry_is_an_hour_at_least() -> None:
+def test_expiry_under_one_hour_is_rejected() -> None:
     check_expiry(3600.0)
     with pytest.raises(InvalidArgument, match=r"^minimum certificate expiry time is: 1h0m0s$"):
         check_expiry(3599.0)
 
 
-def test_tokens_load_no_cryptography() -> None:
+def test_using_tokens_does_not_import_cryptography() -> None:
     code = "import sys, pyswarm.ca; pyswarm.ca.JoinToken; print('cryptography' in sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout == "False\n"
 
 
-def test_every_public_name_is_there() -> None:
+def test_every_public_name_is_importable() -> None:
     assert all(getattr(pyswarm.ca, name) is not None for name in pyswarm.ca.__all__)
     with pytest.raises(AttributeError, match="has no attribute 'nothing'"):
         pyswarm.ca.nothing  # noqa: B018

@@ -1,4 +1,4 @@
-"""The authority and what it signs, down to the fields."""
+"""The root CA and the fields of the certificates that it signs."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def self_signed(key: object, algorithm: object, *, ca: bool = True, days: int = 
     return dump_bundle([certificate])
 
 
-def test_a_new_root() -> None:
+def test_new_root_has_the_swarm_subject_and_an_ec_key() -> None:
     (certificate,) = load_bundle(ROOT.cert_pem)
     assert certificate.subject.rfc4514_string() == "CN=swarm-ca"
     assert certificate.issuer == certificate.subject
@@ -111,7 +111,9 @@ def test_keys_come_from_the_entropy_handed_in() -> None:
         (WORKER, "swarm-worker", ("swarm-worker", WORKER.node_id)),
     ],
 )
-def test_a_node_certificate(identity: Identity, unit: str, names: tuple[str, ...]) -> None:
+def test_node_certificate_has_the_expected_subject_and_extensions(
+    identity: Identity, unit: str, names: tuple[str, ...]
+) -> None:
     chain = ROOT.sign(CSR, identity, NOW)
     (leaf,) = load_bundle(chain)
     assert leaf.subject.rfc4514_string() == (
@@ -148,7 +150,7 @@ def test_the_requests_subject_is_ignored() -> None:
 @pytest.mark.parametrize(
     ("asked", "given"), [(3600, 3600), (3599, 90 * DAY), (0, 90 * DAY), (7 * DAY, 7 * DAY)]
 )
-def test_expiry(asked: float, given: float) -> None:
+def test_certificate_validity_is_the_expiry_plus_one_hour(asked: float, given: float) -> None:
     certificate = NodeCertificate.parse(ROOT.sign(CSR, WORKER, NOW, asked))
     assert certificate.not_after - certificate.not_before == given + 3600
 
@@ -160,12 +162,12 @@ def test_two_signatures_differ_in_their_serial() -> None:
 
 
 @pytest.mark.parametrize("csr", [b"", b"nonsense", KEY])
-def test_what_is_no_request(csr: bytes) -> None:
+def test_malformed_csr_is_rejected(csr: bytes) -> None:
     with pytest.raises(InvalidCertificate):
         ROOT.sign(csr, WORKER, NOW)
 
 
-def test_a_request_proves_its_key() -> None:
+def test_csr_must_be_signed_with_its_own_key() -> None:
     body = bytearray(b64decode(b"".join(CSR.splitlines()[1:-1])))
     body[-1] ^= 1
     lines = [b"-----BEGIN CERTIFICATE REQUEST-----", b64encode(bytes(body))]
@@ -181,7 +183,7 @@ def test_a_weak_request_is_refused() -> None:
         ROOT.sign(request.public_bytes(Encoding.PEM), WORKER, NOW)
 
 
-def test_a_root_without_its_key() -> None:
+def test_root_without_a_key_verifies_but_cannot_sign() -> None:
     trusting = RootCA.load(ROOT.cert_pem)
     assert trusting.digest == ROOT.digest
     with pytest.raises(FailedPrecondition):
@@ -189,7 +191,7 @@ def test_a_root_without_its_key() -> None:
     assert trusting.verify(ROOT.sign(CSR, WORKER, NOW), NOW).identity == WORKER
 
 
-def test_load_takes_what_was_stored() -> None:
+def test_load_restores_a_stored_root_or_bundle() -> None:
     assert RootCA.load(ROOT.cert_pem, ROOT.key_pem) == ROOT
     bundle = RootCA.load(ROOT.cert_pem + OTHER.cert_pem, ROOT.key_pem)
     assert bundle.digest not in (ROOT.digest, OTHER.digest)
@@ -221,7 +223,9 @@ def test_load_takes_what_was_stored() -> None:
         ),
     ],
 )
-def test_supplied_roots(key: object, algorithm: object, message: str | None) -> None:
+def test_user_supplied_roots_are_validated(
+    key: object, algorithm: object, message: str | None
+) -> None:
     cert_pem = self_signed(key, algorithm)
     if message is not None:
         with pytest.raises(InvalidCertificate) as refused:
@@ -232,7 +236,7 @@ def test_supplied_roots(key: object, algorithm: object, message: str | None) -> 
     assert root.verify(root.sign(CSR, WORKER, NOW), NOW).identity == WORKER
 
 
-def test_load_refuses() -> None:
+def test_load_rejects_mismatched_keys_and_non_ca_certificates() -> None:
     with pytest.raises(InvalidCertificate, match=r"^certificate key mismatch$"):
         RootCA.load(ROOT.cert_pem, KEY)
     for nonsense in (b"", b"nonsense", KEY):
@@ -245,7 +249,7 @@ def test_load_refuses() -> None:
         RootCA.load(leaf)
 
 
-def test_verify_refuses() -> None:
+def test_verify_rejects_foreign_and_malformed_certificates() -> None:
     chain = ROOT.sign(CSR, WORKER, NOW)
     with pytest.raises(CertificateRejected, match="not signed by"):
         OTHER.verify(chain, NOW)
@@ -261,7 +265,7 @@ def test_verify_refuses() -> None:
         ROOT.verify(ROOT.cert_pem, NOW)
 
 
-def test_a_node_signs_for_nobody() -> None:
+def test_leaf_certificate_cannot_act_as_an_intermediate() -> None:
     """A leaf used as an intermediate does not lead to the root."""
     chain = ROOT.sign(CSR, MANAGER, NOW)
     (leaf,) = load_bundle(chain)
@@ -276,7 +280,7 @@ def test_a_node_signs_for_nobody() -> None:
         ROOT.verify(dump_bundle([forged]) + chain, NOW)
 
 
-def test_nothing_shows_a_key() -> None:
+def test_private_key_is_never_displayed() -> None:
     assert ROOT.key_pem is not None
     inside = ROOT.key_pem.splitlines()[1].decode()
     rotation = ROOT.rotate(NOW, to=OTHER)
@@ -290,7 +294,7 @@ def test_a_root_is_named_by_its_digest() -> None:
     assert repr(RootCA(ROOT.cert_pem)) == f"<RootCA {ROOT.digest}, without its key>"
 
 
-def test_a_locked_key() -> None:
+def test_encrypted_key_requires_the_right_passphrase() -> None:
     locked = lock_key(KEY, b"SWMKEY-1-something")
     assert b"ENCRYPTED PRIVATE KEY" in locked
     assert unlock_key(locked, b"SWMKEY-1-something") == KEY
@@ -334,7 +338,7 @@ def handshake(
     return seen
 
 
-def test_tls_accepts_them_during_a_rotation_too(tmp_path: Path) -> None:
+def test_tls_accepts_node_certificates_during_a_rotation(tmp_path: Path) -> None:
     now = time.time()  # OpenSSL compares with the real clock
     root = RootCA.create(now)
     signer = root.rotate(now).signer

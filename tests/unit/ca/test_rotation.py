@@ -1,4 +1,4 @@
-"""Replacing the root: what each request means, and that nobody is locked out."""
+"""Root CA rotation: the effect of each request, and that no node is locked out."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ CSR = create_csr(KEY)
 NODE = Identity("node000000000000000000000", Role.WORKER, "swarm00000000000000000000")
 
 
-def test_both_roots_accept_what_is_signed_in_between() -> None:
+def test_both_roots_accept_certificates_signed_during_a_rotation() -> None:
     rotation = OLD.rotate(NOW, to=NEW)
     chain = rotation.signer.sign(CSR, NODE, NOW)
     assert len(load_bundle(chain)) == 2
@@ -44,7 +44,7 @@ def test_both_roots_accept_what_is_signed_in_between() -> None:
         NEW.verify(before.chain_pem, NOW)
 
 
-def test_the_cross_signed_certificate() -> None:
+def test_cross_signed_certificate_matches_the_new_root() -> None:
     (crossed,) = load_bundle(OLD.cross_sign(NEW.cert_pem))
     (old,), (new,) = load_bundle(OLD.cert_pem), load_bundle(NEW.cert_pem)
     assert crossed.subject == new.subject
@@ -55,7 +55,7 @@ def test_the_cross_signed_certificate() -> None:
         RootCA.load(OLD.cert_pem).cross_sign(NEW.cert_pem)
 
 
-def test_without_a_wish_nothing_changes() -> None:
+def test_rotation_state_is_unchanged_without_a_request() -> None:
     running = OLD.rotate(NOW)
     assert decide_rotation(OLD, None, now=NOW) == (OLD, None)
     assert decide_rotation(OLD, running, now=NOW) == (OLD, running)
@@ -71,7 +71,7 @@ def test_force_makes_a_new_root() -> None:
     assert again.target != rotation.target
 
 
-def test_a_given_root() -> None:
+def test_supplied_root_becomes_the_rotation_target() -> None:
     root, rotation = decide_rotation(OLD, None, cert_pem=NEW.cert_pem, key_pem=NEW.key_pem, now=NOW)
     assert root == OLD
     assert rotation is not None
@@ -82,7 +82,7 @@ def test_a_given_root() -> None:
     assert back == (OLD, None), "the present root ends the rotation"
 
 
-def test_a_key_is_adopted() -> None:
+def test_key_for_the_current_root_is_adopted_without_a_rotation() -> None:
     keyless = RootCA.load(OLD.cert_pem)
     adopted = decide_rotation(keyless, None, cert_pem=OLD.cert_pem, key_pem=OLD.key_pem, now=NOW)
     assert adopted == (OLD, None)
@@ -91,7 +91,7 @@ def test_a_key_is_adopted() -> None:
 CURRENT = "there must be at least one valid, reachable external CA corresponding to the current"
 
 
-def test_what_is_refused() -> None:
+def test_invalid_rotation_requests_are_rejected() -> None:
     def refused(message: str, current: RootCA = OLD, **wish: object) -> None:
         with pytest.raises(InvalidArgument) as error:
             decide_rotation(current, None, now=NOW, **wish)  # type: ignore[arg-type]
@@ -119,7 +119,7 @@ def test_what_is_refused() -> None:
     refused("CA certificate expires too soon", cert_pem=ending.cert_pem, key_pem=ending.key_pem)
 
 
-def test_many_rotations_in_a_row() -> None:
+def test_certificates_verify_across_consecutive_rotations() -> None:
     root = OLD
     for _ in range(3):
         rotation = root.rotate(NOW)

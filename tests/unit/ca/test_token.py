@@ -1,4 +1,4 @@
-"""Join tokens: Docker's format to the letter, secrets unseen."""
+"""Join tokens use Docker's exact format and never reveal their secret."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class SomeRoot:
     digest: str = DIGEST
 
 
-def test_the_digest_of_a_real_swarm() -> None:
+def test_token_digest_matches_a_recorded_swarm() -> None:
     trusted = RECORDED["TLSInfo"]["TrustRoot"].encode()
     for text in RECORDED["JoinTokens"].values():
         token = JoinToken.parse(text)
@@ -41,7 +41,7 @@ def test_the_digest_of_a_real_swarm() -> None:
         token.check_root(trusted)
 
 
-def test_generate() -> None:
+def test_generated_token_has_dockers_format() -> None:
     token = JoinToken.generate(SomeRoot(), entropy=Rng(1).bytes)
     assert len(str(token)) == 85
     assert str(token).startswith(f"SWMTKN-1-{DIGEST}-")
@@ -54,7 +54,7 @@ def test_generate() -> None:
     assert full.secret == "f5lxx1zz5pnorynqglhzmsp33"
 
 
-def test_fips() -> None:
+def test_fips_token_uses_version_2_and_survives_rotation() -> None:
     token = JoinToken.generate(SomeRoot(), fips=True, entropy=Rng(1).bytes)
     assert str(token).startswith(f"SWMTKN-2-1-{DIGEST}-")
     assert JoinToken.parse(str(token)) == token
@@ -88,14 +88,14 @@ def test_fips() -> None:
         f"SWMTKN-1-{'z' * 50}-{SECRET}",
     ],
 )
-def test_what_is_no_token(text: str) -> None:
+def test_malformed_token_is_rejected(text: str) -> None:
     with pytest.raises(InvalidJoinToken) as refused:
         JoinToken.parse(text)
     assert str(refused.value) == "invalid join token"
     assert isinstance(refused.value, InvalidArgument)
 
 
-def test_nothing_shows_the_secret() -> None:
+def test_secret_is_hidden_from_repr_and_errors() -> None:
     token = JoinToken.parse(f"SWMTKN-1-{DIGEST}-{SECRET}")
     assert SECRET not in repr(token)
     assert SECRET not in repr([token])
@@ -125,7 +125,7 @@ def test_a_foreign_root_is_not_trusted() -> None:
     assert str(refused.value) == f"remote CA does not match fingerprint. Expected: {expected}"
 
 
-def test_tokens_are_values() -> None:
+def test_tokens_compare_and_hash_by_value() -> None:
     token = JoinToken.parse(f"SWMTKN-1-{DIGEST}-{SECRET}")
     assert token == JoinToken.parse(str(token))
     assert hash(token) == hash(JoinToken.parse(str(token)))

@@ -50,7 +50,7 @@ def test_python_dash_m_is_the_same_command() -> None:
     assert (done.returncode, done.stdout.split()[:2]) == (0, ["Usage:", "pyswarm"])
 
 
-def test_a_refusal_is_one_sentence_and_its_hint() -> None:
+def test_error_is_printed_as_a_message_and_a_hint() -> None:
     @click.group(cls=commands.SwarmGroup)
     def group() -> None: ...
 
@@ -89,7 +89,7 @@ def test_plan_answers_in_json() -> None:
     assert pending["reason"].startswith("no suitable node (")
 
 
-def test_plan_answers_with_a_table_and_explains_what_waits() -> None:
+def test_plan_prints_a_table_and_explains_pending_tasks() -> None:
     code, out, err = run("plan", "-", text=json.dumps(PLAN))
     assert code == 0
     assert out.startswith("SERVICE  NODE       TASKS\nweb      node-1     2\n")
@@ -119,7 +119,7 @@ def history(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
     return violations
 
 
-def test_simulate_sums_up(history: list[dict[str, Any]]) -> None:
+def test_simulate_prints_a_summary(history: list[dict[str, Any]]) -> None:
     code, out, _ = run("simulate", "--seeds", "2", "--json")
     answer = json.loads(out)
     assert answer.pop("wall_s") >= 0

@@ -13,13 +13,13 @@ from pyswarm.cli.daemon import executor_maker, images, pairs, resources
 from pyswarm.model import GenericResource
 
 
-def test_labels() -> None:
+def test_label_options_are_parsed_as_pairs() -> None:
     assert pairs(("a=b", "c", "d=e=f"), "--label") == {"a": "b", "c": "", "d": "e=f"}
     with pytest.raises(click.BadParameter):
         pairs(("=x",), "--label")
 
 
-def test_generic_resources() -> None:
+def test_generic_resource_options_are_parsed() -> None:
     assert resources(("gpu=2", "disk=A", "disk=B")) == (
         GenericResource("gpu", count=2),
         GenericResource("disk", names=("A", "B")),
@@ -29,12 +29,12 @@ def test_generic_resources() -> None:
 @pytest.mark.parametrize(
     "given", [("gpu",), ("=2",), ("gpu=",), ("gpu=1", "gpu=2"), ("g=1", "g=A")]
 )
-def test_generic_resources_that_are_none(given: tuple[str, ...]) -> None:
+def test_malformed_generic_resources_are_rejected(given: tuple[str, ...]) -> None:
     with pytest.raises(click.BadParameter):
         resources(given)
 
 
-def test_the_executor_says_what_the_node_has(tmp_path: Path) -> None:
+def test_executor_reports_the_configured_generic_resources(tmp_path: Path) -> None:
     executor = executor_maker("process", tmp_path, resources(("gpu=2",)), {})()
     assert executor.describe().resources.generic == (GenericResource("gpu", count=2),)
 
@@ -51,7 +51,9 @@ def test_the_executor_says_what_the_node_has(tmp_path: Path) -> None:
         (["--state-dir", f"{__file__}/a"], f"cannot write the state directory {__file__}/a: Not"),
     ],
 )
-def test_options_that_are_refused(tmp_path: Path, options: list[str], words: str) -> None:
+def test_invalid_options_are_rejected_before_startup(
+    tmp_path: Path, options: list[str], words: str
+) -> None:
     state_dir = str(tmp_path / "a")
     result = CliRunner().invoke(pyswarm, ["daemon", "--state-dir", state_dir, *options])
     assert result.exit_code in (1, 2)
@@ -59,7 +61,7 @@ def test_options_that_are_refused(tmp_path: Path, options: list[str], words: str
     assert not (tmp_path / "a" / "control.sock").exists()
 
 
-def test_images_are_names_and_what_they_run() -> None:
+def test_image_options_map_names_to_commands() -> None:
     found = images(("nginx=sleep 'a b'", "busybox="))
     assert found["nginx"].command == ("sleep", "a b")
     assert found["busybox"].command == ()

@@ -38,11 +38,13 @@ def steps() -> tuple[UpdateStep, ...]:
     ("fraction", "expected"),
     [(0.0, "." * 20), (0.5, "#" * 10 + "." * 10), (1.0, "#" * 20), (7.0, "#" * 20)],
 )
-def test_bars(fraction: float, expected: str) -> None:
+def test_progress_bar_is_filled_in_proportion(fraction: float, expected: str) -> None:
     assert bar(fraction) == f"[{expected}]"
 
 
-async def test_lines_where_there_is_no_terminal(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_progress_is_printed_as_lines_without_a_terminal(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     await Screen().watch(Service(*steps()))
     lines = [line.partition("]    ")[2] for line in capsys.readouterr().out.splitlines()]
     assert lines == [
@@ -52,7 +54,7 @@ async def test_lines_where_there_is_no_terminal(capsys: pytest.CaptureFixture[st
     ]
 
 
-def test_rich_draws_it_below_the_table() -> None:
+def test_rich_draws_the_progress_bar_below_the_table() -> None:
     console = pytest.importorskip("rich.console")
     table = pytest.importorskip("rich.table").Table("node")
     table.add_row("node-1")

@@ -57,7 +57,7 @@ def test_run_offers_only_what_a_job_accepts() -> None:
     Job(["true"], dict.fromkeys(str(one.name) for one in run.params))
 
 
-def test_docker_syntax(monkeypatch) -> None:
+def test_docker_flag_syntax_produces_the_expected_spec(monkeypatch) -> None:
     monkeypatch.setenv("FROM_SHELL", "yes")
     spec = created(
         "-e A=1 -e FROM_SHELL -l team=a --priority 3 "
@@ -122,6 +122,6 @@ def test_an_update_keeps_what_it_does_not_name() -> None:
         ("--no-healthcheck --health-retries 2", "conflicts"),
     ],
 )
-def test_invalid_values(flags: str, message: str) -> None:
+def test_invalid_flag_values_are_rejected(flags: str, message: str) -> None:
     with pytest.raises(InvalidArgument, match=message):
         created(f"{flags} host")

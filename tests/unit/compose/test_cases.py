@@ -53,7 +53,7 @@ def as_the_cli(case: dict[str, Any]) -> Stack:
 
 
 @pytest.mark.parametrize("name", [name for name in CASES if name not in WRONG])
-def test_asks_what_the_cli_asks(name: str) -> None:
+def test_stack_produces_the_same_requests_as_the_docker_cli(name: str) -> None:
     case = CASES[name]
     stack = as_the_cli(case)
     requests = normal(json.loads(json.dumps(requests_of(stack))), str(FOLDER / name))
@@ -62,7 +62,7 @@ def test_asks_what_the_cli_asks(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", [name for name in CASES if "services" in CASES[name]])
-def test_a_service_of_the_cli_is_the_same_value(name: str) -> None:
+def test_service_spec_equals_the_one_from_the_docker_cli(name: str) -> None:
     """So that what one deployed is no change to the other."""
     recorded = json.dumps(CASES[name]["services"])
     recorded = recorded.replace("$DIR", str(FOLDER / name)).replace("$FOLDER", str(FOLDER))
@@ -89,7 +89,7 @@ def comparable(spec: ServiceSpec) -> ServiceSpec:
 
 
 @pytest.mark.parametrize("name", [name for name in CASES if name not in WRONG])
-def test_files_written_as_one_mean_the_same(name: str, tmp_path: Path) -> None:
+def test_merged_files_load_as_the_same_stack(name: str, tmp_path: Path) -> None:
     given = sources(CASES[name])
     one = tmp_path / "one.yml"
     one.write_text(yaml_of(merge_files(**given)), encoding="utf-8")
@@ -101,7 +101,7 @@ def test_files_written_as_one_mean_the_same(name: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", WRONG)
-def test_refusals_name_line_and_word(name: str) -> None:
+def test_errors_name_the_line_and_the_offending_value(name: str) -> None:
     case = CASES[name]
     with pytest.raises(InvalidArgument) as refused:
         load(case)

@@ -68,7 +68,7 @@ def test_a_service_level_key_means_what_its_stack_form_does(short, long):
     assert app(short) == app(long)
 
 
-def test_keys_without_a_stack_form():
+def test_compose_only_keys_are_translated():
     task = app(
         "mem_limit: 1g, memswap_limit: 3g, mem_swappiness: 0, dns_opt: [use-vc], "
         "platform: linux/arm64, volume_driver: nfs, volumes: [/data], label_file: labels, "
@@ -97,7 +97,7 @@ def test_keys_without_a_stack_form():
         ("volumes_from: ['container:c']", "not a service of this stack"),
     ],
 )
-def test_what_cannot_be_expressed_is_refused_with_its_line(keys, says):
+def test_unsupported_keys_are_rejected_with_their_line(keys, says):
     raw = refusal(f"services:\n  app: {{image: x, {keys}}}")
     assert raw.startswith(f"{MAIN}:2: services.app") and says in raw and "\n" not in raw
 
@@ -165,7 +165,7 @@ services:
     assert (stack.after, stack.warnings) == ({"s_app": {"s_setup": "completed"}}, ())
 
 
-def test_network_modes_links_and_shared_volumes():
+def test_network_modes_links_and_shared_volumes_are_translated():
     assert app("network_mode: none").task.networks == ()
     assert [one.target for one in app("network_mode: host").task.networks] == ["host"]
     more = "  b: {image: x, links: ['app:db'], volumes_from: ['app:ro']}\nvolumes: {data: {}}"

@@ -52,7 +52,7 @@ def tables() -> str:
     return "\n".join(lines) + "\n"
 
 
-def test_the_page_has_the_keys_of_the_code(rewrite: bool) -> None:
+def test_documentation_lists_the_supported_keys(rewrite: bool) -> None:
     page = PAGE.read_text(encoding="utf-8")
     if rewrite:
         PAGE.write_text(TABLES.sub(lambda _: tables(), page), encoding="utf-8")

@@ -30,7 +30,7 @@ from pyswarm.errors import InvalidArgument
         "A": "from shell",
     }.items(),
 )
-def test_values(line: str, value: str) -> None:
+def test_dotenv_values_are_parsed(line: str, value: str) -> None:
     text = f"\ufeff# first\r\n\r\nBEFORE=1\r\n{line}\r\nAFTER=2"
     env = {"SHELL": "sh", "A": "from shell"}
     assert read_dotenv(text.encode(), ".env", env) == {"BEFORE": "1", "A": value, "AFTER": "2"}

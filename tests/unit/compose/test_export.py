@@ -1,4 +1,4 @@
-"""What a swarm has, as a compose file that says the same again."""
+"""Exporting a stack produces an equivalent compose file."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def deployed(stack: Stack) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("name", [name for name in CASES if name not in WRONG])
-def test_what_is_exported_says_the_same(name: str) -> None:
+def test_exported_stack_loads_as_the_same_stack(name: str) -> None:
     stack = load(CASES[name])
     found = export_stack("shop", **deployed(stack))
     files = {f"/srv/{path}": content for path, content in found.files.items()}

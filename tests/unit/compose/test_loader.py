@@ -1,4 +1,4 @@
-"""Stacks of texts: mistakes and warnings, the order of the first start, odd files."""
+"""Loading stack files: errors, warnings, start order and unusual files."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def mistakes(*texts: str | bytes, env: Mapping[str, str] | None = None, **files:
     return str(refused.value).replace("/s/", "").split("\n")
 
 
-def test_all_mistakes_are_told_at_once() -> None:
+def test_all_errors_are_reported_at_once() -> None:
     text = """
 services:
   web:
@@ -59,7 +59,7 @@ volume: {}
     ]
 
 
-def test_mistakes_between_parts_of_the_files_have_their_places() -> None:
+def test_cross_reference_errors_include_file_and_line() -> None:
     first = """services:
   a:
     image: x
@@ -77,7 +77,7 @@ def test_mistakes_between_parts_of_the_files_have_their_places() -> None:
     ]
 
 
-def test_what_an_anchor_holds_is_told_of_once() -> None:
+def test_error_in_an_anchor_is_reported_once() -> None:
     text = """
 x-base: &base {image: x, deploy: {replicas: -2}, build: .}
 services: {a: *base, b: *base, c: {<<: *base, user: z}}
@@ -94,7 +94,7 @@ def test_a_secret_is_in_no_error_and_no_repr() -> None:
     assert "hidden" not in repr(stack)
 
 
-def test_what_swarm_mode_has_not_is_a_warning() -> None:
+def test_keys_unsupported_in_swarm_mode_produce_warnings() -> None:
     stack = read("services:\n  a:\n    image: x\n    container_name: y\n    restart: 'no'\n")
     assert [warning.partition("; ")[0] for warning in stack.warnings] == [
         "/s/1.yml:5: services.a.restart: a swarm restarts it regardless",
@@ -133,14 +133,14 @@ def test_services_come_after_those_that_they_wait_for() -> None:
         ("{db: {condition: service_completed_successfully}}", "[]", "never completes"),
     ],
 )
-def test_what_can_never_come_true_is_left_out(web: str, api: str, says: str) -> None:
+def test_unsatisfiable_dependencies_are_dropped(web: str, api: str, says: str) -> None:
     stack = read(FOUR.format(web=web, api=api))
     assert len(stack.services) == 4
     assert len(stack.warnings) == 1 and says in stack.warnings[0]
     assert sum(map(len, stack.after.values())) == (1 if api == "[web]" else 0)
 
 
-def test_a_service_that_may_be_missing_is_no_warning() -> None:
+def test_missing_optional_dependency_produces_no_warning() -> None:
     assert not read(FOUR.format(web="{cache: {required: false}}", api="[]")).warnings
 
 
@@ -148,7 +148,7 @@ def test_a_service_that_may_be_missing_is_no_warning() -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-32"])
-def test_files_of_any_editor(encoding: str) -> None:
+def test_files_load_in_any_encoding_and_line_ending(encoding: str) -> None:
     text = "services:\r\n  web:\r\n    image:\tx\r\n    labels: {a: ü}\r\n"
     spec = read(text.encode(encoding)).services["shop_web"]
     assert spec.task.container is not None
@@ -177,12 +177,12 @@ def test_further_documents_are_warned_of() -> None:
         ("secrets: {a: {file: x, content: y}}", "secrets.a: 'file' and 'content' contradict"),
     ],
 )
-def test_wrong_files(text: str, says: str) -> None:
+def test_invalid_files_are_rejected_with_a_reason(text: str, says: str) -> None:
     (line,) = mistakes(text, a_env="A=1\nB C=2")
     assert says in line
 
 
-def test_a_file_without_an_end_is_refused() -> None:
+def test_endless_file_is_rejected_at_the_size_limit() -> None:
     files: Mapping[str, bytes] = {
         "/s/1.yml": b"secrets: {a: {file: zero}}",
         "/s/zero": bytes(SIZE_MAX + 1),
@@ -191,7 +191,7 @@ def test_a_file_without_an_end_is_refused() -> None:
         load_stack("shop", ["/s/1.yml"], env={}, read=files.__getitem__)
 
 
-def test_a_later_file_can_replace_and_take_out() -> None:
+def test_later_file_can_override_and_remove_values() -> None:
     first = """
 services:
   a: {image: x, ports: ["80:80"], labels: {a: b}, environment: {A: 1, B: 2}, command: run}
@@ -208,7 +208,7 @@ services:
     assert not spec.task.container.args
 
 
-def test_a_later_file_takes_the_restart_policy_back() -> None:
+def test_later_file_can_reset_the_restart_policy() -> None:
     files = {
         "/1.yml": b"services: {web: {image: a, restart: always}}",
         "/2.yml": b"services: {web: {restart: 'no'}}",

@@ -31,7 +31,7 @@ def replaced(text: str) -> str:
         "$TAG-alpine": "5-alpine",
     }.items(),
 )
-def test_forms(text: str, expected: str) -> None:
+def test_all_interpolation_forms_are_expanded(text: str, expected: str) -> None:
     if text == "${NONE:-{{.Node}}}":
         expected = "{{.Node" + "}}"  # the first brace closes, as with the docker CLI
     assert replaced(text) == expected
@@ -52,12 +52,12 @@ def test_forms(text: str, expected: str) -> None:
         "${A:-" * (NESTING_MAX + 2) + "}" * (NESTING_MAX + 2): "nested",
     }.items(),
 )
-def test_refusals(text: str, says: str) -> None:
+def test_invalid_interpolation_is_rejected(text: str, says: str) -> None:
     with pytest.raises(InvalidArgument, match=says):
         replaced(text)
 
 
-def test_a_variable_that_is_not_set_is_told_of_once() -> None:
+def test_unset_variable_produces_one_warning() -> None:
     warnings: list[str] = []
     variables = Variables({})
     for _ in range(2):

@@ -1,4 +1,4 @@
-"""The control socket: verbs, values and errors as in the node's own process, and bad peers."""
+"""The control socket: methods, values and errors match in-process use; bad peers are dropped."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ async def a_swarm(path: Path) -> AsyncIterator[Cluster]:
         yield daemon.cluster
 
 
-async def test_services_from_outside(tmp_path: Path) -> None:
+async def test_services_are_managed_over_the_control_socket(tmp_path: Path) -> None:
     async with a_swarm(tmp_path) as cluster:
         web = await cluster.services.create("web", image="sleeper", replicas=2, labels={"a": "b"})
         assert isinstance(web, sdk.ServiceHandle)
@@ -95,7 +95,7 @@ async def test_services_from_outside(tmp_path: Path) -> None:
             await web.refresh()
 
 
-async def test_names_from_outside(tmp_path: Path) -> None:
+async def test_names_are_resolved_over_the_control_socket(tmp_path: Path) -> None:
     async with a_swarm(tmp_path) as cluster:
         await cluster.networks.create("back")
         db = await cluster.services.create("db", image="sleeper", networks=["back"])
@@ -105,7 +105,9 @@ async def test_names_from_outside(tmp_path: Path) -> None:
         assert repr(found).startswith("<db: ")
 
 
-async def test_long_lists_go_in_slices(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_long_lists_are_transferred_in_chunks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(server, "ITEMS_MAX", 2)
     async with a_swarm(tmp_path) as cluster:
         for number in range(5):
@@ -115,7 +117,7 @@ async def test_long_lists_go_in_slices(tmp_path: Path, monkeypatch: pytest.Monke
         await listed[0].scale(1)
 
 
-async def test_first_mistakes_are_explained_as_in_the_nodes_process(tmp_path: Path) -> None:
+async def test_common_usage_errors_match_those_in_process(tmp_path: Path) -> None:
     async with a_swarm(tmp_path) as cluster:
         await check_first_mistakes(cluster)
         with pytest.raises(FailedPrecondition, match="driver function cannot be sent"):
@@ -124,7 +126,7 @@ async def test_first_mistakes_are_explained_as_in_the_nodes_process(tmp_path: Pa
             cluster.services.resolve_images(None)
 
 
-async def test_errors_are_those_of_the_front(tmp_path: Path) -> None:
+async def test_remote_errors_keep_their_types(tmp_path: Path) -> None:
     async with a_swarm(tmp_path) as cluster:
         await cluster.services.create("web", image="sleeper")
         with pytest.raises(AlreadyExists):
@@ -139,7 +141,7 @@ async def test_errors_are_those_of_the_front(tmp_path: Path) -> None:
             await cluster.leave()
 
 
-async def test_the_other_nouns(tmp_path: Path) -> None:
+async def test_secrets_nodes_and_tasks_work_over_the_control_socket(tmp_path: Path) -> None:
     async with a_swarm(tmp_path) as cluster:
         (tmp_path / "payload").write_bytes(b"from a file")
         secret = await cluster.secrets.create("s", b"x", labels={"k": "v"})
@@ -159,7 +161,7 @@ async def test_the_other_nouns(tmp_path: Path) -> None:
         assert await cluster.tasks.list() == []
 
 
-async def test_the_swarm_as_a_whole(tmp_path: Path) -> None:
+async def test_status_update_and_backup_work_over_the_control_socket(tmp_path: Path) -> None:
     async with a_swarm(tmp_path / "a") as cluster:
         status = await cluster.status()
         assert (status.node_id, status.is_leader) == (cluster.node_id, True)
@@ -175,7 +177,7 @@ async def test_the_swarm_as_a_whole(tmp_path: Path) -> None:
         assert isinstance(backup, Backup) and (tmp_path / "backup" / "backup.json").exists()
 
 
-async def test_the_root_is_replaced(tmp_path: Path) -> None:
+async def test_ca_rotation_works_over_the_control_socket(tmp_path: Path) -> None:
     """Its rotation is watched from outside; over TLS, since in memory nobody has a certificate."""
     async with served(tmp_path, TlsNetwork()) as (_, url), Daemon.connect(url) as daemon:
         await daemon.init(listen_addr="127.0.0.2:0")
@@ -189,7 +191,7 @@ async def test_the_root_is_replaced(tmp_path: Path) -> None:
         assert await daemon.cluster.join_token() != token
 
 
-async def test_plans(tmp_path: Path) -> None:
+async def test_planning_works_over_the_control_socket(tmp_path: Path) -> None:
     async with a_swarm(tmp_path) as cluster:
         web = await cluster.services.create("web", image="sleeper", replicas=2)
         await web.wait_converged(timeout=WAIT_S)
@@ -202,7 +204,7 @@ async def test_plans(tmp_path: Path) -> None:
         assert both.unmet[0].rejections
 
 
-async def test_events(tmp_path: Path) -> None:
+async def test_event_stream_is_resumable_and_lossless(tmp_path: Path) -> None:
     """From the call on, resumable, and none is lost by a reader that looked away."""
     async with a_swarm(tmp_path) as cluster:
         events = cluster.events(kinds=["service"])
@@ -225,7 +227,7 @@ async def test_events(tmp_path: Path) -> None:
             await anext(cluster.events(kinds=["nothing"]))
 
 
-async def test_a_daemon_outside_a_swarm(tmp_path: Path) -> None:
+async def test_daemon_outside_a_swarm_rejects_manager_calls(tmp_path: Path) -> None:
     async with served(tmp_path) as (_, url):
         with pytest.raises(host_operations.NoManager, match="is not a swarm manager"):
             async with Cluster.connect(url):
@@ -245,7 +247,7 @@ async def test_a_daemon_outside_a_swarm(tmp_path: Path) -> None:
             assert (await daemon.state()).state is host_operations.HostState.INACTIVE
 
 
-async def test_a_workers_daemon(tmp_path: Path) -> None:
+async def test_worker_daemon_reports_status_and_rejects_manager_calls(tmp_path: Path) -> None:
     """It says how it is; of the swarm it knows nothing."""
     network = MemoryNetwork()
     async with (
@@ -263,7 +265,7 @@ async def test_a_workers_daemon(tmp_path: Path) -> None:
         await other.leave()
 
 
-def test_blocking(tmp_path: Path) -> None:
+def test_blocking_client_works_over_the_control_socket(tmp_path: Path) -> None:
     """The same for people who do not await, in another thread than the daemon."""
 
     async def main() -> None:
@@ -361,7 +363,7 @@ async def spoken(url: str, data: bytes) -> list[Any]:
 HANDSHAKE = frame(MAGIC, VERSION)
 
 
-async def test_bad_peers(tmp_path: Path) -> None:
+async def test_misbehaving_peer_loses_only_its_own_connection(tmp_path: Path) -> None:
     """Each loses its own connection; the daemon goes on."""
     async with served(tmp_path) as (_, url):
         assert len(await spoken(url, HANDSHAKE)) == 1
@@ -380,7 +382,7 @@ async def test_bad_peers(tmp_path: Path) -> None:
             await daemon.state()
 
 
-async def test_a_stream_begins_before_later_questions(
+async def test_stream_starts_before_later_requests_are_handled(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Questions that arrive together overtake each other, but none the beginning of a stream."""
@@ -405,7 +407,7 @@ async def test_a_stream_begins_before_later_questions(
     assert begun == 12 * [[1]]
 
 
-async def test_calls_that_are_none(tmp_path: Path) -> None:
+async def test_invalid_calls_are_rejected(tmp_path: Path) -> None:
     async with a_swarm(tmp_path) as cluster:
         line: Any = cluster._backend.connection
         for target, verb in (
@@ -424,7 +426,9 @@ async def test_calls_that_are_none(tmp_path: Path) -> None:
             await line.answer(line.ask(Op.CALL, "cluster"))
 
 
-async def test_calls_are_counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_concurrent_calls_are_limited(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(server, "CALLS_MAX", 3)
     async with a_swarm(tmp_path) as cluster:
         streams = [cluster.events() for _ in range(3)]
@@ -451,7 +455,7 @@ async def test_a_client_that_gives_up_stops_its_call(tmp_path: Path) -> None:
         assert (await web.progress()).done == 0
 
 
-async def test_the_socket(tmp_path: Path) -> None:
+async def test_socket_is_group_accessible_replaced_if_stale_and_removed(tmp_path: Path) -> None:
     """For user and group; a stale one is replaced, a living one is not; gone at the end."""
     path = tmp_path / "control.sock"
     with socket.socket(socket.AF_UNIX) as stale:
@@ -497,7 +501,7 @@ def test_a_running_daemon_is_backed_up_by_command(tmp_path: Path) -> None:
     trio.run(main)
 
 
-def test_systemd_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_systemd_is_notified_of_readiness(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "notify"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as told:
         told.bind(str(path))
@@ -508,7 +512,7 @@ def test_systemd_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     notify("STOPPING=1")  # nobody is there any more: no harm
 
 
-def test_parts_of_specs_and_objects_travel_alone_wherever_they_are_defined() -> None:
+def test_parts_of_specs_and_objects_round_trip_on_their_own() -> None:
     wire = Wire(lambda kind, value: None, trusted=False)
     for part in (specs.Healthcheck(retries=2), objects.TLSInfo(b"root"), objects.JobStatus(1)):
         assert wire.decode(wire.encode(part)) == part

@@ -1,4 +1,4 @@
-"""A host's states and verbs, with the sentences of the Engine (spec: api-cli A1, A4, A5)."""
+"""A host's states and methods, with the Engine's messages (spec: api-cli A1, A4, A5)."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ async def refused(verb: Any, *arguments: Any, **options: Any) -> SwarmError:
 # -- outside a swarm
 
 
-async def test_outside_a_swarm(tmp_path: Path) -> None:
+async def test_host_outside_a_swarm_is_inactive(tmp_path: Path) -> None:
     async with hosted(tmp_path / "a") as one:
         assert one.state() == host_operations.HostStatus()
         with pytest.raises(host_operations.NoManager) as caught:
@@ -99,7 +99,7 @@ async def test_outside_a_swarm(tmp_path: Path) -> None:
         ({"availability": "x"}, InvalidArgument, 'invalid Availability: "x"'),
     ],
 )
-async def test_init_checks_first(
+async def test_init_validates_arguments_before_changing_state(
     tmp_path: Path, changes: dict[str, Any], cls: type[SwarmError], words: str
 ) -> None:
     async with hosted(tmp_path / "a", TlsNetwork()) as one:
@@ -118,7 +118,7 @@ async def test_init_checks_first(
         ({"token": "SWMTKN-1-x"}, InvalidJoinToken, "invalid join token"),
     ],
 )
-async def test_join_checks_first(
+async def test_join_validates_arguments_before_changing_state(
     tmp_path: Path, changes: dict[str, Any], cls: type[SwarmError], words: str
 ) -> None:
     wish = JoinSwarm(listen_addr="127.0.0.2:0", remote_addrs=("127.0.0.9:9",), token="x")
@@ -128,7 +128,7 @@ async def test_join_checks_first(
         assert one.state().state is HostState.INACTIVE
 
 
-async def test_two_hosts_of_one_directory(tmp_path: Path) -> None:
+async def test_two_hosts_cannot_share_a_directory(tmp_path: Path) -> None:
     async with hosted(tmp_path / "a"):
         with pytest.raises(DirectoryInUse):
             async with hosted(tmp_path / "a"):
@@ -138,7 +138,7 @@ async def test_two_hosts_of_one_directory(tmp_path: Path) -> None:
 # -- a swarm of one
 
 
-async def test_init_leave_and_init_again(tmp_path: Path) -> None:
+async def test_host_can_init_again_after_leaving(tmp_path: Path) -> None:
     async with hosted(tmp_path / "a") as one:
         spec = SwarmSpec(labels={"a": "b"}, task_history_retention_limit=2)
         id = await one.init(attrs.evolve(INIT, spec=spec, data_path_port=7777, subnet_size=26))
@@ -163,7 +163,7 @@ async def test_init_leave_and_init_again(tmp_path: Path) -> None:
         assert await one.init(INIT) != id
 
 
-async def test_it_goes_on_where_it_left_off(tmp_path: Path) -> None:
+async def test_restarted_host_keeps_its_id_and_address(tmp_path: Path) -> None:
     async with hosted(tmp_path / "a", TlsNetwork()) as one:
         id = await one.init(INIT)
         addr = one.member().addr
@@ -173,7 +173,7 @@ async def test_it_goes_on_where_it_left_off(tmp_path: Path) -> None:
         assert (one.state().node_id, one.member().addr) == (id, addr)
 
 
-async def test_an_address_that_is_taken(tmp_path: Path) -> None:
+async def test_init_on_an_address_in_use_leaves_the_host_inactive(tmp_path: Path) -> None:
     """Nothing is left of the try."""
     async with (
         hosted(tmp_path / "a", TlsNetwork()) as one,
@@ -186,7 +186,9 @@ async def test_an_address_that_is_taken(tmp_path: Path) -> None:
         await other.init(INIT)
 
 
-async def test_an_address_that_comes_later(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unavailable_address_is_reported_and_retried(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A daemon that starts before its address is there says so, and tries again."""
     monkeypatch.setattr(host, "RESUME_S", 0.02)
     async with hosted(tmp_path / "a", TlsNetwork()) as one:
@@ -200,7 +202,7 @@ async def test_an_address_that_comes_later(tmp_path: Path, monkeypatch: pytest.M
             await until(lambda: manages(one))
 
 
-async def test_locked(tmp_path: Path) -> None:
+async def test_locked_host_needs_the_correct_unlock_key(tmp_path: Path) -> None:
     async with hosted(tmp_path / "a") as one:
         id = await one.init(attrs.evolve(INIT, spec=SwarmSpec(autolock=True)))
         key = await sdk.unlock_key(one.member())
@@ -228,7 +230,7 @@ async def test_locked(tmp_path: Path) -> None:
         await one.init(INIT)
 
 
-async def test_a_damaged_disk_is_said_and_can_be_left(tmp_path: Path) -> None:
+async def test_damaged_disk_is_reported_and_the_host_can_leave(tmp_path: Path) -> None:
     async with hosted(tmp_path / "a") as one:
         await one.init(INIT)
     (tmp_path / "a" / "keys").unlink()
@@ -268,7 +270,7 @@ async def test_a_worker_joins_is_promoted_and_leaves(tmp_path: Path) -> None:
         assert other.state() == host_operations.HostStatus()
 
 
-async def test_what_a_manager_that_leaves_is_warned_of(tmp_path: Path) -> None:
+async def test_leaving_manager_gets_dockers_quorum_warnings(tmp_path: Path) -> None:
     """The sentences recorded of a real swarm, with three managers and with two of them left."""
     network = MemoryNetwork()
     begins = "You are attempting to leave the swarm on a node that is participating as a manager. "
@@ -320,7 +322,7 @@ async def test_a_refused_join_leaves_nothing(tmp_path: Path) -> None:
         await other.join(join(one, await token_of(one)))
 
 
-async def test_a_swarm_without_a_leader_takes_nobody(
+async def test_join_fails_when_the_swarm_has_no_leader(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """And says so; the joiner is as it was."""
@@ -338,7 +340,7 @@ async def test_a_swarm_without_a_leader_takes_nobody(
         assert third.state() == host_operations.HostStatus()
 
 
-async def test_a_join_that_nobody_answers_goes_on(
+async def test_unanswered_join_continues_in_the_background(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Until somebody does; or until it is given up."""
@@ -366,7 +368,7 @@ async def test_a_join_that_nobody_answers_goes_on(
             await until(lambda: other.state().state is HostState.ACTIVE)
 
 
-async def test_a_session_that_is_missing_is_told(
+async def test_missing_session_is_reported_in_the_host_status(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(outage, "WARN_AFTER_SECONDS", 0.1)
@@ -381,7 +383,7 @@ async def test_a_session_that_is_missing_is_told(
         assert other.state().state is not HostState.ERROR, "its tasks run on"
 
 
-async def test_a_cluster_begun_anew_by_force(tmp_path: Path) -> None:
+async def test_force_new_cluster_keeps_tokens_and_the_lock(tmp_path: Path) -> None:
     """One of two managers is lost: the other goes on alone, locked as it was."""
     network = MemoryNetwork()
     async with hosted(tmp_path / "a", network) as one:
@@ -420,7 +422,7 @@ async def test_a_forced_cluster_takes_the_given_settings(tmp_path: Path) -> None
         await one.unlock(key)
 
 
-async def test_begun_anew_under_the_key_of_the_disk(tmp_path: Path) -> None:
+async def test_force_new_cluster_keeps_the_unlock_key_of_the_disk(tmp_path: Path) -> None:
     """A manager without a quorum knows an older state of the swarm than its disk follows."""
     network = MemoryNetwork()
     async with hosted(tmp_path / "a", network) as one, hosted(tmp_path / "b", network) as other:

@@ -149,7 +149,7 @@ def said(answer: DNSRecord) -> list[str]:
 
 
 @pytest.mark.parametrize("tcp", [False, True])
-async def test_names_of_the_swarm_are_answered_here(tcp: bool) -> None:
+async def test_swarm_names_are_answered_locally(tcp: bool) -> None:
     others = Others(elsewhere)
     async with served(others) as at:
         assert said(await ask(at, "db", tcp=tcp)) == ["10.0.9.9"]
@@ -171,7 +171,7 @@ async def test_each_address_of_a_service_comes_first_in_turn() -> None:
     assert len({one[0] for one in answers}) == 3
 
 
-async def test_a_changed_name_is_answered_anew_at_once() -> None:
+async def test_changed_name_is_not_served_from_the_cache() -> None:
     view = NetworksView()
     network = Network("back", NetworkSpec(name="back"))
     view.learn([NetworkNews("back", network, services=(NetworkService("db", "db", "10.0.0.2"),))])
@@ -204,7 +204,7 @@ async def test_an_answer_that_is_too_large_is_asked_for_again_by_tcp() -> None:
         assert len(said(DNSRecord.parse(await send(at, bytes(question.pack()))))) == 60
 
 
-async def test_truncated_answers_of_others_are_passed_on() -> None:
+async def test_truncated_upstream_answers_are_forwarded() -> None:
     others = Others(partial(elsewhere, count=100))
     async with served(others) as at:
         assert (await ask(at, "large.example")).header.tc == 1
@@ -213,7 +213,7 @@ async def test_truncated_answers_of_others_are_passed_on() -> None:
 
 
 @pytest.mark.parametrize("first", [lambda _: None, failing], ids=["silent", "failing"])
-async def test_the_next_server_is_asked(
+async def test_next_upstream_server_is_tried_after_a_failure(
     first: Callable[[DNSRecord], DNSRecord | None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(forwarder, "NEXT_S", 0.05)
@@ -221,7 +221,7 @@ async def test_the_next_server_is_asked(
         assert said(await ask(at, "example.com")) == ["192.0.2.0"]
 
 
-async def test_what_nobody_knows_fails_and_what_does_not_exist_is_said() -> None:
+async def test_upstream_failures_and_missing_names_return_error_codes() -> None:
     def nothing(question: DNSRecord) -> DNSRecord:
         answer = question.reply()
         answer.header.rcode = RCODE.NXDOMAIN
@@ -235,7 +235,7 @@ async def test_what_nobody_knows_fails_and_what_does_not_exist_is_said() -> None
         assert (await ask(at, "example.com")).header.rcode == RCODE.SERVFAIL
 
 
-async def test_what_cannot_be_read_is_refused() -> None:
+async def test_malformed_queries_get_an_error_response() -> None:
     good = bytes(DNSRecord.question("db").pack())
     two = DNSRecord.question("db")
     two.add_question(DNSQuestion("web"))
@@ -253,7 +253,7 @@ async def test_what_cannot_be_read_is_refused() -> None:
         assert said(await ask(at, "db")) == ["10.0.9.9"]
 
 
-def test_no_message_does_harm() -> None:
+def test_arbitrary_messages_do_not_crash_the_server() -> None:
     found = NameServer(names(), Forwarder(ResolvConf))
     chance = random.Random(7)
     good = bytearray(DNSRecord.question("db").pack())
@@ -265,7 +265,7 @@ def test_no_message_does_harm() -> None:
         assert answer is None or answer == b"" or answer[2] & 0x80
 
 
-async def test_clients_that_say_nothing_are_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_idle_tcp_clients_are_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "CLIENT_S", 0.05)
     monkeypatch.setattr(server, "CLIENTS_MAX", 3)
     async with served() as at:

@@ -51,7 +51,7 @@ class Plugs:
         self.inside.remove(ports[0])
 
 
-async def test_a_namespace_that_an_engine_made_anew_gets_the_interfaces(
+async def test_recreated_namespace_gets_the_interfaces(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     kernel = Plugs()
@@ -175,7 +175,7 @@ async def test_a_first_task_and_a_first_network_share_one_fabric(
     assert len(opened) == 1
 
 
-async def test_a_kernel_that_cannot_encrypt_says_so_and_gets_no_task() -> None:
+async def test_encrypted_network_task_is_rejected_without_kernel_support() -> None:
     view = NetworksView()
     view.learn(
         [NetworkNews("n", Network("n", NetworkSpec("bank", driver_options={"encrypted": ""})))]

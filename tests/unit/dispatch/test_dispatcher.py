@@ -1,4 +1,4 @@
-"""The leader's sessions: registration, silence, reports, and who hears of a commit."""
+"""The leader's sessions: registration, heartbeat timeouts, status reports and notifications."""
 
 from __future__ import annotations
 
@@ -164,7 +164,7 @@ def test_a_new_session_ends_the_old_one() -> None:
 # -- silence
 
 
-def test_three_periods_of_silence() -> None:
+def test_node_is_down_after_three_missed_heartbeats() -> None:
     desk = Desk("n")
     session = desk.open("n")
     desk.now += GRACE_PERIODS * SHORTEST - 0.1
@@ -191,7 +191,7 @@ def test_nothing_is_kept_of_nodes_that_come_and_go() -> None:
     assert not desk.dispatcher._attempts and not desk.dispatcher._deadline_of
 
 
-def test_a_leader_that_was_busy_gives_the_time_back() -> None:
+def test_busy_leader_extends_heartbeat_deadlines() -> None:
     """What was said meanwhile is still to be read."""
     desk = Desk("n")
     session = desk.open("n")
@@ -210,7 +210,7 @@ def test_a_leader_that_was_busy_gives_the_time_back() -> None:
     assert [id for id, _, _ in desk.dispatcher.expired(desk.store, desk.now)] == ["n"]
 
 
-def test_a_leader_that_stood_still_before_a_deadline_gives_the_time_back() -> None:
+def test_leader_stalled_before_a_deadline_extends_it() -> None:
     """In good time for the deadline itself, it heard nobody for most of the time before."""
     desk = Desk("n")
     desk.open("n")
@@ -227,7 +227,7 @@ def test_a_leader_that_stood_still_before_a_deadline_gives_the_time_back() -> No
     assert desk.dispatcher.wake_at() is None
 
 
-def test_a_new_leader_gives_twice_the_time() -> None:
+def test_new_leader_doubles_the_heartbeat_deadline() -> None:
     desk = Desk("n", state=NodeState.UNKNOWN)
     assert desk.dispatcher.wake_at() == desk.now + TAKEOVER_PERIODS * PERIOD
     desk.now += TAKEOVER_PERIODS * PERIOD
@@ -235,17 +235,17 @@ def test_a_new_leader_gives_twice_the_time() -> None:
     assert desk.silent() == (("n", NodeState.DOWN, text),)
 
 
-def test_nobody_waits_for_nodes_that_are_down() -> None:
+def test_down_nodes_have_no_heartbeat_deadline() -> None:
     assert Desk("n", state=NodeState.DOWN).dispatcher.wake_at() is None
 
 
-def test_a_new_node_is_waited_for() -> None:
+def test_new_node_gets_a_heartbeat_deadline() -> None:
     desk = Desk()
     desk.commit(Node(id="new"))
     assert desk.dispatcher.wake_at() == desk.now + TAKEOVER_PERIODS * PERIOD
 
 
-def test_a_node_is_not_silent_while_its_registration_is_being_settled() -> None:
+def test_node_does_not_time_out_while_its_registration_is_pending() -> None:
     """Its old deadline may pass in between; it must not be down with an open session."""
     desk = Desk("n")
     desk.open("n")
@@ -258,7 +258,7 @@ def test_a_node_is_not_silent_while_its_registration_is_being_settled() -> None:
     assert desk.silent() == ()
 
 
-def test_a_changed_period_is_told_with_the_next_answer() -> None:
+def test_changed_period_is_sent_with_the_next_heartbeat_answer() -> None:
     desk = Desk("n")
     session = desk.open("n")
     desk.dispatcher.set_period(1.0)
@@ -272,7 +272,7 @@ def test_a_changed_period_is_told_with_the_next_answer() -> None:
 # -- reports
 
 
-def test_of_many_reports_the_last_wins() -> None:
+def test_latest_status_report_wins() -> None:
     desk = Desk("n", "m")
     one, two = desk.open("n"), desk.open("m")
     dispatcher = desk.dispatcher
@@ -293,7 +293,7 @@ def test_of_many_reports_the_last_wins() -> None:
     assert desk.said() == []
 
 
-def test_reports_are_taken_by_whole_nodes_as_far_as_there_is_room() -> None:
+def test_reports_are_batched_by_whole_nodes_up_to_the_limit() -> None:
     desk = Desk("a", "b", "c")
     for id in ("a", "b", "c"):
         session = desk.open(id)
@@ -313,7 +313,7 @@ def test_a_new_session_drops_reports_of_the_old() -> None:
 # -- commits
 
 
-def test_a_commit_is_told_to_those_it_concerns() -> None:
+def test_commit_is_sent_only_to_affected_nodes() -> None:
     desk = Desk("n", "m")
     desk.open("n")
     desk.open("m")
@@ -330,7 +330,7 @@ def test_a_commit_is_told_to_those_it_concerns() -> None:
     assert message.removed_tasks == ("t",)
 
 
-def test_a_task_that_gets_a_node_is_told_there() -> None:
+def test_newly_assigned_task_is_sent_to_its_node() -> None:
     desk = Desk("n")
     desk.open("n")
     assert desk.commit(task("t", "", TaskState.PENDING)) == []
@@ -339,7 +339,7 @@ def test_a_task_that_gets_a_node_is_told_there() -> None:
     assert [one.id for one in message.tasks] == ["t"]
 
 
-def test_what_a_node_should_know_of_itself() -> None:
+def test_node_is_sent_relevant_changes_to_its_own_object() -> None:
     desk = Desk("n")
     desk.open("n")
     node = desk.store.node("n")
@@ -356,7 +356,7 @@ def test_what_a_node_should_know_of_itself() -> None:
         assert message.managers == MANAGERS
 
 
-def test_whom_to_trust_is_told_with_when_the_swarm_said_so() -> None:
+def test_trust_roots_are_sent_with_their_timestamp_and_version() -> None:
     desk = Desk("n")
     desk.now = 200.0
     desk.open("n")
@@ -368,7 +368,7 @@ def test_whom_to_trust_is_told_with_when_the_swarm_said_so() -> None:
     assert desk.said()[0].trust == Trust(b"new root", as_of=(200.0, desk.store.version))
 
 
-def test_a_node_is_told_of_the_networks_that_it_is_on() -> None:
+def test_node_is_sent_its_networks() -> None:
     desk = Desk("n", "other")
     ingress, private = (Network(id=id, spec=NetworkSpec(name=id)) for id in ("ingress", "private"))
     desk.write(ingress, private, replace(desk.store.node("n"), attachments=on("ingress")))
@@ -388,7 +388,7 @@ def on(*networks: str) -> tuple[NetworkAttachment, ...]:
     return tuple(NetworkAttachment(one, ("10.0.0.2/24",)) for one in networks)
 
 
-def test_a_removed_node_is_told_and_forgotten() -> None:
+def test_removed_node_is_notified_and_forgotten() -> None:
     desk = Desk("n")
     session = desk.open("n")
     assert desk.commit(gone=(("node", "n"),)) == [
@@ -400,7 +400,7 @@ def test_a_removed_node_is_told_and_forgotten() -> None:
     assert isinstance(desk.said()[0], SessionRefused)
 
 
-def test_everyone_hears_of_new_managers() -> None:
+def test_manager_changes_are_sent_to_every_node() -> None:
     desk = Desk("n", "m", "without session")
     desk.open("n")
     desk.open("m")

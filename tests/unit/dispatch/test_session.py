@@ -56,7 +56,7 @@ def keys(message: Any) -> list[str]:
     return [one.id for one in message.dependencies]
 
 
-def test_the_first_message_has_everything_from_assigned_on() -> None:
+def test_first_message_has_all_assigned_tasks() -> None:
     session = new_session()
     tasks = [
         task("t1", "a", "c"),
@@ -130,7 +130,7 @@ def test_a_secret_released_and_needed_again_in_one_commit_stays() -> None:
     assert (keys(message), message.removed_dependencies) == ([], ())
 
 
-def test_a_task_that_came_and_went_leaves_nothing_but_its_end() -> None:
+def test_short_lived_task_is_sent_only_as_a_removal() -> None:
     store, session = make_store(), new_session()
     session.full([], store)
     session.changed(None, task("t1", "a"))
@@ -148,7 +148,7 @@ def test_a_dependency_that_is_gone_is_left_out() -> None:
     assert keys(message) == ["secret-a"]
 
 
-def test_a_full_message_forgets_what_was_said() -> None:
+def test_full_message_resets_the_session_state() -> None:
     store, session = make_store(), new_session()
     session.full([task("t1", "a")], store)
     session.changed(None, task("t2", "b"))
@@ -159,7 +159,7 @@ def test_a_full_message_forgets_what_was_said() -> None:
     assert session.difference(store) is None
 
 
-def test_an_agent_need_not_hear_its_own_words() -> None:
+def test_status_reported_by_the_agent_is_not_echoed_back() -> None:
     old = task("t1", state=TaskState.STARTING)
     assert is_stable(old, replace(old, state=TaskState.RUNNING, message="started"))
     assert not is_stable(old, replace(old, desired_state=TaskState.SHUTDOWN))

@@ -1,4 +1,4 @@
-"""What nodes hear of published services, and when they hear nothing."""
+"""Routing updates for published services, and the cases in which none are sent."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class Leader:
         }
 
 
-def test_every_node_hears_of_a_task_that_runs_and_of_its_end() -> None:
+def test_every_node_is_notified_when_a_backend_starts_or_ends() -> None:
     leader = Leader()
     leader.open("n1", "n2")
     [told] = {*leader.commit(WEB).values()}
@@ -82,7 +82,7 @@ def test_every_node_hears_of_a_task_that_runs_and_of_its_end() -> None:
     assert leaving["n2"] == Traffic(removed_backends=("t",))
 
 
-def test_who_comes_later_hears_all_of_it() -> None:
+def test_new_session_receives_the_full_routing_table() -> None:
     leader = Leader()
     leader.commit(WEB, TASK)
     told = leader.open("n2")["n2"]
@@ -91,21 +91,21 @@ def test_who_comes_later_hears_all_of_it() -> None:
     assert (len(told.frontends), len(told.backends)) == (1, 1)
 
 
-def test_released_versions_hear_nothing_and_get_no_traffic() -> None:
+def test_older_nodes_get_no_routing_updates_and_no_traffic() -> None:
     leader = Leader()
     assert leader.open("n1", "old") == {"n1": Traffic(full=True), "old": None}
     assert list(leader.commit(WEB)) == ["n1"]
     assert leader.commit(attrs.evolve(TASK, id="o", node_id="old")) == {"old": None}
 
 
-def test_what_is_not_published_costs_no_message() -> None:
+def test_unpublished_service_causes_no_routing_update() -> None:
     leader = Leader()
     leader.open("n1", "n2")
     assert leader.commit(attrs.evolve(WEB, endpoint=None)) == {}
     assert list(leader.commit(attrs.evolve(TASK, endpoint=None))) == ["n1"]
 
 
-def test_a_node_that_moved_takes_its_traffic_along() -> None:
+def test_backend_addresses_follow_a_node_address_change() -> None:
     leader = Leader()
     leader.open("n2")
     leader.commit(WEB, TASK)

@@ -40,7 +40,7 @@ def read(text: str) -> dict[str, Any]:
         ("mode: Global", {"mode": "global"}),
     ],
 )  # fmt: skip
-def test_values(text: str, value: dict[str, Any]) -> None:
+def test_values_are_converted_to_the_requested_type(text: str, value: dict[str, Any]) -> None:
     found = read(text)
     assert found == value
     assert all(type(one) in (str, int, bool, dict, tuple) for one in found.values())
@@ -61,7 +61,9 @@ def test_values(text: str, value: dict[str, Any]) -> None:
         ("mode: all", "f.yaml:1: mode: 'all' is not one of global, replicated", ""),
     ],
 )  # fmt: skip
-def test_what_is_refused(text: str, message: str, hint: str) -> None:
+def test_invalid_values_are_rejected_with_location_and_hint(
+    text: str, message: str, hint: str
+) -> None:
     with pytest.raises(InvalidArgument) as caught:
         read(text)
     assert str(caught.value).startswith(message)
@@ -76,7 +78,7 @@ def test_plain_data_is_read_alike_without_lines() -> None:
         Place({"labels": {"x": 1.5}}, "here").fields(READERS)
 
 
-def test_a_refusal_of_a_parser_gets_the_place() -> None:
+def test_parser_error_gets_the_file_line_and_path() -> None:
     def parse(text: str) -> int:
         raise InvalidArgument(f"invalid size: {text}", hint="write 512M")
 

@@ -49,21 +49,21 @@ def typed(node: Any) -> Any:
         ("a: |\n  x\ty\n  \tz\n", {"a": "x\ty\n\tz\n"}),
     ],
 )  # fmt: skip
-def test_documents(text: str, value: object) -> None:
+def test_documents_are_parsed_into_values(text: str, value: object) -> None:
     found = typed(read_document(text, "file.yaml"))
     assert repr(found) == repr(value)  # 1 is not 1.0, and not True
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-32"])
-def test_encodings(encoding: str) -> None:
+def test_common_encodings_are_detected(encoding: str) -> None:
     assert read_document("ä: 1\n".encode(encoding), "f") == {"ä": "1"}
 
 
-def test_files_that_were_joined_have_a_mark_in_the_middle() -> None:
+def test_byte_order_mark_in_the_middle_of_a_file_is_ignored() -> None:
     assert read_document("\ufeffa: 1\n\ufeffb: 2\n", "f") == {"a": "1", "b": "2"}
 
 
-def test_a_scalar_is_its_text_and_knows_where_it_stands() -> None:
+def test_scalar_keeps_its_source_text_and_position() -> None:
     found = read_document("a: 1\nlabels:\n  rack: 01\n  version: 1.10\n", "f.yaml")
     rack = found["labels"]["rack"]
     assert (rack, rack.value, rack.file, rack.line, rack.column) == ("01", 1, "f.yaml", 3, 9)
@@ -95,7 +95,7 @@ def test_a_scalar_is_its_text_and_knows_where_it_stands() -> None:
         (b"\xff\xfe\x00", "f:1: not UTF-16: byte 0x00"),
     ],
 )
-def test_what_is_refused_with_its_line(text: str | bytes, message: str) -> None:
+def test_malformed_documents_are_rejected_with_their_line(text: str | bytes, message: str) -> None:
     with pytest.raises(InvalidArgument) as caught:
         read_document(text, "f")
     assert str(caught.value).startswith(message)
@@ -118,7 +118,7 @@ def test_the_hint_says_what_to_do(text: str, hint: str) -> None:
     assert caught.value.hint.startswith(hint)
 
 
-def test_a_file_of_another_kind_is_refused_by_its_size() -> None:
+def test_oversized_file_is_rejected() -> None:
     with pytest.raises(InvalidArgument, match="f: larger than 32 MiB"):
         read_document(bytes(33 << 20), "f")
 
@@ -130,7 +130,7 @@ def test_aliases_cannot_make_millions_of_values_of_a_few_lines() -> None:
         read_document("\n".join(lines), "f")
 
 
-def test_several_documents_in_one_file() -> None:
+def test_multiple_documents_are_read_from_one_file() -> None:
     text = "# a title\n---\na: 1\n---\n# nothing here\n---\nb: 2\n...\n"
     assert read_documents(text, "f") == [{"a": "1"}, {"b": "2"}]
     assert read_documents("", "f") == [] and read_document("# nothing", "f") is None

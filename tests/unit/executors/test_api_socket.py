@@ -13,7 +13,9 @@ from pyswarm.model import Mount
 from pyswarm.model.states import MountType
 
 
-def test_the_source_of_a_mount(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_docker_socket_mount_resolves_to_the_right_source(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     docker = tmp_path / "docker.sock"
     monkeypatch.setattr(api_socket, "DOCKER_SOCKETS", (str(docker),))
     mount = Mount("/var/run/docker.sock", str(docker), type=MountType.BIND)

@@ -1,4 +1,4 @@
-"""The words of a volume's options: what stands in the place of a name, and what nobody sees."""
+"""Volume options: server name resolution and password masking."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pyswarm.executors.process import volume_mounts
 from pyswarm.executors.volume_options import mask_passwords
 
 
-def test_only_the_servers_own_word_gets_its_address(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_the_server_option_is_resolved_to_an_address(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(volume_mounts, "address_of", lambda name: f"<{name}>")
     words = "mountaddr=files,addr=files,ro"
     assert volume_mounts.resolve_server("nfs", ":/x", words) == (
@@ -23,7 +23,7 @@ def test_only_the_servers_own_word_gets_its_address(monkeypatch: pytest.MonkeyPa
     "words",
     ["password=hunter2", "user=a,pass=hunter2,ro", "pass2=hunter2", "password=a,password=hunter2"],
 )
-def test_no_password_is_told(words: str) -> None:
+def test_passwords_are_masked(words: str) -> None:
     assert "hunter2" not in mask_passwords(
         f"mount //files/x, data: {words}: permission denied", words
     )

@@ -83,7 +83,7 @@ def found(checker: Any, *seen: tuple[FakeHost, Any]) -> list[str]:
     return [v.invariant for host, effect in seen for v in checker.observe(1.0, host, effect)]
 
 
-def test_one_leader_a_term() -> None:
+def test_two_leaders_in_one_term_are_detected() -> None:
     fine = [(A, elected(1)), (B, elected(2)), (A, elected(3)), (A, elected(3))]
     assert found(OneLeaderPerTerm(), *fine) == []
     other = Observed("leader.resigned", {"term": 1})
@@ -91,7 +91,7 @@ def test_one_leader_a_term() -> None:
     assert found(OneLeaderPerTerm(), (A, elected(1)), (B, elected(1))) == ["one leader a term"]
 
 
-def test_equal_commits() -> None:
+def test_diverging_commits_are_detected() -> None:
     one, two = moved(TaskState.NEW, TaskState.PENDING), moved(TaskState.NEW, TaskState.ASSIGNED)
     assert found(SameCommits(), (A, published(1, one)), (B, published(1, one))) == []
     assert found(SameCommits(), (A, published(1, one)), (A, published(2, two))) == []
@@ -102,7 +102,7 @@ def test_equal_commits() -> None:
     assert found(SameCommits(), (A, Published(None, restored=True))) == []
 
 
-def test_equal_digests() -> None:
+def test_diverging_digests_are_detected() -> None:
     a, b = FakeHost("a", FakeMachine(16, "x")), FakeHost("b", FakeMachine(16, "y"))
     checker = SameCommits(digest_every=16)
     assert found(checker, (a, published(16)), (a, published(16))) == []
@@ -111,7 +111,7 @@ def test_equal_digests() -> None:
     assert found(checker, (gone_on, published(16))) == [], "looked at too late to say"
 
 
-def test_states_only_grow() -> None:
+def test_task_state_regression_is_detected() -> None:
     running, shut = TaskState.RUNNING, TaskState.SHUTDOWN
     assert found(ForwardOnly(), (A, published(1, moved(TaskState.NEW, running)))) == []
     assert found(ForwardOnly(), (A, published(1, moved(shut, running)))) == ["states only grow"]
@@ -125,7 +125,7 @@ def test_states_only_grow() -> None:
     assert found(ForwardOnly(), (A, published(1, deleted))) == []
 
 
-def test_time_never_goes_back() -> None:
+def test_decreasing_commit_timestamps_are_detected() -> None:
     checker = ForwardOnly()
     assert found(checker, (A, published(1, stamp=5.0)), (A, published(2, stamp=5.0))) == []
     assert found(checker, (B, published(1, stamp=4.0))) == [], "an old version on another member"
@@ -263,12 +263,12 @@ BAD: dict[str, tuple[str, tuple[Any, ...]]] = {
 
 
 @pytest.mark.parametrize("case", GOOD)
-def test_what_is_right(case: str) -> None:
+def test_valid_settled_stores_have_no_violations(case: str) -> None:
     assert check_settled(store_of(*GOOD[case])) == []
 
 
 @pytest.mark.parametrize("case", BAD)
-def test_what_is_wrong(case: str) -> None:
+def test_invalid_settled_stores_violate_the_expected_invariant(case: str) -> None:
     invariant, objects = BAD[case]
     store = store_of(*objects)
     always = ("addresses", "ports", "references", "reservations")
@@ -316,7 +316,7 @@ class Wakes(Counts):
         return cls(due=now + 5.0)
 
 
-def test_twins() -> None:
+def test_reconcilers_are_compared_with_rebuilt_copies() -> None:
     store, rng = store_of(node()), Rng(1)
     assert check_twins(store, 2.0, [Counts()], rng) == []
     [wrote] = check_twins(store, 2.0, [Writes()], rng)

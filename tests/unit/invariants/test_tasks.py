@@ -67,7 +67,7 @@ def made(thing: Any, because: Reason = WHY) -> Change:
     return Change(type(thing).__name__.lower(), None, thing, because)
 
 
-def test_too_many_slots_at_once() -> None:
+def test_exceeding_update_parallelism_is_detected() -> None:
     for parallelism, found in ((1, 1), (2, 0), (0, 0)):
         service = a_service(parallelism=parallelism)
         tasks = [made(coming_up(f"t{n}", service, n)) for n in (1, 2)]
@@ -83,7 +83,7 @@ def test_slots_that_are_up_do_not_count() -> None:
     assert observed(UpdatesTakeTheirTime(), *commits) == []
 
 
-def test_start_first_stops_nothing_too_early() -> None:
+def test_start_first_stopping_a_task_too_early_is_detected() -> None:
     code = Reason("update-old-task")
     for new_state, found in ((TaskState.STARTING, 1), (TaskState.RUNNING, 0)):
         service = a_service(order=str(UpdateOrder.START_FIRST))
@@ -94,7 +94,7 @@ def test_start_first_stops_nothing_too_early() -> None:
         assert len(observed(UpdatesTakeTheirTime(), *commits)) == found
 
 
-def test_secrets_sent_astray() -> None:
+def test_secrets_sent_to_the_wrong_node_are_detected() -> None:
     service = a_service()
     dependency = Dependency("secret", "s1", "key", Plain(b"x"))
     for state, found in ((TaskState.ASSIGNED, 0), (TaskState.FAILED, 1)):
@@ -117,7 +117,7 @@ def a_store(service: Service, *tasks: Task) -> Store:
     return store
 
 
-def test_the_end_of_a_life() -> None:
+def test_final_service_state_is_checked() -> None:
     service = replace(a_service(), update_status=None)
     running = a_task("t1", service, node_id="n1", state=TaskState.RUNNING)
     ended = [
@@ -139,7 +139,7 @@ def test_the_end_of_a_life() -> None:
     assert isinstance(moved.spec.mode, Replicated)
 
 
-def test_more_slots_than_were_approved() -> None:
+def test_updating_more_slots_than_approved_is_detected() -> None:
     for after, resumed_at, found in ((1, 0.0, 1), (2, 0.0, 0), (1, 30.0, 0)):
         service = a_service()
         status = attrs.evolve(service.update_status, held_at=20.0, resumed_at=resumed_at)
@@ -154,7 +154,7 @@ def test_more_slots_than_were_approved() -> None:
         assert len(list(check_approvals(store, commit))) == found
 
 
-def test_runs_that_come_twice_are_forgotten_or_overlap() -> None:
+def test_duplicate_missed_and_overlapping_runs_are_detected() -> None:
     spec = service_spec("report", image="report", schedule="* * * * *")
     status = JobStatus(scheduled_until=90.0)
     job = Service("report", spec, job_status=status)

@@ -1,4 +1,4 @@
-"""A connection with TLS: large amounts both ways, the end of it, and who is not believed."""
+"""TLS channels: large transfers in both directions, closing, and untrusted peers."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ async def received(stream: Channel, count: int) -> bytes:
     return data
 
 
-async def test_much_goes_both_ways_at_once() -> None:
+async def test_large_payloads_flow_in_both_directions_at_once() -> None:
     async with joined() as (one, other):
         got = []
 
@@ -73,7 +73,7 @@ async def test_much_goes_both_ways_at_once() -> None:
         assert other.peer_certificate
 
 
-async def test_a_close_is_told_behind_the_last_words() -> None:
+async def test_close_is_delivered_after_pending_data() -> None:
     async with joined() as (one, other):
         assert one.send(b"bye")
         one.close()
@@ -86,7 +86,7 @@ async def test_a_close_is_told_behind_the_last_words() -> None:
             await one.drain()
 
 
-async def test_whoever_waits_hears_of_a_close_here() -> None:
+async def test_local_close_wakes_a_waiting_reader() -> None:
     async with joined() as (one, _):
 
         async def wait() -> None:
@@ -100,14 +100,14 @@ async def test_whoever_waits_hears_of_a_close_here() -> None:
                 one.close()
 
 
-async def test_what_is_no_tls_breaks_the_connection() -> None:
+async def test_non_tls_data_breaks_the_connection() -> None:
     async with joined() as (one, other):
         one.sock.send(b"GET / HTTP/1.1\r\n\r\n" * 10)
         with pytest.raises(ssl.SSLError):
             await other.receive()
 
 
-async def test_a_stranger_is_not_believed_and_hears_why() -> None:
+async def test_untrusted_peer_is_rejected_with_a_tls_alert() -> None:
     problems: dict[str, BaseException | None] = {}
 
     async def shake(name: str, stream: Channel) -> None:

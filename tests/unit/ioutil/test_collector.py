@@ -1,4 +1,4 @@
-"""The collector's tuning: frozen while it lasts, thawed seldom and never by a leader."""
+"""Garbage collector tuning: objects are frozen periodically, and a leader never unfreezes."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 
 @pytest.mark.parametrize("leads", [False, True])
-def test_it_freezes_at_intervals_and_thaws_only_without_office(
+def test_collector_freezes_periodically_and_unfreezes_only_on_non_leaders(
     calls: list[str], leads: bool
 ) -> None:
     async def main() -> None:
@@ -69,7 +69,7 @@ async def test_the_survivors_of_any_full_collection_are_frozen() -> None:
 
 
 @pytest.mark.parametrize(("own", "tuned"), [(700, 3000), (0, 0), (50_000, 50_000)])
-async def test_it_raises_a_low_threshold_while_it_runs(
+async def test_low_gc_threshold_is_raised_and_restored(
     calls: list[str], own: int, tuned: int
 ) -> None:
     before = gc.get_threshold()

@@ -1,4 +1,4 @@
-"""Who has company, and who is alone."""
+"""Detecting whether callers are concurrent or sequential."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ def told(*visits: tuple[str, float]) -> list[bool]:
     return found
 
 
-def test_who_comes_again_and_again_is_alone() -> None:
+def test_repeated_calls_by_one_caller_are_not_concurrent() -> None:
     assert told(("a", 0), ("a", 0), ("a", SOON), ("a", LATER)) == [False] * 4
 
 
-def test_who_comes_soon_after_another_has_company() -> None:
+def test_call_soon_after_another_caller_is_concurrent() -> None:
     assert told(("a", 0), ("b", SOON)) == [False, True]
     assert told(("a", 0), ("b", LATER)) == [False, False]
 
 
-def test_company_lasts_a_moment_whoever_comes() -> None:
+def test_concurrency_hint_expires_after_a_short_time() -> None:
     visits = ("a", 0.0), ("b", SOON), ("b", SOON), ("b", SOON), ("b", LATER), ("b", SOON)
     assert told(*visits) == [False, True, True, True, False, False]
 

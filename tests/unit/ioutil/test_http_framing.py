@@ -138,20 +138,20 @@ def test_http_1_0_and_close_end_the_connection() -> None:
         assert answer.headers[b"connection"] == b"close"
 
 
-def test_the_same_answer_says_whether_its_connection_goes_on() -> None:
+def test_cached_response_gets_the_right_connection_header() -> None:
     last = GET.replace(b"\r\n\r\n", b"\r\nConnection: close\r\n\r\n")
     answers = exchanged(GET + GET + last, "GET", "GET", "GET")
     assert [answer.headers.get(b"connection") for answer in answers] == [None, None, b"close"]
     assert len({answer.body for answer in answers}) == 1
 
 
-def test_chunks_come_in() -> None:
+def test_chunked_request_body_is_read() -> None:
     head = b"POST /x HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n"
     (answer,) = exchanged(head + b"3\r\nabc\r\n4\r\ndefg\r\n0\r\n\r\n", "POST")
     assert json.loads(answer.body)["size"] == 7
 
 
-def test_a_client_may_wait_for_the_word_to_go_on() -> None:
+def test_expect_100_continue_is_supported() -> None:
     async def talk(stream: Any) -> None:
         head, body = post(b"abc", "Expect: 100-continue")[:-3], b"abc"
         await stream.send_all(head)
@@ -163,7 +163,7 @@ def test_a_client_may_wait_for_the_word_to_go_on() -> None:
     serve(talk)
 
 
-def test_a_bug_is_told_without_its_story(caplog: pytest.LogCaptureFixture) -> None:
+def test_handler_error_returns_500_without_details(caplog: pytest.LogCaptureFixture) -> None:
     first, second = exchanged(GET.replace(b"/x", b"/bug") + GET, "GET", "GET")
     assert (first.status, second.status) == (500, 200)
     assert b"LookupError" not in first.body
@@ -177,12 +177,12 @@ def test_an_answer_that_cannot_be_sent_ends_its_connection_alone(
     assert "LocalProtocolError" in caplog.text
 
 
-def test_who_asks_for_another_protocol_is_answered_in_this_one() -> None:
+def test_unsupported_upgrade_request_gets_a_normal_response() -> None:
     first, second = exchanged(GET[:-2] + b"Upgrade: tcp\r\n\r\n" + GET, "GET", "GET")
     assert (first.status, second.status) == (200, 200)
 
 
-def test_a_client_that_sends_on_still_hears_why_not() -> None:
+def test_client_that_keeps_sending_still_receives_the_error() -> None:
     async def talk(stream: Any) -> None:
         await stream.send_all(b"rubbish\r\n\r\n")
         assert (await stream.receive_some(65536)).startswith(b"HTTP/1.1 400 ")
@@ -275,7 +275,7 @@ def test_dripping_bytes_does_not_extend_the_time_of_a_head() -> None:
     serve(talk)
 
 
-def test_a_handler_may_take_its_time() -> None:
+def test_slow_handler_is_not_timed_out() -> None:
     async def slow(*_: Any) -> Response:
         await trio.sleep(httpserver.BODY_TIMEOUT_S * 3)
         return json_answer("done")
@@ -400,7 +400,7 @@ PIECES = [
 
 @settings(max_examples=60)
 @given(st.lists(st.one_of(st.binary(max_size=60), st.sampled_from(PIECES)), max_size=8))
-def test_no_bytes_make_the_server_fail(parts: list[bytes]) -> None:
+def test_arbitrary_bytes_never_cause_a_server_error(parts: list[bytes]) -> None:
     async def talk(stream: Any) -> None:
         await stream.send_all(b"".join(parts))
         await stream.send_eof()

@@ -36,7 +36,7 @@ async def fail() -> None:
     raise NotFound("gone")
 
 
-async def test_a_call_runs_over_there() -> None:
+async def test_call_runs_on_the_other_loop() -> None:
     async with own_loop("over there") as loop:
         assert await loop.run(where) == "over there"
         assert await trio_loop().run(where) != "over there"
@@ -54,7 +54,7 @@ async def test_a_call_runs_over_there() -> None:
     assert "over there" not in [thread.name for thread in threading.enumerate()]
 
 
-async def test_what_cancels_the_caller_goes_before_the_error_that_follows_from_it() -> None:
+async def test_caller_cancellation_takes_precedence_over_the_resulting_error() -> None:
     home = trio.lowlevel.current_trio_token()
     async with own_loop() as there:
         for loop in (trio_loop(), there):
@@ -71,7 +71,7 @@ async def test_what_cancels_the_caller_goes_before_the_error_that_follows_from_i
             assert scope.cancelled_caught
 
 
-async def test_cancelling_the_caller_cancels_over_there() -> None:
+async def test_cancelling_the_caller_cancels_the_remote_call() -> None:
     """And waits until it is over there too."""
     ended = []
 
@@ -88,7 +88,7 @@ async def test_cancelling_the_caller_cancels_over_there() -> None:
         assert ended == ["over there"]
 
 
-async def test_the_end_of_the_loop_ends_its_calls() -> None:
+async def test_stopping_the_loop_fails_pending_and_later_calls() -> None:
     """A caller is told, one that comes later too."""
     told = []
 
@@ -127,7 +127,7 @@ class Numbers:
         self.closed += 1
 
 
-async def test_streams_end_and_let_go() -> None:
+async def test_stream_source_is_closed_exactly_once() -> None:
     """Read to the end, left early, closed by hand, or never begun: closed once each time."""
     loop = trio_loop()
     source = Numbers()

@@ -20,13 +20,13 @@ def take(pool: AddressPool, count: int) -> list[str]:
     return [pool.allocate() for _ in range(count)]
 
 
-def test_the_guides_two_pools() -> None:
+def test_two_pools_from_dockers_guide_allocate_as_documented() -> None:
     pool = AddressPool(["10.20.0.0/16", "10.30.0.0/16"], 26)
     assert pool.allocate_last() == "10.30.255.192/26"
     assert take(pool, 2) == ["10.20.0.0/26", "10.20.0.64/26"]
 
 
-def test_docker_defaults() -> None:
+def test_default_pool_matches_docker() -> None:
     assert take(AddressPool(), 2) == ["10.0.0.0/24", "10.0.1.0/24"]
     assert AddressPool(()).allocate_last() == "10.255.255.0/24"
 
@@ -36,7 +36,7 @@ def test_pools_are_used_in_the_order_given() -> None:
     assert take(pool, 4) == ["172.30.0.0/28", "172.30.0.16/28", "10.50.0.0/28", "10.50.0.16/28"]
 
 
-def test_exhausted_names_the_pools_and_takes_nothing() -> None:
+def test_exhaustion_error_names_the_pools_and_allocates_nothing() -> None:
     pool = AddressPool(["10.40.0.0/30", "10.41.0.0/30"], 30)
     take(pool, 2)
     with pytest.raises(PoolExhausted, match="fully subnetted") as refused:
@@ -58,7 +58,7 @@ def test_a_released_subnet_is_the_lowest_again() -> None:
 
 
 @pytest.mark.parametrize("size", [8, 9, 13, 17, 23, 25, 29, 30, 31, 32])
-def test_any_prefix_length(size: int) -> None:
+def test_any_prefix_length_is_supported(size: int) -> None:
     pool = AddressPool(["10.0.0.0/8"], size)
     blocks = 1 << (size - 8)
     assert pool.free_count() == blocks
@@ -96,7 +96,7 @@ def test_overlaps_are_refused(asked: str) -> None:
     assert list(pool) == ["10.20.0.0/24"]
 
 
-def test_one_subnet_over_all_pools() -> None:
+def test_one_subnet_can_cover_all_pools() -> None:
     pool = AddressPool(["10.20.0.0/16", "10.30.0.0/16"])
     pool.allocate("10.0.0.0/8")
     with pytest.raises(PoolExhausted):
@@ -114,7 +114,7 @@ def test_overlapping_pools_give_a_subnet_once() -> None:
         pool.allocate()
 
 
-def test_ipv6() -> None:
+def test_ipv6_pools_allocate_subnets() -> None:
     pool = AddressPool(["fd00:1::/48"], 64)
     assert take(pool, 2) == ["fd00:1::/64", "fd00:1:0:1::/64"]
     assert pool.allocate_last() == "fd00:1:0:ffff::/64"
@@ -125,7 +125,7 @@ def test_ipv6() -> None:
         pool.allocate("fd00::/16")
 
 
-def test_release_of_what_is_not_leased() -> None:
+def test_releasing_an_unleased_subnet_is_rejected() -> None:
     pool = AddressPool(["10.20.0.0/16"])
     pool.allocate()
     for unknown in ("10.20.1.0/24", "10.20.0.0/25", "10.20.0.0/16"):
@@ -139,7 +139,7 @@ def test_release_of_what_is_not_leased() -> None:
 @pytest.mark.parametrize(
     "text", ["10.0.0.0", "10.0.0.0/33", "300.1.1.0/24", "x/8", "10.0.0.0/", ""]
 )
-def test_what_is_no_subnet(text: str) -> None:
+def test_malformed_subnet_is_rejected(text: str) -> None:
     with pytest.raises(InvalidArgument) as refused:
         AddressPool().allocate(text)
     assert str(refused.value) == f"ipam configuration: invalid subnet {text}"
@@ -178,7 +178,7 @@ def test_pools_that_swarm_init_accepts() -> None:
     check_pools(["10.20.0.0/24"])
 
 
-def test_a_pool_checks_itself() -> None:
+def test_constructor_rejects_invalid_pools() -> None:
     with pytest.raises(InvalidPool, match="Subnet size is too small for pool: 24"):
         AddressPool(["10.20.0.0/25"])
     with pytest.raises(InvalidPool, match="invalid base pool"):
@@ -205,7 +205,7 @@ def test_rollback_leaves_nothing_behind() -> None:
     assert len(journal) == 0
 
 
-def test_all_networks_of_the_default_pool() -> None:
+def test_default_pool_can_be_fully_allocated_and_released() -> None:
     pool = AddressPool()
     assert take(pool, 65536)[-1] == "10.255.255.0/24"
     with pytest.raises(PoolExhausted):

@@ -21,7 +21,7 @@ WEB = Holder("web", "rqo7s5u6y8kzpssszecrc3jc3")
 DB = Holder("db", "x4nx141d0ci9pssszecrc3jc3")
 
 
-def test_the_recorded_order() -> None:
+def test_ports_are_allocated_in_the_recorded_order() -> None:
     ports = PortAllocator()
     given = [ports.allocate("tcp", holder=WEB) for _ in range(3)]
     assert given == [30000, 30001, 30002]
@@ -49,7 +49,7 @@ def test_a_conflict_names_the_holder() -> None:
     )
 
 
-def test_the_range_ends_and_wraps() -> None:
+def test_dynamic_port_range_wraps_and_can_be_exhausted() -> None:
     ports = PortAllocator()
     assert [ports.allocate("sctp", holder=WEB) for _ in range(2768)][-1] == 32767
     with pytest.raises(PortsExhausted, match="no sctp port between 30000 and 32767"):
@@ -58,7 +58,7 @@ def test_the_range_ends_and_wraps() -> None:
     assert ports.allocate("sctp", holder=WEB) == 31234
 
 
-def test_what_is_refused() -> None:
+def test_invalid_allocations_and_releases_are_rejected() -> None:
     ports = PortAllocator()
     with pytest.raises(InvalidArgument, match="invalid protocol 'icmp'"):
         ports.allocate("icmp", 1, holder=WEB)
@@ -70,7 +70,7 @@ def test_what_is_refused() -> None:
     assert len(ports) == 0
 
 
-def test_restore_goes_on_after_the_youngest_dynamic_port() -> None:
+def test_restore_continues_after_the_newest_dynamic_port() -> None:
     ports = PortAllocator()
     leases = [
         PortLease("tcp", 30007, WEB, dynamic=True),
@@ -101,7 +101,7 @@ def test_ports_roll_back() -> None:
     assert ports.allocate("tcp", holder=DB) == ports.allocate("udp", holder=DB) == 30000
 
 
-def test_vxlan_ids() -> None:
+def test_vxlan_ids_start_at_4096_and_are_unique() -> None:
     ids = VxlanIds()
     assert [ids.allocate() for _ in range(2)] == [4096, 4097]
     assert ids.allocate(7) == 7

@@ -40,7 +40,7 @@ def recorded_order(steps: list[dict[str, Any]]) -> list[str]:
 
 
 @pytest.mark.parametrize("title", ["two_pools_26", "one_pool_16", "two_pools_exhaust", "default"])
-def test_networks_count_as_recorded(title: str) -> None:
+def test_subnets_are_allocated_in_the_recorded_order(title: str) -> None:
     words = shlex.split(RECORDS[title]["init"])
     size = options(words, "--default-addr-pool-mask-length") or ["24"]
     pool = AddressPool(options(words, "--default-addr-pool"), int(size[0]))
@@ -55,7 +55,7 @@ def test_networks_count_as_recorded(title: str) -> None:
             pool.allocate()
 
 
-def test_gateways_as_recorded() -> None:
+def test_gateways_match_the_recording() -> None:
     seen = 0
     for data in RECORDS.values():
         for step in data["steps"]:

@@ -22,7 +22,7 @@ def take(subnet: Subnet, count: int) -> list[str]:
     return [subnet.allocate() for _ in range(count)]
 
 
-def test_gateway_first_then_serially() -> None:
+def test_gateway_is_allocated_first_then_addresses_in_order() -> None:
     subnet = Subnet("10.0.1.0/24")
     assert subnet.gateway == "10.0.1.1"
     assert take(subnet, 3) == ["10.0.1.2", "10.0.1.3", "10.0.1.4"]
@@ -89,7 +89,9 @@ def test_the_gateway_begins_the_range(range: str, gateway: str) -> None:
         ("fd00::5/128", "fd00::5", []),
     ],
 )
-def test_small_subnets(cidr: str, gateway: str, rest: list[str]) -> None:
+def test_small_subnets_allocate_every_usable_address(
+    cidr: str, gateway: str, rest: list[str]
+) -> None:
     subnet = Subnet(cidr)
     assert subnet.gateway == gateway
     assert take(subnet, len(rest)) == rest
@@ -97,7 +99,7 @@ def test_small_subnets(cidr: str, gateway: str, rest: list[str]) -> None:
         subnet.allocate()
 
 
-def test_an_address_by_name() -> None:
+def test_specific_address_can_be_allocated_once() -> None:
     subnet = Subnet("10.0.1.0/24")
     assert subnet.allocate("10.0.1.3") == "10.0.1.3"
     for taken in ("10.0.1.3", "10.0.1.1", "10.0.1.0", "10.0.1.255"):
@@ -113,14 +115,14 @@ def test_an_address_by_name() -> None:
 
 
 @pytest.mark.parametrize("address", ["10.0.1.9", "10.0.1.1", "10.0.1.0", "10.0.1.255"])
-def test_release_of_what_is_not_leased(address: str) -> None:
+def test_releasing_an_unleased_address_is_rejected(address: str) -> None:
     subnet = Subnet("10.0.1.0/24")
     with pytest.raises(NotLeased):
         subnet.release(address)
 
 
 @pytest.mark.parametrize("gateway", ["10.0.1.0", "10.0.1.255"])
-def test_the_gateway_is_a_host(gateway: str) -> None:
+def test_gateway_address_cannot_be_allocated(gateway: str) -> None:
     with pytest.raises(AddressInUse):
         Subnet("10.0.1.0/24", gateway=gateway)
 
@@ -144,7 +146,7 @@ def test_the_gateway_is_a_host(gateway: str) -> None:
         (("10.0.0.0/24", "fd00::1"), "subnet 10.0.0.0/24 does not contain gateway fd00::1"),
     ],
 )
-def test_what_no_network_can_have(config: tuple[str, ...], message: str) -> None:
+def test_invalid_subnet_configuration_is_rejected(config: tuple[str, ...], message: str) -> None:
     for refuse in (check_ipam_config, Subnet):
         with pytest.raises(InvalidArgument) as refused:
             refuse(*config)
@@ -152,7 +154,7 @@ def test_what_no_network_can_have(config: tuple[str, ...], message: str) -> None
 
 
 @pytest.mark.parametrize("cidr", ["10.0.0.0/8", "fd00::/64", "::/0"])
-def test_a_large_subnet_costs_what_is_used(cidr: str) -> None:
+def test_memory_of_a_large_subnet_is_proportional_to_use(cidr: str) -> None:
     subnet = Subnet(cidr)
     take(subnet, 3000)
     serial = subnet._serial
@@ -162,7 +164,7 @@ def test_a_large_subnet_costs_what_is_used(cidr: str) -> None:
     assert subnet.used == 3000
 
 
-def test_restore_goes_on_after_the_youngest() -> None:
+def test_restore_continues_after_the_newest_address() -> None:
     subnet = Subnet("10.0.1.0/24")
     subnet.restore(["10.0.1.9/24", "10.0.1.20", "10.0.1.4"])
     assert subnet.next_from == "10.0.1.5"

@@ -1,4 +1,4 @@
-"""Services in one call."""
+"""Building a service spec from keyword arguments."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ from pyswarm.model import (
 build: Any = service_spec
 
 
-def test_everything_at_once() -> None:
+def test_all_keywords_together_build_the_expected_spec() -> None:
     spec = service_spec(
         "web",
         image="nginx:1",
@@ -119,7 +119,7 @@ def test_everything_at_once() -> None:
     )
 
 
-def test_what_is_not_said_is_not_set() -> None:
+def test_omitted_keywords_leave_fields_unset() -> None:
     assert service_spec("web", image="nginx") == ServiceSpec(
         "web", TaskSpec(ContainerSpec("nginx"))
     )
@@ -136,7 +136,7 @@ def test_what_is_not_said_is_not_set() -> None:
         ({}, Replicated(1)),
     ],
 )
-def test_modes(options: dict[str, Any], mode: Any) -> None:
+def test_keywords_select_the_service_mode(options: dict[str, Any], mode: Any) -> None:
     assert build("web", **options).mode == mode
 
 
@@ -182,11 +182,11 @@ def test_handles_and_objects_are_references() -> None:
     ],
     ids=str,
 )
-def test_nonsense_is_refused(options: dict[str, Any]) -> None:
+def test_invalid_values_are_rejected(options: dict[str, Any]) -> None:
     with pytest.raises(InvalidArgument):
         build("web", **options)
 
 
-def test_keywords_that_do_not_exist_are_the_programmers() -> None:
+def test_unknown_keyword_raises_type_error() -> None:
     with pytest.raises(TypeError, match="colour"):
         build("web", colour="red")

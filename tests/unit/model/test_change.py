@@ -1,4 +1,4 @@
-"""Docker's add and remove forms, one by one, and what contradicts itself."""
+"""Docker's add and remove forms for service updates, and contradictory combinations."""
 
 from __future__ import annotations
 
@@ -69,7 +69,9 @@ SPEC = service_spec(
         ({"sysctl_add": {"a": "b"}}, "sysctls", {"a": "b"}),
     ],
 )  # fmt: skip
-def test_of_the_container(forms: dict[str, Any], read: str, expected: object) -> None:
+def test_add_and_remove_forms_change_container_fields(
+    forms: dict[str, Any], read: str, expected: object
+) -> None:
     changed = apply_forms(SPEC, forms)
     assert getattr(changed.task.container, read) == expected
     restored = attrs.evolve(
@@ -84,7 +86,7 @@ def test_of_the_container(forms: dict[str, Any], read: str, expected: object) ->
     assert restored == SPEC, "nothing else changed"
 
 
-def test_of_the_rest() -> None:
+def test_add_and_remove_forms_change_other_spec_fields() -> None:
     changed = apply_forms(
         SPEC,
         {
@@ -169,13 +171,15 @@ def test_a_part_that_is_missing_is_made_only_when_needed() -> None:
         ({"secret_add": "source=a,mode=9x"}, InvalidArgument, "invalid mode specified: '9x'"),
     ],
 )  # fmt: skip
-def test_refused(forms: dict[str, Any], error: type[Exception], text: str) -> None:
+def test_invalid_forms_are_rejected(
+    forms: dict[str, Any], error: type[Exception], text: str
+) -> None:
     with pytest.raises(error) as caught:
         apply_forms(SPEC, forms)
     assert str(caught.value).startswith(text)
 
 
-def test_a_whole_and_its_forms_contradict_each_other() -> None:
+def test_field_cannot_be_combined_with_its_add_or_remove_form() -> None:
     with pytest.raises(InvalidArgument, match="env and env_add contradict each other"):
         split_forms({"env": {"A": "1"}, "env_add": {"B": "2"}})
     assert split_forms({"image": "x", "env_add": "A=1"}) == ({"image": "x"}, {"env_add": "A=1"})

@@ -1,4 +1,4 @@
-"""The readable form."""
+"""Conversion between model objects and readable dicts."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ SPEC = service_spec(
 )
 
 
-def test_words_and_no_defaults() -> None:
+def test_to_dict_uses_names_and_omits_defaults() -> None:
     assert to_dict(SPEC) == {
         "format": 1,
         "name": "web",
@@ -38,7 +38,7 @@ def test_words_and_no_defaults() -> None:
     }
 
 
-def test_through_json_and_back() -> None:
+def test_values_round_trip_through_json() -> None:
     secret = Secret("x", SecretSpec("s"), Sealed(1, b"\x00\xff", b"c", 3, b"d"))
     swarm = Swarm("c", network_keys=(b"\x01", b"\x02"), unlock_key=b"k")
     for value in (SPEC, secret, swarm):
@@ -48,7 +48,7 @@ def test_through_json_and_back() -> None:
 TASK = {"id": "t", "service_id": "s", "spec": {}}
 
 
-def test_a_swarms_own_format_is_another() -> None:
+def test_swarm_format_does_not_clash_with_the_dict_format() -> None:
     data = to_dict(Swarm("c", format=7))
     assert data == {"format": 1, "id": "c", "swarm_format": 7}
     assert from_dict(Swarm, data).format == 7
@@ -101,13 +101,13 @@ def _service(**task: Any) -> dict[str, Any]:
         ),
     ],
 )
-def test_the_path_of_what_is_wrong(cls: type, data: Any, text: str) -> None:
+def test_errors_include_the_path_of_the_invalid_value(cls: type, data: Any, text: str) -> None:
     with pytest.raises(InvalidArgument) as caught:
         from_dict(cls, data)
     assert caught.value.message.startswith(text)
 
 
-def test_what_a_node_says_of_itself() -> None:
+def test_node_description_round_trips_completely() -> None:
     """All of it (spec: objects, 4): its trust, its mode, its storage plugins too."""
     said = NodeDescription(
         hostname="box",

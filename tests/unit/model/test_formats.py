@@ -1,4 +1,4 @@
-"""What a node of an older version is not told, and what it is told instead."""
+"""Fields of newer formats are withheld from nodes of older versions."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class Outer:
 PLAIN = Outer(Inner("a"), (Inner("b"), Inner("c")), Inner("d"))
 
 
-def test_what_came_later_is_left_out_wherever_it_is() -> None:
+def test_newer_fields_are_stripped_at_every_depth() -> None:
     coloured = Outer(
         Inner("a", "red"), (Inner("b"), Inner("c", "green")), Inner("d", "blue"), size=8
     )
@@ -49,7 +49,7 @@ def test_what_came_later_is_left_out_wherever_it_is() -> None:
         (Outer(Inner("a"), maybe=Inner("d", "blue")), "Inner.colour"),
     ],
 )
-def test_who_asks_for_it_too_early_is_told_its_name(said: Outer, name: str) -> None:
+def test_using_a_newer_field_before_the_upgrade_names_the_field(said: Outer, name: str) -> None:
     check_within(said, FORMAT)
     check_within(PLAIN, FORMAT - 1)
     with pytest.raises(FailedPrecondition, match=name) as caught:
@@ -57,7 +57,7 @@ def test_who_asks_for_it_too_early_is_told_its_name(said: Outer, name: str) -> N
     assert caught.value.hint.startswith("upgrade the managers")
 
 
-def test_a_node_says_what_it_reads() -> None:
+def test_node_description_reports_the_supported_format() -> None:
     described = introduced(NodeDescription(hostname="n", engine_labels={"zone": "a"}))
     assert format_of(described) == FORMAT
     assert described.engine_labels["zone"] == "a"

@@ -29,7 +29,7 @@ DIGEST = "sha256:" + "0a" * 32
         ("UPPER/a", "UPPER/a:latest", "UPPER/a:latest"),  # a capital letter makes it a domain
     ],
 )
-def test_forms(text: str, printed: str, full: str) -> None:
+def test_references_are_parsed_and_printed(text: str, printed: str, full: str) -> None:
     image = ImageReference.parse(text).tagged
     assert (str(image), image.full) == (printed, full)
     assert ImageReference.parse(printed) == image == ImageReference.parse(full)
@@ -52,7 +52,7 @@ def test_forms(text: str, printed: str, full: str) -> None:
         ("a" * 64, None),
     ],
 )
-def test_refusals(text: str, problem: str | None) -> None:
+def test_invalid_references_are_rejected(text: str, problem: str | None) -> None:
     with pytest.raises(InvalidArgument) as caught:
         ImageReference.parse(text)
     if problem is None:
@@ -70,7 +70,7 @@ def test_pinning_keeps_the_tag() -> None:
         image.pinned("latest")
 
 
-def test_a_registry_that_no_host_can_be_is_named() -> None:
+def test_invalid_registry_host_is_named_in_the_hint() -> None:
     for text in ("my_registry.local/app", "my_registry:5000/app"):
         with pytest.raises(InvalidArgument, match="invalid reference format") as refused:
             ImageReference.parse(text)
@@ -90,7 +90,7 @@ REFERENCES = st.builds(
 @settings(max_examples=200)
 @given(REFERENCES)
 @example("my_registry.local/app")
-def test_what_is_printed_means_the_same(text: str) -> None:
+def test_printed_reference_parses_to_the_same_image(text: str) -> None:
     if not is_image_reference(text):
         first, slash, _ = text.partition("/")
         no_host = slash and "." in first and "_" in first  # a registry's name that no host can have
@@ -112,7 +112,7 @@ def test_any_text_is_a_reference_or_refused(text: str) -> None:
     assert ImageReference.parse(str(image)) == image
 
 
-def test_a_refused_text_is_not_kept() -> None:
+def test_rejected_reference_is_not_cached() -> None:
     """It may be as long as a whole request."""
 
     class Text(str):

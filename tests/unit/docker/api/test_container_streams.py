@@ -1,4 +1,4 @@
-"""Attaching to a task, its processes, what it uses, its end: what is asked for, and the shapes."""
+"""The attach, top, stats and wait endpoints of containers: requests and response shapes."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def streamed(method: str, target: str) -> Streamed:
     return answer
 
 
-def test_attaching() -> None:
+def test_attach_upgrades_the_connection_and_frames_output() -> None:
     found = streamed("POST", "/v1.42/containers/t1/attach?stream=1&stdout=1&stdin=1")
     assert found.takes_over
     assert found.source == ReadLocalLogs(
@@ -87,7 +87,7 @@ def test_a_log_that_is_not_kept_cannot_be_read() -> None:
     assert streamed("POST", "/containers/t4/attach?stream=1&stdout=1").takes_over
 
 
-def test_logs_that_lack_some_say_so_at_their_end() -> None:
+def test_incomplete_logs_end_with_a_notice() -> None:
     text = b"Error grabbing logs: rpc error: code = Unknown desc = node n is not available\n"
     missing = LogsMissing("node n is not available")
     framed = streamed("GET", "/containers/t1/logs?stdout=1").encode(missing)
@@ -95,7 +95,7 @@ def test_logs_that_lack_some_say_so_at_their_end() -> None:
     assert streamed("GET", "/containers/t2/logs?stdout=1").encode(missing) == text
 
 
-def test_what_tasks_do_not_support_is_refused_with_the_reason() -> None:
+def test_unsupported_container_operations_return_501_with_a_reason() -> None:
     status, text = told(ask("POST", "/containers/t1/start")[0])
     assert status == 501 and "makes no containers" in text
     for method in ("GET", "PUT"):
@@ -103,7 +103,7 @@ def test_what_tasks_do_not_support_is_refused_with_the_reason() -> None:
         assert status == 501 and text.endswith("copy the files on the host")
 
 
-def test_processes() -> None:
+def test_top_lists_the_processes_of_a_task() -> None:
     answer, asked = ask("GET", "/containers/t1/top")
     assert told(answer) == (
         200,
@@ -127,11 +127,11 @@ def test_processes() -> None:
         ("?stream=false&one-shot=1", WatchUsage("t1", once=True)),
     ],
 )
-def test_how_usage_is_watched(query: str, source: WatchUsage) -> None:
+def test_stats_query_selects_the_streaming_mode(query: str, source: WatchUsage) -> None:
     assert streamed("GET", f"/containers/t1/stats{query}").source == source
 
 
-def test_usage_as_docker_stats_reads_it() -> None:
+def test_stats_have_the_shape_that_docker_stats_reads() -> None:
     encode = streamed("GET", "/containers/t1/stats").encode
     first = Sample(at=NOW, cpu_seconds=1.0, memory_bytes=5, processes=2, host_cpu_seconds=100.0)
     then = Sample(at=NOW + 1, cpu_seconds=1.5, memory_bytes=6, processes=3, host_cpu_seconds=102.0)
@@ -149,14 +149,14 @@ def test_usage_as_docker_stats_reads_it() -> None:
     assert "system_cpu_usage" not in alone["precpu_stats"]
 
 
-def test_what_does_not_run_uses_nothing() -> None:
+def test_stopped_container_has_empty_stats() -> None:
     status, shown = told(ask("GET", "/containers/t3/stats")[0])
     assert (status, shown["read"], shown["memory_stats"]) == (200, "0001-01-01T00:00:00Z", {})
     refused = told(ask("GET", "/containers/t1/stats?one-shot=1")[0])
     assert refused == (400, "cannot have stream=true and one-shot=true")
 
 
-def test_waiting() -> None:
+def test_wait_validates_its_condition_by_api_version() -> None:
     assert streamed("POST", "/containers/t1/wait?condition=removed").source == AwaitEnd("t1")
     refused = told(ask("POST", "/containers/t1/wait?condition=bogus")[0])
     assert refused == (400, 'invalid condition: "bogus"')

@@ -11,7 +11,7 @@ PAGE = Path(__file__).parents[4] / "docs" / "docker.md"
 TEXT = PAGE.read_text(encoding="utf-8")
 
 
-def test_its_numbers_are_ours() -> None:
+def test_documented_limits_match_the_code() -> None:
     assert (
         f"{httpserver.HEAD_BYTES_MAX // 1024} KiB, within {httpserver.HEAD_TIMEOUT_S:g} s" in TEXT
     )

@@ -96,7 +96,7 @@ def test_an_older_engine_has_the_networks_of_tasks_elsewhere(mirror: Mirror) -> 
     assert in_version(call, (1, 29), None) is call
 
 
-def test_networks_beside_the_template_are_those_of_the_tasks() -> None:
+def test_top_level_networks_are_read_as_task_networks() -> None:
     told = answers()
     for service in told[Look("service")]:
         networks = service["Spec"]["TaskTemplate"].pop("Networks", None)

@@ -1,4 +1,4 @@
-"""Commands beside tasks: what may be asked for, what the runtime is told, texts and shapes."""
+"""The exec endpoints: validation, calls to the runtime, messages and response shapes."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def refused(method: str, target: str, body: Any = None, known: Exec | None = CRE
     return told(ask(method, target, body, known)[0])
 
 
-def test_creating_one() -> None:
+def test_exec_create_returns_an_id_and_passes_on_the_command() -> None:
     body = {
         "Cmd": ["sh", "-c", "x"],
         "Env": ["A=1", "B"],
@@ -89,11 +89,11 @@ def test_creating_one() -> None:
         ),
     ],
 )
-def test_what_cannot_be_created(target: str, body: Any, answer: Any) -> None:
+def test_invalid_exec_create_is_rejected(target: str, body: Any, answer: Any) -> None:
     assert refused("POST", target, body) == answer
 
 
-def test_starting_it_with_its_streams_on_the_connection() -> None:
+def test_attached_exec_start_streams_on_the_connection() -> None:
     found, _ = ask("POST", f"/exec/{ID}/start", {"Detach": False, "Tty": False})
     assert isinstance(found, Streamed)
     assert (found.source, found.takes_over) == (RunExec(ID), True)
@@ -109,7 +109,7 @@ def test_starting_it_with_its_streams_on_the_connection() -> None:
     assert found.content_type == RAW
 
 
-def test_starting_it_alone() -> None:
+def test_detached_exec_start_returns_at_once() -> None:
     answer, asked = ask("POST", f"/exec/{ID}/start", {"Detach": True})
     assert told(answer)[0] == 200
     assert asked[-1] == Local("start_exec", (ID,))
@@ -131,11 +131,11 @@ def test_starting_it_alone() -> None:
         (attrs.evolve(CREATED, task_id="gone"), (404, f"No such container: {ID}")),
     ],
 )
-def test_what_cannot_be_started(known: Exec | None, answer: Any) -> None:
+def test_invalid_exec_start_is_rejected(known: Exec | None, answer: Any) -> None:
     assert refused("POST", f"/exec/{ID}/start", {}, known) == answer
 
 
-def test_looking_at_it() -> None:
+def test_exec_inspect_shows_state_and_exit_code() -> None:
     shown = refused("GET", f"/exec/{ID}/json")[1]
     assert shown == {
         "ID": ID,
@@ -165,7 +165,7 @@ def test_looking_at_it() -> None:
     assert refused("GET", "/exec/x/json", known=None) == (404, "No such exec instance: x")
 
 
-def test_telling_its_terminal_a_size() -> None:
+def test_exec_resize_validates_and_forwards_the_size() -> None:
     runs = attrs.evolve(CREATED, has_begun=True)
     answer, asked = ask("POST", f"/exec/{ID}/resize?h=24&w=80", known=runs)
     assert (told(answer)[0], asked[-1]) == (200, Local("resize_exec", (ID, 24, 80)))

@@ -1,4 +1,4 @@
-"""Whatever is asked, the API has an answer of its table: never a bug, never a story of Python's.
+"""Fuzzed requests get a documented response, never an internal error or a traceback.
 
 Requests are drawn from the routes: real paths with odd parameters, queries and bodies; and from
 the recorded ones (golden/errors.jsonl) with one value of their bodies replaced. They are asked of a
@@ -171,7 +171,7 @@ async def running(host: Host) -> str:
 @pytest.mark.hypothesis
 @pytest.mark.parametrize("in_a_swarm", [False, True])
 @pytest.mark.long
-def test_whatever_is_asked(
+def test_fuzzed_requests_never_cause_an_internal_error(
     in_a_swarm: bool, tmp_path_factory: pytest.TempPathFactory, caplog: pytest.LogCaptureFixture
 ) -> None:
     @settings(max_examples=EXAMPLES)

@@ -110,13 +110,13 @@ def filters(**words: Any) -> str:
 # -- containers
 
 
-def test_an_id_is_made_from_the_task_where_there_is_none() -> None:
+def test_container_id_is_derived_from_the_task_if_missing() -> None:
     assert len(container_id("t1")) == 64
     assert container_id("t1") == container_id("t1", "t1") != container_id("t2")
     assert container_id("t1", "c" * 64) == "c" * 64
 
 
-def test_a_row(node: Node) -> None:
+def test_container_list_shows_a_task_as_a_row(node: Node) -> None:
     status, rows = node.told("GET", "/v1.41/containers/json")
     assert (status, len(rows)) == (200, 1)
     row = rows[0]
@@ -165,7 +165,7 @@ def test_a_row(node: Node) -> None:
         (filters(since=[ENDED.task.name]), ["t1"]),
     ],
 )
-def test_filters(node: Node, query: str, expected: list[str]) -> None:
+def test_container_list_applies_filters(node: Node, query: str, expected: list[str]) -> None:
     status, rows = node.told("GET", f"/containers/json?{query}")
     assert status == 200
     assert [row["Labels"]["com.docker.swarm.task.id"] for row in rows] == expected
@@ -184,11 +184,11 @@ def test_filters(node: Node, query: str, expected: list[str]) -> None:
         (filters(name=["["]), "error parsing regexp: unterminated character set: `[`"),
     ],
 )
-def test_filters_that_are_refused(node: Node, query: str, text: str) -> None:
+def test_invalid_container_filters_are_rejected(node: Node, query: str, text: str) -> None:
     assert node.told("GET", f"/containers/json?{query}") == (400, text)
 
 
-def test_everything_of_one(node: Node) -> None:
+def test_container_inspect_shows_the_full_task(node: Node) -> None:
     status, shown = node.told("GET", f"/containers/{RUNNING.id[:12]}/json")
     assert status == 200
     assert (shown["Path"], shown["Args"], shown["Name"]) == ("sleep", ["1000"], "/web.1.t1")
@@ -205,7 +205,7 @@ def test_everything_of_one(node: Node) -> None:
         assert node.told("GET", f"/containers/{path}/json") == (404, f"No such container: {path}")
 
 
-def test_a_signal_that_nobody_knows(node: Node) -> None:
+def test_unknown_signal_is_rejected(node: Node) -> None:
     node.error = InvalidArgument("invalid signal: HEY")
     told = node.told("POST", "/v1.41/containers/t1/kill?signal=HEY")
     assert told == (400, "Invalid signal: HEY")
@@ -213,7 +213,7 @@ def test_a_signal_that_nobody_knows(node: Node) -> None:
     assert told == (400, "cannot kill container: t1: invalid signal: HEY")
 
 
-def test_ending_them(node: Node) -> None:
+def test_containers_can_be_stopped_and_killed_but_not_created(node: Node) -> None:
     assert node.told("POST", "/containers/t1/kill?signal=SIGHUP")[0] == 204
     assert node.told("POST", "/containers/t1/stop?t=3")[0] == 204
     assert node.told("DELETE", "/containers/t1?force=1")[0] == 204
@@ -250,7 +250,7 @@ def test_ending_them(node: Node) -> None:
         (800 * 86400, "2 years"),
     ],
 )
-def test_how_long_ago(seconds: float, text: str) -> None:
+def test_elapsed_time_is_formatted_as_docker_does(seconds: float, text: str) -> None:
     assert ago(seconds) == text
 
 
@@ -284,13 +284,13 @@ def test_lines_are_framed_unless_they_come_from_a_terminal(node: Node) -> None:
         ("stdout=1&tail=-1", "1.50", (500, "negative tail values not supported")),
     ],
 )
-def test_what_cannot_be_asked_of_logs(
+def test_invalid_log_queries_are_rejected(
     node: Node, query: str, version: str, expected: tuple[int, str]
 ) -> None:
     assert node.told("GET", f"/v{version}/containers/t1/logs?{query}") == expected
 
 
-def test_a_time_that_is_none(node: Node) -> None:
+def test_invalid_since_value_is_rejected(node: Node) -> None:
     path = "/containers/t1/logs?stdout=1&since=soon"
     assert node.told("GET", f"/v1.41{path}")[0] == 500
     status, text = node.told("GET", f"/v1.50{path}")
@@ -301,7 +301,7 @@ def test_a_time_that_is_none(node: Node) -> None:
 # -- images
 
 
-def test_images(node: Node) -> None:
+def test_images_are_listed_and_inspected(node: Node) -> None:
     _, rows = node.told("GET", "/images/json")
     assert [row["RepoTags"] for row in rows] == [["busybox:latest"], ["h:5000/x:latest"]]
     query = filters(reference=["busy*"])
@@ -313,7 +313,7 @@ def test_images(node: Node) -> None:
     assert node.told("GET", "/images/nosuch/json") == (404, "No such image: nosuch:latest")
 
 
-def test_pulling(node: Node) -> None:
+def test_image_pull_is_supported_and_import_is_not(node: Node) -> None:
     answer = node.talk("POST", "/images/create?fromImage=busybox&tag=latest")
     assert isinstance(answer, Response)
     steps = [json.loads(line) for line in answer.body.splitlines()]
@@ -328,7 +328,7 @@ def test_pulling(node: Node) -> None:
 # -- volumes, disk usage
 
 
-def test_volumes(node: Node) -> None:
+def test_volumes_are_listed_created_and_removed(node: Node) -> None:
     _, found = node.told("GET", "/volumes")
     assert [one["Name"] for one in found["Volumes"]] == ["used", "idle"]
     query = filters(dangling=["true"])
@@ -351,7 +351,7 @@ def test_volumes(node: Node) -> None:
     assert node.told("DELETE", "/volumes/x?force=1")[0] == 204
 
 
-def test_pruning_spares_volumes_with_names_unless_all_are_meant(node: Node) -> None:
+def test_prune_keeps_named_volumes_unless_all_is_set(node: Node) -> None:
     assert node.told("POST", "/v1.50/volumes/prune")[1]["VolumesDeleted"] == []
     for path in ("/v1.41/volumes/prune", f"/v1.50/volumes/prune?{filters(all=['true'])}"):
         assert node.told("POST", path)[1]["VolumesDeleted"] == ["idle"]
@@ -362,7 +362,7 @@ def test_pruning_spares_volumes_with_names_unless_all_are_meant(node: Node) -> N
     assert node.told("POST", "/v1.50/volumes/prune")[1]["VolumesDeleted"] == ["0123"]
 
 
-def test_disk_usage(node: Node) -> None:
+def test_disk_usage_counts_image_and_volume_references(node: Node) -> None:
     _, shown = node.told("GET", "/system/df")
     assert [image["Containers"] for image in shown["Images"]] == [2, 0]
     assert len(shown["Containers"]) == 2

@@ -1,4 +1,4 @@
-"""``POST /auth``: what is asked of registries, and Docker's texts (of a real 20.10)."""
+"""``POST /auth``: requests to registries, and the messages of Docker 20.10."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ GIVEN = {"username": "u", "password": "pass"}
         ("UPPER/x", "UPPER"),
     ],
 )
-def test_where_it_is_asked(address: str, server: str) -> None:
+def test_login_forwards_credentials_to_the_registry(address: str, server: str) -> None:
     body = {**GIVEN, "serveraddress": address}
     answer, asked = talk("POST", "/v1.41/auth", body, {LogIn: "token"})
     assert json.loads(answer.body) == {"IdentityToken": "token", "Status": "Login Succeeded"}
@@ -51,7 +51,9 @@ HOST = 'unable to parse server address: parse "https://{}": '
         ("1.50", {"serveraddress": "h:99999"}, 400, HOST.format("h:99999") + "invalid host or"),
     ],
 )
-def test_what_makes_no_sense(version: str, body: Any, status: int, text: str) -> None:
+def test_invalid_login_requests_are_rejected(
+    version: str, body: Any, status: int, text: str
+) -> None:
     got, message = told(talk("POST", f"/v{version}/auth", body)[0])
     assert (got, message[: len(text)]) == (status, text)
 
@@ -64,6 +66,6 @@ def test_what_makes_no_sense(version: str, body: Any, status: int, text: str) ->
         ("1.50", Unavailable("no"), 500),
     ],
 )
-def test_what_registries_refuse(version: str, error: Any, status: int) -> None:
+def test_registry_errors_map_to_http_statuses(version: str, error: Any, status: int) -> None:
     answer, _ = talk("POST", f"/v{version}/auth", GIVEN, {LogIn: error})
     assert told(answer) == (status, "no")

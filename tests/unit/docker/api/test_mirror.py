@@ -64,7 +64,7 @@ def test_a_recorded_swarm_is_read_whole(mirror: Mirror) -> None:
     assert mirror.take(answers(), 2.0) is None  # the same again is no change
 
 
-def test_a_secret_is_recognized_by_a_mark_that_needs_the_managers_token(mirror: Mirror) -> None:
+def test_secret_digest_label_is_keyed_by_the_manager_token(mirror: Mirror) -> None:
     secret = next(iter(mirror.store.all("secret")))
     token = mirror.store.swarm.root_ca.manager_token
     call = comparison(secret, b"1234", mirror)
@@ -105,7 +105,7 @@ def test_tasks_share_the_spec_of_their_service(mirror: Mirror) -> None:
     assert all(task.spec_version == service.spec_version for task, service in current)
 
 
-def test_what_is_not_told_any_more_is_gone(mirror: Mirror) -> None:
+def test_object_missing_from_a_listing_is_deleted(mirror: Mirror) -> None:
     service = mirror.store.by_name("service", "full")
     tasks = mirror.store.tasks_of_service(service.id)
     some = [mirror.said("task", task.id) for task in tasks[1:]]
@@ -125,7 +125,7 @@ def test_an_older_answer_that_comes_later_changes_nothing(mirror: Mirror) -> Non
     assert mirror.take({Look("service"): []}, 4.0, mirror.ask()) is not None
 
 
-def test_an_object_that_is_not_understood_hides_no_other() -> None:
+def test_unparseable_object_does_not_hide_the_others() -> None:
     mirror, told = Mirror(), answers()
     told[Look("service")][0]["Spec"]["UpdateConfig"] = {"Order": "sideways"}
     mirror.take(told, 1.0)
@@ -165,13 +165,13 @@ def test_a_question_for_one_service_reads_one_service(mirror: Mirror) -> None:
     assert uncovered(watched.looks, (Look("task"),)) == (Look("service", "id", service.id),)
 
 
-def test_a_name_may_be_anywhere(mirror: Mirror) -> None:
+def test_lookup_by_name_reads_all_services(mirror: Mirror) -> None:
     watched = Watched(mirror.store)
     watched.by_name("service", "nobody")
     assert watched.looks == {Look("service"): None}
 
 
-def test_who_looks_at_all_tasks_needs_all(mirror: Mirror) -> None:
+def test_reading_all_tasks_requires_a_full_listing(mirror: Mirror) -> None:
     with pytest.raises(NeedsAll):
         list(Watched(mirror.store).tasks())
     with pytest.raises(NeedsAll):
@@ -213,7 +213,7 @@ def test_an_update_without_a_change_writes_what_was_read(mirror: Mirror) -> None
         assert said is not None and call.body == said["Spec"]
 
 
-def test_patches() -> None:
+def test_merge_change_preserves_unknown_fields() -> None:
     said = {"a": 1, "more": 2, "items": [{"Name": "x", "v": 1, "more": 3}, {"Name": "y", "v": 2}]}
     old = {"a": 1, "gone": 5, "items": [{"Name": "x", "v": 1}, {"Name": "y", "v": 2}]}
     new = {"b": 4, "items": [{"Name": "y", "v": 2}, {"Name": "x", "v": 9}]}
@@ -253,7 +253,7 @@ def test_a_change_names_the_version_that_was_read(mirror: Mirror) -> None:
         (500, "rpc error: code = DeadlineExceeded desc = context", Unavailable, "in time"),
     ],
 )
-def test_refusals_are_the_errors_of_a_swarm(
+def test_engine_errors_map_to_pyswarm_errors(
     status: int, text: str, kind: type[Exception], message: str
 ) -> None:
     error = refusal(status, text)

@@ -54,7 +54,7 @@ def test_all_networks_are_listed(door: Door) -> None:
         ({"label": ["x"]}, []),
     ],
 )
-def test_filters(door: Door, filters: Any, expected: list[str]) -> None:
+def test_network_list_applies_filters(door: Door, filters: Any, expected: list[str]) -> None:
     assert names(door, **filters) == expected
 
 
@@ -68,20 +68,20 @@ def test_local_networks_look_as_recorded(door: Door) -> None:
         assert len(shown["Id"]) == 64
 
 
-def test_newer_clients_are_told_of_ipv4(door: Door) -> None:
+def test_enable_ipv4_is_shown_only_to_newer_clients(door: Door) -> None:
     answer = door.request("GET", "/v1.48/networks/my-network")
     assert json.loads(answer.body)["EnableIPv4"] is True
     assert "EnableIPv4" not in door.get("/networks/my-network")
 
 
-def test_a_network_that_is_not_used_here_shows_nobody(door: Door) -> None:
+def test_network_unused_on_this_node_lists_no_containers(door: Door) -> None:
     shown = door.get("/networks/my-network?verbose=true")
     recorded = made.recorded("network_my-network_verbose")
     assert list(shown) == list(recorded)
     assert shown["Containers"] is None and shown["Labels"] is None
 
 
-def test_who_is_on_a_network_is_shown_as_recorded(door: Door) -> None:
+def test_network_members_are_shown_as_recorded(door: Door) -> None:
     recorded = made.recorded("network_my-network_with_tasks")
     network = door.get("/networks/my-network")["Id"]
     spec = {"Name": "full3", "TaskTemplate": {"ContainerSpec": {"Image": "x"}}}
@@ -109,7 +109,7 @@ def test_who_is_on_a_network_is_shown_as_recorded(door: Door) -> None:
     assert "Services" not in door.get("/networks/my-network")
 
 
-def test_options_of_the_driver_are_shown_beside_what_it_chose(door: Door) -> None:
+def test_driver_options_include_the_allocated_vxlan_id(door: Door) -> None:
     body = {"Name": "safe", "Driver": "overlay", "Options": {"encrypted": ""}, "Labels": {"a": "b"}}
     door.post("/networks/create", body)
     shown = door.get("/networks/safe")
@@ -163,7 +163,7 @@ def test_options_of_the_driver_are_shown_beside_what_it_chose(door: Door) -> Non
         ),
     ],
 )
-def test_what_cannot_be_created(
+def test_invalid_network_create_is_rejected(
     door: Door, body: Any, version: str, status: int, text: str
 ) -> None:
     assert door.told("POST", "/networks/create", body, version) == (status, text)
@@ -177,7 +177,7 @@ def test_what_cannot_be_created(
         (WORKER, HostState.ACTIVE, "1.44", 403, NEVER_JOINED),
     ],
 )
-def test_no_manager_to_create_one(
+def test_network_create_fails_without_a_manager(
     refusal: str, state: HostState, version: str, status: int, start: str
 ) -> None:
     door = Door(refusal=NoManager(refusal))
@@ -194,7 +194,7 @@ def test_local_networks_are_there_outside_a_swarm() -> None:
     assert door.post("/networks/prune") == {"NetworksDeleted": None}
 
 
-def test_networks_are_shown_while_nobody_leads(door: Door) -> None:
+def test_networks_are_listed_without_a_leader(door: Door) -> None:
     ingress, _ = put_on(door, "ingress", "my-network")
     door.post("/networks/create", {"Name": "elsewhere", "Driver": "overlay"})
     lost = Door(door.desk, refusal=Unavailable("no leader", details={"managers": 3}))
@@ -242,7 +242,7 @@ def test_a_worker_shows_the_networks_that_it_is_on(door: Door) -> None:
     assert worker.told("DELETE", "/networks/my-network") == (503, WORKER)
 
 
-def test_remove_and_prune(door: Door) -> None:
+def test_remove_and_prune_keep_predefined_and_used_networks(door: Door) -> None:
     assert door.told("DELETE", "/networks/host") == (
         403,
         "host is a pre-defined network and cannot be removed",
@@ -262,14 +262,16 @@ def test_remove_and_prune(door: Door) -> None:
     ("until", "gone"),
     [("1h", None), ("0s", ["my-network"]), ("99999999999", ["my-network"]), ("1", None)],
 )
-def test_prune_spares_what_is_younger(door: Door, until: str, gone: Any) -> None:
+def test_prune_keeps_networks_newer_than_the_until_filter(
+    door: Door, until: str, gone: Any
+) -> None:
     query = f'/networks/prune?filters={{"until":["{until}"]}}'
     assert door.post(query) == {"NetworksDeleted": gone}
     told = door.told("POST", query.replace(until, "soon"), version="1.44")
     assert told == (400, "invalid filter 'until=[soon]'")
 
 
-def test_containers_are_tasks_and_stay_where_they_are(door: Door) -> None:
+def test_task_containers_cannot_be_connected_or_disconnected(door: Door) -> None:
     spec = {"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "x"}}}
     service = door.desk.store.service(door.post("/services/create", spec)["ID"])
     assert service is not None

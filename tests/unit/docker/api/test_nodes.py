@@ -41,11 +41,11 @@ def ids(door: Door, filters: Any) -> list[str]:
         ({"id": ["n"]}, ["n2"]),
     ],
 )
-def test_filters(door: Door, filters: Any, expected: list[str]) -> None:
+def test_node_list_applies_filters(door: Door, filters: Any, expected: list[str]) -> None:
     assert ids(door, filters) == expected
 
 
-def test_who_leads_and_can_be_reached_is_shown(door: Door) -> None:
+def test_manager_status_shows_leader_and_reachability(door: Door) -> None:
     shown = door.get(f"/nodes/{SELF}")
     assert shown["ManagerStatus"] == {
         "Leader": True,
@@ -57,7 +57,7 @@ def test_who_leads_and_can_be_reached_is_shown(door: Door) -> None:
     assert "ManagerStatus" not in door.get("/nodes/worker-2")
 
 
-def test_a_manager_that_left_is_one_that_nobody_can_reach_until_it_is_demoted(door: Door) -> None:
+def test_manager_that_left_is_unreachable_until_demoted(door: Door) -> None:
     """Though its seat is given up: as Docker shows it."""
     door.desk.node("n3", manager=2)
     door.desk.ask(LeaveNode("n3", True))

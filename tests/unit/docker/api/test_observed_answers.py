@@ -1,4 +1,4 @@
-"""What a Docker engine of API 1.41 answered to the same requests, beside it on one machine.
+"""Responses match those observed from a Docker engine with API 1.41.
 
 Each case was found by asking both and comparing; the answers below are the engine's.
 """
@@ -36,7 +36,7 @@ def filtered(path: str, filters: str) -> str:
 # -- services
 
 
-def test_defaults_are_shown_as_far_as_there_are_any(door: Door) -> None:
+def test_only_existing_defaults_are_inserted(door: Door) -> None:
     door.post("/services/create", body())
     full = door.get("/services/web?insertDefaults=true")["Spec"]
     assert full["TaskTemplate"]["Resources"] == {}
@@ -56,7 +56,7 @@ def test_empty_parts_of_a_service_keep_their_form(door: Door) -> None:
     assert shown["Resources"]["Reservations"] == named
 
 
-def test_a_driver_of_volumes_that_says_nothing_is_shown_where_it_was_said(door: Door) -> None:
+def test_empty_volume_driver_config_is_preserved(door: Door) -> None:
     said: dict[str, Any] = {"NoCopy": True, "DriverConfig": {}}
     mounts = [
         {"Type": "volume", "Source": "v", "Target": "/v", "VolumeOptions": said},
@@ -67,13 +67,13 @@ def test_a_driver_of_volumes_that_says_nothing_is_shown_where_it_was_said(door: 
     assert shown["Mounts"] == mounts
 
 
-def test_resolution_modes_are_written_in_small_letters(door: Door) -> None:
+def test_resolution_mode_must_be_lowercase(door: Door) -> None:
     spec = {**body(), "EndpointSpec": {"Mode": "DNSRR"}}
     told = door.told("POST", "/services/create", spec)
     assert told == (400, 'invalid resolution mode: "DNSRR"')
 
 
-def test_templates_of_volumes_are_named_with_their_keys(door: Door) -> None:
+def test_volume_template_errors_name_the_key(door: Door) -> None:
     options = {"Labels": {"a": "{{.X}}"}}
     mount = {"Type": "volume", "Source": "v", "Target": "/v", "VolumeOptions": options}
     status, text = door.told("POST", "/services/create", body(Mounts=[mount]))
@@ -93,7 +93,7 @@ def test_the_mode_of_an_endpoint_is_shown_once_there_is_one(door: Door) -> None:
     assert shown == {"Spec": {"Mode": "vip"}, "VirtualIPs": [{"NetworkID": "host-id"}]}
 
 
-def test_plugins_are_not_run() -> None:
+def test_plugin_runtime_is_rejected() -> None:
     task = {"Runtime": "plugin", "PluginSpec": {"name": "p", "remote": "p"}}
     spec = {"Name": "web", "TaskTemplate": task, "Mode": {"Global": {}}}
     told = Door().told("POST", "/services/create", spec)
@@ -117,7 +117,7 @@ NO_FILTERS = [
 
 @pytest.mark.parametrize(("filters", "text"), NO_FILTERS)
 @pytest.mark.parametrize("path", ["services", "tasks", "nodes", "secrets", "configs", "networks"])
-def test_what_is_no_filter_at_all(door: Door, path: str, filters: str, text: str) -> None:
+def test_malformed_filters_are_rejected(door: Door, path: str, filters: str, text: str) -> None:
     told = door.told("GET", filtered(f"/{path}", filters))
     assert told == (400 if path == "services" else 500, text)
     told = door.told("GET", filtered(f"/{path}", filters), version="1.44")
@@ -137,7 +137,7 @@ def test_what_is_no_filter_at_all(door: Door, path: str, filters: str, text: str
         ('{"name":[null]}', "Some That"),
     ],
 )
-def test_payloads_are_found_by_one_of_their_names(
+def test_secrets_and_configs_are_found_by_name(
     door: Door, path: str, filters: str, found: str
 ) -> None:
     for name in ("Some", "That"):
@@ -147,18 +147,18 @@ def test_payloads_are_found_by_one_of_their_names(
     assert door.get(f"/{path}/SOME")["Spec"]["Name"] == "Some"
 
 
-def test_names_of_services_are_found_as_they_are_written(door: Door) -> None:
+def test_service_names_are_case_sensitive(door: Door) -> None:
     door.post("/services/create", body())
     assert door.told("GET", "/services/WEB") == (404, "service WEB not found")
     assert door.get(filtered("/services", '{"name":["W"]}')) == []
 
 
-def test_an_empty_filter_of_runtimes_is_none(door: Door) -> None:
+def test_empty_runtime_filter_matches_everything(door: Door) -> None:
     door.post("/services/create", body())
     assert len(door.get(filtered("/services", '{"runtime":[]}'))) == 1
 
 
-def test_an_empty_reference_is_the_beginning_of_every_id(door: Door) -> None:
+def test_empty_reference_is_a_prefix_of_every_id(door: Door) -> None:
     wanted = filtered("/tasks", '{"service":[""]}')
     assert door.told("GET", wanted) == (404, "service  not found")
     for name in ("one", "two"):
@@ -174,7 +174,7 @@ def test_an_empty_reference_is_the_beginning_of_every_id(door: Door) -> None:
         filtered("/tasks", '{"desired-state":["x"]}'),
     ],
 )
-def test_words_of_filters_are_looked_at_by_managers_alone(target: str) -> None:
+def test_filter_values_are_validated_only_on_managers(target: str) -> None:
     assert Door().told("GET", target)[0] == 500
     assert Door(refusal=NoManager(NEVER_JOINED)).told("GET", target)[0] == 503
 
@@ -198,7 +198,9 @@ BAD_DANGLING = 'invalid value for filter \'dangling\', must be "true" (or "1"), 
         ),
     ],
 )
-def test_filters_of_networks(door: Door, filters: str, status: int, text: str, newer: str) -> None:
+def test_network_filter_errors_depend_on_the_api_version(
+    door: Door, filters: str, status: int, text: str, newer: str
+) -> None:
     target = filtered("/networks", filters)
     assert door.told("GET", target) == (status, text)
     assert door.told("GET", target, version="1.44") == (400 if newer else 200, newer)
@@ -227,7 +229,7 @@ def test_filters_of_networks(door: Door, filters: str, status: int, text: str, n
         ),
     ],
 )
-def test_networks_that_are_refused(
+def test_invalid_networks_are_rejected(
     door: Door, changes: dict[str, Any], status: int, text: str
 ) -> None:
     network = {"Name": "net", "Driver": "overlay", **changes}
@@ -249,17 +251,17 @@ def test_options_of_templating_are_kept_and_shown(door: Door, path: str) -> None
     assert door.get(f"/{path}/one")["Spec"]["Templating"] == templating
 
 
-def test_networks_are_listed_behind_a_slash_too(door: Door) -> None:
+def test_network_list_accepts_a_trailing_slash(door: Door) -> None:
     assert door.get("/networks/") == door.get("/networks")
 
 
-def test_what_is_connected_to_a_network_has_a_name(door: Door) -> None:
+def test_network_connect_requires_a_container_name(door: Door) -> None:
     for verb in ("connect", "disconnect"):
         told = door.told("POST", f"/networks/nope/{verb}", {})
         assert told == (400, 'invalid name or ID supplied: ""')
 
 
-def test_networks_are_pruned_before_a_time(door: Door) -> None:
+def test_network_prune_rejects_an_invalid_until_filter(door: Door) -> None:
     target = filtered("/networks/prune", '{"until":["x"]}')
     text = 'failed to parse value as time or duration: "x"'
     assert door.told("POST", target) == (500, text)
@@ -268,7 +270,7 @@ def test_networks_are_pruned_before_a_time(door: Door) -> None:
 # -- the swarm
 
 
-def test_settings_of_no_swarm_are_refused_by_managers_alone(door: Door) -> None:
+def test_invalid_swarm_spec_is_rejected_only_on_managers(door: Door) -> None:
     settings = {"Name": "mine"}
     told = door.told("POST", "/swarm/update?version=1", settings)
     assert told == (400, 'swarm spec must be named "default"')

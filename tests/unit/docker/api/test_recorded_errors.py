@@ -86,7 +86,7 @@ async def differences(host: Host, wanted: list[Any]) -> list[str]:
 INIT = InitSwarm(listen_addr="x")
 
 
-async def test_outside_a_swarm(tmp_path: Path) -> None:
+async def test_errors_outside_a_swarm_match_the_recording(tmp_path: Path) -> None:
     async with hosted(tmp_path) as host:
         wanted = records("node is not part of a swarm")
         assert len(wanted) > 10
@@ -101,20 +101,20 @@ async def test_outside_a_swarm(tmp_path: Path) -> None:
         ({"SubnetSize": 31}, 500),  # Docker takes it, and no network ever gets an address
     ],
 )
-async def test_what_docker_takes_at_init(tmp_path: Path, body: Any, status: int) -> None:
+async def test_init_accepts_what_docker_accepts(tmp_path: Path, body: Any, status: int) -> None:
     async with hosted(tmp_path) as host:
         raw = json.dumps({"ListenAddr": "0.0.0.0:2377", **body}).encode()
         answer = await Engine(host).respond("POST", "/v1.41/swarm/init", {}, raw)
         assert isinstance(answer, Response) and answer.status == status
 
 
-async def test_on_a_manager(tmp_path: Path) -> None:
+async def test_errors_on_a_manager_match_the_recording(tmp_path: Path) -> None:
     async with hosted(tmp_path) as host:
         await host.init(INIT)
         assert await differences(host, records("leader of healthy swarm", "single manager")) == []
 
 
-async def test_on_a_worker(tmp_path: Path) -> None:
+async def test_errors_on_a_worker_match_the_recording(tmp_path: Path) -> None:
     network = MemoryNetwork()
     async with hosted(tmp_path / "a", network) as one, hosted(tmp_path / "b", network) as two:
         await one.init(INIT)
@@ -124,7 +124,7 @@ async def test_on_a_worker(tmp_path: Path) -> None:
         assert await differences(two, records("worker of healthy swarm")) == []
 
 
-async def test_locked(tmp_path: Path) -> None:
+async def test_errors_on_a_locked_manager_match_the_recording(tmp_path: Path) -> None:
     async with hosted(tmp_path) as host:
         await host.init(INIT)
         engine = Engine(host)
@@ -139,6 +139,6 @@ async def test_locked(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ELSEWHERE)
-def test_every_exception_is_about_a_record(name: str) -> None:
+def test_every_exemption_matches_a_recorded_case(name: str) -> None:
     lines = [json.loads(line) for line in RECORDS.read_text().splitlines()]
     assert any(ELSEWHERE[name](one) for one in lines)

@@ -58,7 +58,7 @@ def asking(door: Door) -> replay.Ask:
     return ask
 
 
-def test_on_a_manager() -> None:
+def test_errors_on_a_manager_match_the_recording() -> None:
     desk = Desk()
     for number, (node, is_manager) in enumerate(NODES.items(), 1):
         desk.node(node, manager=number if is_manager else 0)
@@ -78,7 +78,7 @@ def test_on_a_manager() -> None:
         ("1 of 3 managers alive", Unavailable(NO_LEADER, details={"managers": 3})),
     ],
 )
-def test_where_the_swarm_cannot_be_asked(state: str, refusal: Any) -> None:
+def test_errors_without_a_manager_match_the_recording(state: str, refusal: Any) -> None:
     door = Door(refusal=refusal)
     door.status = HostStatus(
         state=HostState.ACTIVE if "worker" in state else HostState.INACTIVE, node_id=SELF
@@ -93,7 +93,7 @@ def test_where_the_swarm_cannot_be_asked(state: str, refusal: Any) -> None:
 
 
 @pytest.mark.parametrize("one", DIFFERENCES, ids=lambda one: one.case)
-def test_every_difference_is_about_a_record(one: Difference) -> None:
+def test_every_known_difference_matches_a_recorded_case(one: Difference) -> None:
     cases = [json.loads(line)["case"] for line in RECORDS.read_text().splitlines()]
     assert any(re.fullmatch(one.case, case) for case in cases)
     assert one.reason

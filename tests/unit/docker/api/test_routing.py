@@ -40,14 +40,16 @@ from pyswarm.errors import AlreadyExists, NotFound, OutOfSequence, SwarmError, U
         ("POST", "/v1.41/build", 501, None),
     ],
 )
-def test_nobody_answers(method: str, target: str, status: int, text: str | None) -> None:
+def test_unroutable_requests_get_dockers_errors(
+    method: str, target: str, status: int, text: str | None
+) -> None:
     found = told(talk(method, target)[0])
     assert found[0] == status
     assert text is None or found[1] == text
 
 
 @pytest.mark.parametrize("target", ["/v1.41/swarm", "/bogus"])
-def test_options_are_asked_of_every_path(target: str) -> None:
+def test_options_request_succeeds_on_every_path(target: str) -> None:
     answer = talk("OPTIONS", target)[0]
     assert isinstance(answer, Response)
     assert (answer.status, answer.body, answer.headers) == (200, b"", ())
@@ -58,7 +60,7 @@ def _handler(request: HttpRequest, *params: str) -> Any:
     return Response(200)
 
 
-def test_patterns_take_parts_or_whole_tails_and_know_their_version() -> None:
+def test_routes_match_segments_tails_and_api_versions() -> None:
     router = Router(
         [
             (
@@ -77,7 +79,7 @@ def test_patterns_take_parts_or_whole_tails_and_know_their_version() -> None:
             router.find("GET", path, (1, 41))
 
 
-def test_a_request_is_taken_apart() -> None:
+def test_request_target_is_parsed_into_path_and_version() -> None:
     request = request_of("GET", "/v1.44/x/a%2Fb?a=1&a=2&b=&c=%7B", {})
     assert (request.path, request.version) == ("/x/a/b", (1, 44))
     assert (request.query["a"], request.param("b"), request.param("c")) == (("1", "2"), "", "{")
@@ -106,7 +108,7 @@ def found(text: str, version: tuple[int, int] = (1, 41)) -> Any:
         ('{"name":[]}', {"name": ()}),
     ],
 )
-def test_filters(text: str, value: Any) -> None:
+def test_filters_are_parsed(text: str, value: Any) -> None:
     assert found(text) == value
 
 
@@ -120,7 +122,7 @@ def test_filters(text: str, value: Any) -> None:
         ('{"name":3}', "json: cannot unmarshal number into Go value of type map[string]bool"),
     ],
 )
-def test_filters_that_cannot_be_read(text: str, old: str) -> None:
+def test_malformed_filters_are_rejected(text: str, old: str) -> None:
     with pytest.raises(Refused) as caught:
         found(text)
     assert (caught.value.status, str(caught.value)) == (500, old)
@@ -129,14 +131,14 @@ def test_filters_that_cannot_be_read(text: str, old: str) -> None:
     assert str(caught.value) == "invalid filter"
 
 
-def test_an_unknown_filter() -> None:
+def test_unknown_filter_is_rejected() -> None:
     for version, word in (((1, 41), "Invalid"), ((1, 42), "invalid")):
         with pytest.raises(Refused) as caught:
             found('{"bogus":["x"]}', version)
         assert str(caught.value) == f"{word} filter 'bogus'"
 
 
-def test_all_labels_must_be_there() -> None:
+def test_label_filter_requires_all_labels() -> None:
     labels = {"a": "1", "b": ""}
     assert filters.has_labels(labels, ("a", "a=1", "b="))
     assert not filters.has_labels(labels, ("a", "a=2"))
@@ -147,7 +149,7 @@ def test_all_labels_must_be_there() -> None:
     ("text", "value"),
     [("", False), ("0", False), ("no", False), ("None", False), ("1", True), ("bogus", True)],
 )
-def test_docker_reads_flags_loosely(text: str, value: bool) -> None:
+def test_boolean_parameters_are_parsed_as_docker_does(text: str, value: bool) -> None:
     assert filters.is_true(text) is value
 
 
@@ -169,7 +171,7 @@ def test_docker_reads_flags_loosely(text: str, value: bool) -> None:
         ("secret", "-1", "invalid secret version"),
     ],
 )
-def test_a_version_that_is_none(kind: str, text: str, message: str) -> None:
+def test_invalid_object_version_is_rejected(kind: str, text: str, message: str) -> None:
     with pytest.raises(Refused) as caught:
         filters.version_of(HttpRequest("POST", "/x", (1, 41), {"version": (text,)}), kind)
     assert (caught.value.status, str(caught.value)) == (400, message)
@@ -205,7 +207,7 @@ def test_a_version_that_is_none(kind: str, text: str, message: str) -> None:
         (Refused(418, "no"), True, 418, "no"),
     ],
 )
-def test_errors_as_docker_says_them(
+def test_errors_map_to_dockers_statuses_and_messages(
     error: SwarmError, relayed: bool, status: int, text: str
 ) -> None:
     assert diagnosis_of(error, relayed=relayed) == (status, text)

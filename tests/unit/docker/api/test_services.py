@@ -50,7 +50,7 @@ def test_create_answers_with_the_id(door: Door) -> None:
         ),
     ],
 )
-def test_mounts_that_a_service_cannot_keep(door: Door, mount: dict[str, Any], why: str) -> None:
+def test_unsupported_mounts_are_rejected(door: Door, mount: dict[str, Any], why: str) -> None:
     said = body(container={"Mounts": [{"Source": "x", "Target": "/t", **mount}]})
     answer = door.request("POST", "/services/create", said)
     assert (answer.status, json.loads(answer.body)["message"]) == (400, why)
@@ -58,7 +58,7 @@ def test_mounts_that_a_service_cannot_keep(door: Door, mount: dict[str, Any], wh
     door.post("/services/create", body("well", container={"Mounts": [cluster]}))
 
 
-def test_newer_clients_are_always_told_of_warnings(door: Door) -> None:
+def test_newer_clients_always_get_a_warnings_field(door: Door) -> None:
     answer = door.request("POST", "/v1.44/services/create", body())
     assert answer.status == 201
     assert answer.body.endswith(b',"Warnings":null}\n')
@@ -72,7 +72,7 @@ def test_a_service_without_a_name_is_given_one(door: Door) -> None:
     assert all("_" in name for name in names)
 
 
-def test_who_loses_a_race_for_a_name_is_given_another(door: Door) -> None:
+def test_generated_name_is_retried_after_a_conflict(door: Door) -> None:
     taken: list[str] = []
     ask = door.desk.ask
 
@@ -87,7 +87,7 @@ def test_who_loses_a_race_for_a_name_is_given_another(door: Door) -> None:
     assert door.get(f"/services/{made['ID']}")["Spec"]["Name"] != taken[0]
 
 
-def test_networks_are_named_as_people_do_and_remembered_by_id(door: Door) -> None:
+def test_network_names_are_resolved_to_ids(door: Door) -> None:
     made = door.post("/networks/create", {"Name": "back", "Driver": "overlay"})
     networks = [{"Target": "back", "Aliases": ["db"]}]
     door.post("/services/create", body(template={"Networks": networks}))
@@ -97,7 +97,7 @@ def test_networks_are_named_as_people_do_and_remembered_by_id(door: Door) -> Non
         assert shown == [{"Target": made["Id"], "Aliases": ["db"]}]
 
 
-def test_an_old_networks_field_is_taken_if_it_says_what_is_there(door: Door) -> None:
+def test_deprecated_networks_field_is_accepted_if_unchanged(door: Door) -> None:
     door.post("/networks/create", {"Name": "back", "Driver": "overlay"})
     old = body(Networks=[{"Target": "back"}])
     door.post("/services/create", old)
@@ -105,7 +105,7 @@ def test_an_old_networks_field_is_taken_if_it_says_what_is_there(door: Door) -> 
     door.post(f"/services/web/update?version={version}", old)
 
 
-def test_what_was_said_without_content_is_shown_so(door: Door) -> None:
+def test_empty_spec_sections_are_preserved(door: Door) -> None:
     said = body(
         Labels={"a": "b"},
         container={"DNSConfig": {}, "Init": False},
@@ -193,7 +193,7 @@ def test_credentials_are_sealed_kept_and_never_shown(door: Door) -> None:
     assert "hush" not in repr(kept)
 
 
-def test_credentials_may_be_those_of_the_spec_before(door: Door) -> None:
+def test_registry_auth_can_come_from_the_previous_spec(door: Door) -> None:
     door.post("/services/create", body(), **{"x-registry-auth": "old"})
     target = f"/services/web/update?version={version_of(door)}&registryAuthFrom=previous-spec"
     assert door.told("POST", target, body()) == (500, "service does not have a previous spec")
@@ -205,7 +205,7 @@ def test_credentials_may_be_those_of_the_spec_before(door: Door) -> None:
     assert service.spec.task.container.registry_auth == "sealed old"
 
 
-def test_a_newer_client_is_told_of_a_bad_source_of_credentials_as_newer_engines_do(
+def test_invalid_registry_auth_source_returns_400_to_newer_clients(
     door: Door,
 ) -> None:
     door.post("/services/create", body())
@@ -213,7 +213,7 @@ def test_a_newer_client_is_told_of_a_bad_source_of_credentials_as_newer_engines_
     assert door.told("POST", target, body(), "1.44") == (400, "invalid registryAuthFrom 'x'")
 
 
-def test_remove(door: Door) -> None:
+def test_delete_removes_the_service(door: Door) -> None:
     door.post("/services/create", body())
     answer = door.request("DELETE", "/v1.41/services/web")
     assert (answer.status, answer.body) == (200, b"")
@@ -228,7 +228,7 @@ def names(door: Door, filters: Any) -> list[str]:
     return sorted(one["Spec"]["Name"] for one in found)
 
 
-def test_filters(door: Door) -> None:
+def test_service_list_applies_filters(door: Door) -> None:
     door.post("/services/create", body("web1", Labels={"tier": "front"}))
     door.post("/services/create", body("web2", Labels={"tier": "back"}, Mode={"Global": {}}))
     made = door.post("/services/create", body("job", Mode={"ReplicatedJob": {}}))

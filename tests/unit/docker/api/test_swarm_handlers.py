@@ -1,4 +1,4 @@
-"""System and swarm handlers, asks answered from a table; shapes as recorded (golden/api)."""
+"""System and swarm handlers with stubbed operations; shapes as recorded (golden/api)."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def reading(store: Store, **live: Any) -> Any:
 # -- system
 
 
-def test_ping() -> None:
+def test_ping_reports_the_swarm_state_in_a_header() -> None:
     answer, asked = talk("GET", "/v1.41/_ping")
     assert isinstance(answer, Response)
     assert (answer.status, answer.body, asked) == (200, b"OK", [])
@@ -134,7 +134,7 @@ def info(status: HostStatus, answers: Any = None) -> Any:
     return found
 
 
-def test_info_outside_a_swarm() -> None:
+def test_info_outside_a_swarm_matches_the_recording() -> None:
     found, wanted = info(INACTIVE), recorded("info_inactive")
     assert list(found) == list(wanted)
     assert found["Swarm"] == wanted["Swarm"]
@@ -183,7 +183,7 @@ def test_the_drivers_are_those_of_the_nodes_description() -> None:
     ]
 
 
-def test_generic_resources_in_both_forms() -> None:
+def test_generic_resources_are_shown_in_discrete_and_named_form() -> None:
     facts = HostInfo(
         generic_resources=(GenericResource("gpu", 2), GenericResource("card", names=("a", "b")))
     )
@@ -207,7 +207,7 @@ def test_the_swarm_has_the_recorded_shape(name: str) -> None:
     assert found["JoinTokens"] == {"Worker": "W", "Manager": "M"}
 
 
-def test_what_was_recorded_comes_back_unchanged() -> None:
+def test_swarm_settings_round_trip_unchanged() -> None:
     """The settings of an update, shown again, are the ones that were sent."""
     spec = recorded("swarm_init_all_options")["Spec"]
     spec["TaskDefaults"] = {"LogDriver": {"Name": "json-file", "Options": {"a": "b"}}}
@@ -224,7 +224,7 @@ def test_what_was_recorded_comes_back_unchanged() -> None:
     assert told(talk("GET", "/v1.41/swarm", answers={Read: reading(store)})[0])[1]["Spec"] == spec
 
 
-def test_what_an_update_leaves_out_is_the_default() -> None:
+def test_fields_omitted_from_an_update_take_their_defaults() -> None:
     _, asked = talk("POST", "/v1.41/swarm/update?version=7", {}, {ChangeSwarm: None})
     assert asked[0].spec == Swarm("s1").spec
 
@@ -237,7 +237,7 @@ def test_pools_are_shown() -> None:
         assert found[key] == wanted[key]
 
 
-def test_the_unlock_key() -> None:
+def test_unlock_key_is_returned() -> None:
     answer, _ = talk("GET", "/v1.41/swarm/unlockkey", answers={ShowUnlockKey: "SWMKEY-1-x"})
     assert told(answer) == (200, {"UnlockKey": "SWMKEY-1-x"})
 
@@ -310,19 +310,21 @@ def test_init_passes_everything_on() -> None:
         ),
     ],
 )
-def test_what_init_and_join_refuse(path: str, body: Any, status: int, text: str) -> None:
+def test_invalid_init_and_join_requests_are_rejected(
+    path: str, body: Any, status: int, text: str
+) -> None:
     answer, _ = talk("POST", f"/v1.41/swarm/{path}", body, {"status": INACTIVE})
     assert told(answer) == (status, text)
 
 
-def test_a_port_alone_is_anywhere() -> None:
+def test_bare_port_listens_on_all_addresses() -> None:
     answers = {"status": INACTIVE, "init": "n1"}
     _, asked = talk("POST", "/v1.41/swarm/init", {"ListenAddr": ":2377"}, answers)
     assert asked[-1].arguments.listen_addr == "0.0.0.0:2377"
 
 
 @pytest.mark.parametrize("path", ["init", "join"])
-def test_a_host_in_a_swarm_is_told_so_before_all_else(path: str) -> None:
+def test_already_in_a_swarm_error_takes_precedence(path: str) -> None:
     locked = HostStatus(state=HostState.LOCKED)
     status, text = told(talk("POST", f"/v1.41/swarm/{path}", {}, {"status": locked})[0])
     assert (status, text[:42]) == (503, "This node is already part of a swarm. Use ")
@@ -337,7 +339,7 @@ def test_join_passes_everything_on() -> None:
 
 
 @pytest.mark.parametrize(("query", "force"), [("", False), ("?force=1", True), ("?force=0", False)])
-def test_leave(query: str, force: bool) -> None:
+def test_leave_passes_on_the_force_flag(query: str, force: bool) -> None:
     answer, asked = talk("POST", f"/v1.41/swarm/leave{query}", answers={"leave": None})
     assert (told(answer), asked[0].arguments.force) == ((200, None), force)
 
@@ -349,7 +351,7 @@ def inspected(name: str, answer: Any) -> Any:
     return told(talk("GET", f"/v1.41/distribution/{name}/json", answers={ResolveImage: answer})[0])
 
 
-def test_distribution() -> None:
+def test_distribution_inspect_returns_the_manifest_or_an_error() -> None:
     wanted = recorded("distribution_ok")
     said = wanted["Descriptor"]
     found = Described(
@@ -394,7 +396,7 @@ def test_events_have_the_recorded_form() -> None:
         assert shape({**found, "Actor": None}) == shape({**one, "Actor": None})
 
 
-def test_attributes_of_updates() -> None:
+def test_event_attributes_describe_the_change() -> None:
     def attributes(kind: str, old: Any, new: Any) -> Any:
         return lines(changed(kind, old, new))[0]["Actor"]["Attributes"]
 
@@ -433,12 +435,12 @@ def test_attributes_of_updates() -> None:
         ({"something": ["else"]}, True),
     ],
 )
-def test_filters_of_events(filters: Any, passes: bool) -> None:
+def test_events_are_filtered(filters: Any, passes: bool) -> None:
     commit = changed("secret", Secret("abcdef", SecretSpec("sesame")), None)
     assert bool(lines(commit, filters)) is passes
 
 
-def test_the_time_of_events() -> None:
+def test_event_time_parameters_are_parsed() -> None:
     answer, _ = talk("GET", "/v1.41/events?since=5&until=7.250000000")
     assert isinstance(answer, Streamed)
     assert answer.source == Follow(

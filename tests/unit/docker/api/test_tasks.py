@@ -72,7 +72,7 @@ def ids(door: Door, filters: Any) -> list[str]:
         ({"runtime": ["plugin"]}, []),
     ],
 )
-def test_filters(door: Door, filters: Any, expected: list[str]) -> None:
+def test_task_list_applies_filters(door: Door, filters: Any, expected: list[str]) -> None:
     assert ids(door, filters) == expected
 
 
@@ -94,7 +94,7 @@ def test_networks_are_shown_as_they_are_now(door: Door) -> None:
     assert "NetworksAttachments" not in door.get("/tasks/t1")
 
 
-def test_an_ingress_network_that_somebody_made_shows_what_was_said(door: Door) -> None:
+def test_user_created_ingress_network_shows_its_spec(door: Door) -> None:
     task = door.desk.store.task("t1")
     assert task is not None
 
@@ -113,7 +113,7 @@ def test_an_ingress_network_that_somebody_made_shows_what_was_said(door: Door) -
     assert shown(door.desk.put(made)) == expected
 
 
-def test_a_program_that_is_not_there_had_a_container(door: Door) -> None:
+def test_task_with_a_missing_executable_has_a_container_status(door: Door) -> None:
     task = door.desk.store.task("t2")
     assert task is not None
     door.desk.put(replace(task, exit_code=127, applied_at=1.0))

@@ -36,14 +36,14 @@ def make_context(env, name, host, **endpoint):
 
 
 @pytest.mark.parametrize("address", [None, "docker"])
-def test_the_environment_says_where(env, address):
+def test_environment_selects_the_engine_address(env, address):
     make_context(env, "farm", "tcp://192.0.2.1:2376")
     assert find_engine(address, {**env, "DOCKER_CONTEXT": "farm"}).text == "tcp://192.0.2.1:2376"
     both = {**env, "DOCKER_CONTEXT": "farm", "DOCKER_HOST": "unix:///here.sock"}
     assert find_engine(address, both).text == "unix:///here.sock"
 
 
-def test_a_context_is_named_or_in_use(env):
+def test_named_or_current_docker_context_is_used(env):
     certificates = make_context(env, "farm", "tcp://192.0.2.1:2376", SkipTLSVerify=True)
     os.makedirs(certificates)
     with open(os.path.join(env["DOCKER_CONFIG"], "config.json"), "w") as file:
@@ -55,7 +55,7 @@ def test_a_context_is_named_or_in_use(env):
     assert find_engine("farm", asked).text == wanted[0]  # what is asked for comes first
 
 
-def test_a_context_that_does_not_exist(env):
+def test_unknown_context_is_rejected(env):
     for address, more in [("farm", {}), (None, {"DOCKER_CONTEXT": "farm"})]:
         with pytest.raises(InvalidArgument, match="no docker context 'farm'"):
             find_engine(address, {**env, **more})
@@ -77,12 +77,12 @@ def test_a_context_that_does_not_exist(env):
         ("ssh://[FD00::1]:22", ["-p", "22", "--", "FD00::1", "docker system dial-stdio"]),
     ],
 )
-def test_the_command_for_ssh(address, command):
+def test_ssh_address_becomes_an_ssh_command(address, command):
     assert ssh_command(urlsplit(address))[4:] == command
 
 
 @pytest.mark.parametrize("address", ["ssh://me:secret@farm", "ssh://farm?x=1", "ssh://", "ftp://x"])
-def test_what_is_no_address(address):
+def test_invalid_address_is_rejected_without_leaking_secrets(address):
     with pytest.raises(InvalidArgument) as caught:
         EngineAddress(address)
     assert "secret" not in str(caught.value)
@@ -112,7 +112,7 @@ async def test_bytes_go_through_ssh_both_ways(ssh):
         assert await stream.receive_some(100) == b""
 
 
-async def test_what_ssh_says_is_told(ssh):
+async def test_ssh_error_output_is_reported(ssh):
     ssh("echo 'Host key verification failed.' >&2; exit 255")
     stream = await EngineAddress("ssh://farm").dial()
     async with stream:
@@ -120,14 +120,14 @@ async def test_what_ssh_says_is_told(ssh):
             await stream.receive_some(100)
 
 
-async def test_no_ssh(tmp_path, monkeypatch):
+async def test_missing_ssh_program_raises_unavailable(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(Unavailable, match="ssh"):
         await EngineAddress("ssh://farm").dial()
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can become an ordinary user")
-def test_an_ordinary_user_finds_the_engine_that_is_theirs(env, monkeypatch):
+def test_unprivileged_user_finds_an_accessible_engine_socket(env, monkeypatch):
     """Root's Docker may not be opened, and the directory of root's Podman not even entered."""
     with tempfile.TemporaryDirectory() as top:
         os.chmod(top, 0o755)
@@ -150,7 +150,7 @@ def test_an_ordinary_user_finds_the_engine_that_is_theirs(env, monkeypatch):
             os.seteuid(0)
 
 
-async def test_a_socket_that_nobody_serves(tmp_path):
+async def test_socket_without_a_listener_raises_unavailable(tmp_path):
     path = tmp_path / "engine.sock"
     with socket.socket(socket.AF_UNIX) as sock:
         sock.bind(str(path))

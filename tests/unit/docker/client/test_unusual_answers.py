@@ -19,12 +19,14 @@ from pyswarm.model.images import ImageReference
 
 
 @pytest.mark.parametrize("said", [{"Mounts": None}, {"Mounts": []}, {}])
-def test_an_engine_has_three_words_for_nothing(said: dict[str, Any]) -> None:
+def test_missing_null_and_empty_collections_are_equivalent(said: dict[str, Any]) -> None:
     assert not items(said.get("Mounts"))
     assert not fields(said, "Mounts")
 
 
-async def test_a_registry_that_was_asked_too_often(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_rate_limited_registry_keeps_the_tag_with_a_warning(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """It is not asked again meanwhile: the service is created with its tag, and a warning."""
     asked: list[str] = []
 
@@ -62,7 +64,7 @@ async def test_only_a_new_manifest_counts_as_a_pull(monkeypatch: pytest.MonkeyPa
     assert asked == ["GET", "HEAD", "HEAD", "GET"]
 
 
-def test_a_list_of_the_kernel_that_changed_while_it_was_sent() -> None:
+def test_interrupted_netlink_dump_is_retried() -> None:
     """It may lack what never changed, so it is asked for again."""
     exceptions = pytest.importorskip("pyroute2.netlink.exceptions")
     from pyswarm.dataplane.overlay.fabric import whole

@@ -36,7 +36,7 @@ def variables(folder: Path, config: object) -> dict[str, str]:
     return {"DOCKER_CONFIG": str(folder), "PATH": f"{folder}{os.pathsep}{os.environ['PATH']}"}
 
 
-async def test_the_file_as_clients_have_written_it(tmp_path: Path) -> None:
+async def test_credentials_are_read_from_docker_config(tmp_path: Path) -> None:
     auths = {
         "https://index.docker.io/v1/": basic("hub", "a:b"),
         "https://old.example/v2/": basic("old", "c"),
@@ -59,7 +59,7 @@ async def test_the_file_as_clients_have_written_it(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(os.name != "posix", reason="the helper is a shell script")
-async def test_helpers_are_asked(tmp_path: Path) -> None:
+async def test_credential_helpers_are_called(tmp_path: Path) -> None:
     config = {"credsStore": "test", "credHelpers": {"gone.example": "missing"}}
     env = variables(tmp_path, config)
     hosts = ["token.example", "none.example", "broken.example", "gone.example", "a.example"]

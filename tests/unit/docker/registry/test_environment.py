@@ -40,7 +40,9 @@ HOST = "registry.test"
         ("http://example.com", "", True),
     ],
 )
-def test_no_proxy(url: str, no_proxy: str, is_direct: bool) -> None:
+def test_no_proxy_variable_selects_direct_connections(
+    url: str, no_proxy: str, is_direct: bool
+) -> None:
     env = {"https_proxy": "proxy:3128", "NO_PROXY": no_proxy}
     assert (proxy_for(urlsplit(url), env) is None) == is_direct
 
@@ -71,7 +73,9 @@ async def proxy_and_registry(tls: ssl.SSLContext, tunnels: list[str], plain) -> 
 
 
 @pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl")
-async def test_a_private_registry_behind_a_proxy(tmp_path: Path, monkeypatch) -> None:
+async def test_private_registry_behind_a_proxy_uses_dockers_certificates(
+    tmp_path: Path, monkeypatch
+) -> None:
     certificate, key = tmp_path / "ca.pem", tmp_path / "key"
     command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=ca"
     more = ["-addext", f"subjectAltName=DNS:{HOST}", "-out", certificate, "-keyout", key]

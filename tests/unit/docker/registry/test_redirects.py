@@ -36,18 +36,18 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, Mapping[str, str],
     return found
 
 
-async def test_an_authorization_stays(asked: list[Any]) -> None:
+async def test_authorization_is_not_forwarded_to_another_host(asked: list[Any]) -> None:
     await fetch(HERE, headers={"Authorization": "Basic eA==", "Accept": "x"})
     assert asked[1] == ("https://there/", {"Accept": "x"}, b"")
 
 
-async def test_a_body_stays(asked: list[Any]) -> None:
+async def test_request_body_is_not_forwarded_to_another_host(asked: list[Any]) -> None:
     with pytest.raises(Unavailable, match='"https://here/token": it leads to another host'):
         await fetch(HERE, method="POST", body=b"refresh_token=hunter2")
     assert [url for url, _, _ in asked] == [HERE]
 
 
-async def test_who_asked_is_not_told(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_redirect_error_omits_the_query_string(monkeypatch: pytest.MonkeyPatch) -> None:
     async def once(url: str, *_: Any) -> RegistryResponse:
         return RegistryResponse(302, {"location": url}, b"")
 
@@ -101,7 +101,9 @@ async def test_a_mirror_cannot_confirm_a_login(mirrored: list[Any]) -> None:
     assert mirrored == [("mirror.test", None, b"")]
 
 
-async def test_an_authorization_does_not_leave_tls(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_authorization_is_dropped_on_a_redirect_to_http(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     sent = []
 
     async def once(url: str, method: str, headers: Any, *_: Any) -> RegistryResponse:
@@ -113,6 +115,6 @@ async def test_an_authorization_does_not_leave_tls(monkeypatch: pytest.MonkeyPat
     assert sent == ["Basic eA==", None]
 
 
-def test_keys_of_credentials_in_any_case() -> None:
+def test_credential_keys_are_case_insensitive() -> None:
     header = auth(Username="me", PASSWORD="Hunter2", IdentityToken="T")
     assert Credentials.parse(header) == Credentials("me", "Hunter2", "T")

@@ -1,4 +1,4 @@
-"""What a node keeps of commands beside its tasks: for a while, and not too many."""
+"""Exec instances on a node: running them, their expiry and their limit."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ class World:
         return self.execs.create("t1", "c1", WISH)
 
 
-async def test_one_runs_with_its_streams() -> None:
+async def test_attached_exec_runs_with_its_streams() -> None:
     world = World()
     id = world.create()
     running = world.execs.run(RunExec(id, (24, 80)))
@@ -85,7 +85,7 @@ async def test_one_runs_with_its_streams() -> None:
     assert (shown.exit_code, shown.pid, shown.container_id) == (3, 7, "c1")
 
 
-async def test_why_it_cannot_begin_is_what_it_writes() -> None:
+async def test_start_failure_is_written_to_the_output() -> None:
     world = World()
     world.failure = CommandFailed("no such thing", 127)
     id = world.create()
@@ -99,7 +99,7 @@ async def test_why_it_cannot_begin_is_what_it_writes() -> None:
     assert shown is not None and shown.exit_code == 127
 
 
-async def test_a_client_that_goes_before_it_began() -> None:
+async def test_client_disconnect_before_start_gives_exit_code_126() -> None:
     world = World()
     id = world.create()
     await world.execs.run(RunExec(id)).aclose()
@@ -107,7 +107,7 @@ async def test_a_client_that_goes_before_it_began() -> None:
     assert shown is not None and shown.exit_code == 126
 
 
-async def test_one_runs_alone() -> None:
+async def test_detached_exec_runs_without_streams() -> None:
     world = World()
     id = world.create()
     await world.execs.start(id)
@@ -118,7 +118,7 @@ async def test_one_runs_alone() -> None:
         await world.execs.start(world.create())
 
 
-async def test_they_are_forgotten() -> None:
+async def test_unused_and_finished_execs_expire() -> None:
     world = World()
     never, runs, ended = world.create(), world.create(), world.create()
     await world.execs.start(runs)
@@ -133,7 +133,7 @@ async def test_they_are_forgotten() -> None:
     assert world.execs.show(ended) is None and world.execs.show(runs) is not None
 
 
-async def test_there_are_not_too_many() -> None:
+async def test_number_of_execs_is_limited() -> None:
     world = World()
     first = world.create()
     for _ in range(EXECS_MAX - 1):
@@ -145,14 +145,14 @@ async def test_there_are_not_too_many() -> None:
         world.create()
 
 
-def test_tasks_that_are_no_processes() -> None:
+def test_exec_is_unimplemented_for_non_process_tasks() -> None:
     clock: Any = SimpleNamespace(monotonic=lambda: 0.0)
     execs = Execs(object, clock, bytes)
     with pytest.raises(Unimplemented):
         execs.create("t1", "c1", WISH)
 
 
-async def test_a_client_that_is_cancelled_while_it_begins() -> None:
+async def test_cancellation_during_start_gives_exit_code_126() -> None:
     world = World()
     id = world.create()
 

@@ -79,7 +79,7 @@ async def see_it_become_healthy() -> None:
         nursery.cancel_scope.cancel()
 
 
-def test_a_container_says_how_healthy_it_is() -> None:
+def test_container_reports_its_health_status() -> None:
     trio.run(see_it_become_healthy, clock=MockClock(autojump_threshold=0))
 
 
@@ -92,7 +92,7 @@ def test_a_container_says_how_healthy_it_is() -> None:
         (ContainerSpec("gone", args=("x",)), "x"),
     ],
 )
-async def test_a_container_says_what_it_runs(container: ContainerSpec, command: str) -> None:
+async def test_container_reports_its_command(container: ContainerSpec, command: str) -> None:
     """With what its image says, if the node still knows that image."""
     async with trio.open_nursery() as nursery:
         local, _, agent = local_node(Patient(), nursery)

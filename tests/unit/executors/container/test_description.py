@@ -1,4 +1,4 @@
-"""What a node says of itself, from what its engine says."""
+"""The node description is derived from the engine's information."""
 
 from __future__ import annotations
 
@@ -15,6 +15,6 @@ def test_a_node_with_podman_takes_services_with_published_ports() -> None:
     assert Plugin("Network", "overlay") in found.plugins
 
 
-def test_podman_has_docker_s_usual_log_driver_by_another_name() -> None:
+def test_podman_advertises_the_json_file_log_driver() -> None:
     found = from_info({"Plugins": {"Log": ["k8s-file", "none"], "Network": None}}, Overrides())
     assert Plugin("Log", "json-file") in found.plugins

@@ -45,7 +45,7 @@ def table() -> str:
     return "\n".join(lines)
 
 
-def test_the_page_shows_what_the_code_declares(rewrite: bool) -> None:
+def test_documented_field_support_matches_the_code(rewrite: bool) -> None:
     text = PAGE.read_text(encoding="utf-8")
     pattern = re.compile(r"(<!-- fields -->\n)(.*?)(\n<!-- end -->)", re.S)
     if rewrite:
@@ -79,7 +79,7 @@ def test_the_page_shows_what_the_code_declares(rewrite: bool) -> None:
         ),
     ],
 )
-def test_what_an_engine_would_lose_is_refused_by_name(
+def test_unsupported_fields_are_rejected_by_name(
     container: ContainerSpec, api: tuple[int, ...], reason: str
 ) -> None:
     with pytest.raises(TaskRejected) as caught:
@@ -87,7 +87,7 @@ def test_what_an_engine_would_lose_is_refused_by_name(
     assert str(caught.value).startswith(reason)
 
 
-def test_a_newer_engine_has_more() -> None:
+def test_newer_api_version_supports_more_fields() -> None:
     name = "mounts.bind.create_mountpoint"
     bind = Mount("/m", "/x", type=MountType.BIND, bind=BindOptions(create_mountpoint=True))
     check(ContainerSpec("x", mounts=(bind,)), (1, 42))
@@ -97,7 +97,7 @@ def test_a_newer_engine_has_more() -> None:
 @pytest.mark.parametrize(
     "options", ["exec,size=5", '[["exec"],["size","5"]]']
 )  # by hand, by the API
-def test_options_of_a_tmpfs(options: str) -> None:
+def test_tmpfs_options_are_passed_to_the_engine(options: str) -> None:
     mount = Mount("/m", type=MountType.TMPFS, tmpfs=TmpfsOptions(options=options))
     container = ContainerSpec("x", mounts=(mount,))
     task = TaskContext(Task("t", "s", TaskSpec(container)), "n", "host", container, {})
@@ -123,7 +123,7 @@ def test_podman_is_not_judged_by_its_api_version_alone() -> None:
     assert table["mounts.bind.read_only_force_recursive"] is Support.REJECTED
 
 
-def test_options_that_engines_read_only_in_binds() -> None:
+def test_bind_only_mount_options_are_sent_as_binds() -> None:
     volume = Mount("/v", "data", type=MountType.VOLUME, volume=VolumeOptions(no_copy=True))
     container = ContainerSpec("x", mounts=(volume,))
     task = TaskContext(Task("t", "s", TaskSpec(container)), "n", "host", container, {})

@@ -56,7 +56,7 @@ def each(name: str) -> list[Any]:
 
 
 @pytest.mark.parametrize("name", files("service*", "update_*", "autoport_services"))
-def test_services(name: str) -> None:
+def test_recorded_services_round_trip(name: str) -> None:
     for data in each(name):
         service = made.service(data)
         show = show_service
@@ -71,7 +71,7 @@ def test_services(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", files("task*"))
-def test_tasks(name: str) -> None:
+def test_recorded_tasks_round_trip(name: str) -> None:
     for data in each(name):
         networks = [made.attached(one["Network"]) for one in data.get("NetworksAttachments", ())]
         store = Store()
@@ -81,7 +81,7 @@ def test_tasks(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", files("node*"))
-def test_nodes(name: str) -> None:
+def test_recorded_nodes_round_trip(name: str) -> None:
     for data in each(name):
         manager = data.get("ManagerStatus", {})
         shown = show_node(
@@ -91,20 +91,20 @@ def test_nodes(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", files("secret*"))
-def test_secrets(name: str) -> None:
+def test_recorded_secrets_round_trip(name: str) -> None:
     for data in each(name):
         assert text(show_secret(made.secret(data))) == text(in_microseconds(data))
 
 
 @pytest.mark.parametrize("name", files("config*"))
-def test_configs(name: str) -> None:
+def test_recorded_configs_round_trip(name: str) -> None:
     for data in each(name):
         payload = made.b64decode(data["Spec"].get("Data", ""))
         assert text(show_config(made.config(data), payload)) == text(in_microseconds(data))
 
 
 @pytest.mark.parametrize("name", files("networks_leader", "pool_*_networks"))
-def test_networks(name: str) -> None:
+def test_recorded_networks_round_trip(name: str) -> None:
     for data in each(name):
         if data["Scope"] != "swarm":
             continue

@@ -73,7 +73,7 @@ async def until(stream: SocketStream, end: bytes) -> bytes:
     return found
 
 
-def test_the_connection_is_the_stream() -> None:
+def test_upgrade_turns_the_connection_into_a_raw_stream() -> None:
     async def talk(stream: SocketStream) -> None:
         await stream.send_all(HEAD + b"what nobody reads")
         got = await until(stream, b"2,")
@@ -89,7 +89,7 @@ def test_the_connection_is_the_stream() -> None:
     assert serve(talk).closed
 
 
-def test_who_does_not_ask_for_it_gets_it_too() -> None:
+def test_raw_stream_is_served_without_an_upgrade_header() -> None:
     async def talk(stream: SocketStream) -> None:
         await stream.send_all(b"POST /x HTTP/1.1\r\nHost: h\r\n\r\n")
         got = await until(stream, b"1,")
@@ -98,7 +98,7 @@ def test_who_does_not_ask_for_it_gets_it_too() -> None:
     assert serve(talk).closed
 
 
-def test_a_client_that_is_done_with_sending_still_listens() -> None:
+def test_half_closed_client_still_receives_output() -> None:
     async def talk(stream: SocketStream) -> None:
         sock: Any = stream._socket
         await stream.send_all(HEAD)
@@ -108,7 +108,7 @@ def test_a_client_that_is_done_with_sending_still_listens() -> None:
     assert serve(talk).closed  # and it is noticed when it goes
 
 
-def test_what_has_nothing_to_hand_over_is_answered_as_ever() -> None:
+def test_non_streaming_response_ignores_the_upgrade_header() -> None:
     async def talk(stream: SocketStream) -> None:
         for _ in range(2):
             await stream.send_all(HEAD.replace(b"/x", b"/plain"))
@@ -117,7 +117,7 @@ def test_what_has_nothing_to_hand_over_is_answered_as_ever() -> None:
     serve(talk)
 
 
-def test_what_the_client_sends_is_fed_to_the_stream() -> None:
+def test_client_input_is_fed_to_the_stream() -> None:
     """Also what came with the head, and that it was all; as fast as the stream takes it."""
     source = Source()
 

@@ -22,7 +22,7 @@ def test_a_secret_is_never_shown(door: Door) -> None:
     assert "hush" not in repr(door.commands)
 
 
-def test_a_config_is_shown_with_what_it_holds(door: Door) -> None:
+def test_config_inspect_includes_its_data(door: Door) -> None:
     door.post("/configs/create", {"Name": "site", "Data": "aHVzaA==", "Templating": {"Name": "g"}})
     for shown in (door.get("/configs/site"), *door.get("/configs")):
         assert shown["Spec"]["Data"] == "aHVzaA=="
@@ -43,7 +43,7 @@ def test_a_secret_of_an_unknown_driver_is_refused(door: Door) -> None:
 
 
 @pytest.mark.parametrize("kind", ["secrets", "configs"])
-def test_an_update_may_say_again_what_is_there(door: Door, kind: str) -> None:
+def test_update_may_repeat_the_existing_data(door: Door, kind: str) -> None:
     door.post(f"/{kind}/create", {"Name": "one", "Data": "eA=="})
     for body in ({"Name": "one", "Labels": {"v": "2"}}, {"Name": "one", "Data": "eA=="}):
         version = door.get(f"/{kind}/one")["Version"]["Index"]
@@ -52,7 +52,7 @@ def test_an_update_may_say_again_what_is_there(door: Door, kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ["secrets", "configs"])
-def test_filters(door: Door, kind: str) -> None:
+def test_secret_and_config_lists_apply_filters(door: Door, kind: str) -> None:
     door.post(f"/{kind}/create", {"Name": "web.key", "Data": "eA==", "Labels": {"v": "1"}})
     door.post(f"/{kind}/create", {"Name": "web", "Data": "eA=="})
 

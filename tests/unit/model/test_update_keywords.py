@@ -108,7 +108,7 @@ def test_groups_keep_what_is_not_named() -> None:
     assert resources.limits.nano_cpus == FULL.task.resources.limits.nano_cpus
 
 
-def test_modes() -> None:
+def test_replicas_apply_to_the_current_service_mode() -> None:
     """A number of replicas belongs to the mode the service has."""
     job = service_spec("job", image="x", mode="replicated-job", replicas=4, max_concurrent=2)
     new = changed(job, {"replicas": 8})
@@ -121,7 +121,7 @@ def test_modes() -> None:
         changed(everywhere, {"replicas": 2})
 
 
-def test_what_is_refused() -> None:
+def test_unknown_keywords_and_invalid_values_are_rejected() -> None:
     with pytest.raises(TypeError, match="colour"):
         changed(FULL, {"colour": "red"})
     with pytest.raises(InvalidArgument, match="force must be True or False"):

@@ -1,4 +1,4 @@
-"""How many tasks run, should run and are complete, where no recording shows it (tasks.md 9)."""
+"""Running, desired and completed task counts in cases that no recording covers (tasks.md 9)."""
 
 from __future__ import annotations
 
@@ -41,7 +41,9 @@ TASKS = [
     ],
     ids=str,
 )
-def test_tasks_are_counted(mode: ServiceMode, counts: tuple[int, int, int]) -> None:
+def test_service_status_counts_running_desired_and_completed_tasks(
+    mode: ServiceMode, counts: tuple[int, int, int]
+) -> None:
     is_job = isinstance(mode, (ReplicatedJob, GlobalJob))
     service = Service(
         "s", ServiceSpec("web", SPEC, mode), job_status=JobStatus(1) if is_job else None

@@ -1,4 +1,4 @@
-"""A living node finds the new leader before that one gives it up, whoever else is dead."""
+"""An agent finds the new leader before its grace period ends, whichever managers are down."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def test_the_new_leader_is_asked_within_its_grace(count: int, period: float, sil
         assert swarm.found_at - swarm.leads_at < 5.5 * period, f"seed {seed}"
 
 
-def test_each_is_asked_once_a_round_and_rounds_are_spread() -> None:
+def test_each_manager_is_tried_once_per_round_with_jitter() -> None:
     orders, waits = set(), set()
     for seed in range(20):
         swarm = Swarm(seed, 5, 1.0, 60.0, silent=False)
@@ -124,7 +124,7 @@ def test_a_leader_that_a_refusal_names_is_asked_next_but_not_twice_a_round() -> 
         assert opened(world.step(Tick()))
 
 
-def test_an_answer_that_comes_late_is_an_answer() -> None:
+def test_late_answer_from_a_slow_leader_is_accepted() -> None:
     """A slow leader has time, while others are asked meanwhile."""
     world = World()
     world.step(ManagersKnown(ALL))
@@ -150,7 +150,7 @@ def test_a_late_refusal_that_names_the_leader_is_followed() -> None:
     assert world.agent.manager.addr == THIRD.addr
 
 
-def test_who_was_never_asked_opens_nothing() -> None:
+def test_unsolicited_session_is_ignored() -> None:
     world = World()
     world.step(ManagersKnown((LEADER,)))
     assert world.say(SessionOpened("session-9", 5.0, Node("n1"), ALL), THIRD) == []
@@ -158,9 +158,7 @@ def test_who_was_never_asked_opens_nothing() -> None:
 
 
 @pytest.mark.parametrize(("period", "patience"), [(0.5, 1.5), (1.0, 3.0), (5.0, ANSWER_SECONDS)])
-def test_a_heartbeat_is_waited_for_no_longer_than_the_leader_would(
-    period: float, patience: float
-) -> None:
+def test_heartbeat_timeout_does_not_exceed_the_leaders(period: float, patience: float) -> None:
     world = World()
     world.step(ManagersKnown((LEADER,)))
     world.say(SessionOpened("session-1", period, Node("n1"), ALL))

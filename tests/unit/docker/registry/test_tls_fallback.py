@@ -1,4 +1,4 @@
-"""In which order a registry that may be insecure is asked: by TLS, then without (as dockerd)."""
+"""A registry that may be insecure is tried with TLS first, then without, as dockerd does."""
 
 from __future__ import annotations
 
@@ -33,7 +33,9 @@ class Line:
 
 
 @pytest.mark.parametrize("schemes", [("https", "http"), ("https",), ("http",), ()])
-async def test_tls_comes_first(schemes: tuple[str, ...], monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_https_is_tried_before_http(
+    schemes: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
     line = Line(*schemes)
     monkeypatch.setattr(client, "fetch", line.fetch)
     registry = RegistryClient()
@@ -52,7 +54,7 @@ async def test_tls_comes_first(schemes: tuple[str, ...], monkeypatch: pytest.Mon
         assert line.asked == (expected[:1] if "https" in schemes else expected)
 
 
-async def test_without_tls_nothing_is_asked_where_it_must_be(
+async def test_secure_registry_never_falls_back_to_http(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     line = Line("http")

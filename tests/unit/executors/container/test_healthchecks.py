@@ -1,4 +1,4 @@
-"""What engines say of a container's health, for people."""
+"""An engine's health check log becomes a readable note."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from pyswarm.executors.container.healthchecks import note_of
         ("healthy", 0, ""),
     ],
 )
-def test_the_log_of_checks(status: str, code: int, note: str) -> None:
+def test_health_log_is_summarized_as_a_note(status: str, code: int, note: str) -> None:
     log = [{"ExitCode": 0, "Output": "yes"}, {"ExitCode": code, "Output": "no\n"}]
     found = {"State": {"Health": {"Status": status, "FailingStreak": 2, "Log": log}}}
     assert note_of(found) == note
 
 
-def test_a_container_without_a_check() -> None:
+def test_container_without_a_health_check_has_no_note() -> None:
     assert note_of({"State": {"Health": None}}) == ""

@@ -1,4 +1,4 @@
-"""What goes on beside a block, when it fails and when it is cancelled."""
+"""A background task that runs alongside a block: failure and cancellation."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ import trio
 from pyswarm.ioutil.errorgroups import beside
 
 
-async def test_an_error_comes_out_as_itself() -> None:
+async def test_background_error_is_raised_without_a_group() -> None:
     with pytest.raises(KeyError):
         async with beside(trio.sleep_forever):
             raise KeyError
 
 
-async def test_a_cancellation_takes_an_error_along() -> None:
+async def test_cancellation_suppresses_a_concurrent_error() -> None:
     """Who runs this in a task of the system catches errors by class, and no group."""
 
     async def fail() -> None:

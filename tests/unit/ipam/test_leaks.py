@@ -1,4 +1,4 @@
-"""A million tasks get an address and a port and give them back: nothing is left of them."""
+"""A million tasks allocate and release an address and a port without leaking any."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ PORTS_EVERY = 10
 HOLDER = Holder("web", "w" * 25)
 
 
-def test_nothing_is_leaked_over_a_million_lives() -> None:
+def test_nothing_is_leaked_over_a_million_allocations() -> None:
     subnet, ports, rng = Subnet("10.9.8.0/26"), PortAllocator(), Rng("lives")
     held: list[tuple[str, int]] = []
     for life in range(LIVES):

@@ -1,4 +1,4 @@
-"""All mistakes of a file are told at once, each with its line, its path and the nearest name."""
+"""All errors in a file are reported at once, each with its line, path and a suggestion."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def read(path: str) -> bytes:
     raise FileNotFoundError(2, "No such file")
 
 
-def test_every_mistake_is_told() -> None:
+def test_every_error_is_reported_with_its_location() -> None:
     with pytest.raises(InvalidArgument) as refused:
         load_stack("shop", ["web.yml"], env={}, read=read, folder="/")
     lines = str(refused.value).splitlines()

@@ -1,4 +1,4 @@
-"""Bodies: what Go's decoder takes and says (recorded from Docker 20.10; newer: api-cli A1)."""
+"""Request bodies are decoded as Go does (recorded from Docker 20.10; newer: api-cli A1)."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def refused(body: bytes, version: tuple[int, int] = (1, 41), headers: Any = JSON
         ),
     ],
 )
-def test_what_is_refused_as_go_says_it(body: bytes, text: str) -> None:
+def test_invalid_json_is_rejected_with_gos_message(body: bytes, text: str) -> None:
     assert refused(body) == text
 
 
@@ -129,20 +129,20 @@ def test_a_wrong_type_names_the_field(body: Any, value: str, field: str) -> None
     assert refused(raw, (1, 44)) == f"invalid JSON: {text}"
 
 
-def test_what_is_taken() -> None:
+def test_valid_bodies_are_decoded() -> None:
     body = {"name": "a", "NEW": {"x": [1]}, "Labels": None, "Args": [None, "b"], "Data": "YWFh"}
     assert decoded(json.dumps(body).encode()) == {"Name": "a", "Args": [None, "b"], "Data": b"aaa"}
     assert decoded(b"null") == {}
     assert decoded(b' {"Ratio": 3} ') == {"Ratio": 3}
 
 
-def test_what_is_no_character_becomes_the_replacement() -> None:
+def test_lone_surrogates_become_the_replacement_character() -> None:
     assert decoded(b'{"Name":"\\ud800x"}') == {"Name": "\ufffdx"}
     assert decoded(b'{"Name":"\xff"}') == {"Name": "\ufffd"}
     assert decoded(b'{"Name":"\\ud83d\\ude00"}') == {"Name": "\U0001f600"}
 
 
-def test_text_after_the_value() -> None:
+def test_trailing_content_is_rejected_only_in_newer_api_versions() -> None:
     assert decoded(b'{"Name":"a"} x') == {"Name": "a"}  # 20.10 reads one value
     assert refused(b'{"Name":"a"} x', (1, 44)) == "unexpected content after JSON"
 
