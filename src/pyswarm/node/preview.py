@@ -35,7 +35,8 @@ from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.store import Change, Commit, Reader, Store, Transaction
 
 TURN_S = 0.001
-"""The time between two turns. Tasks are served by age, so turns must not share a time."""
+"""The time between two turns. Tasks are scheduled in order of age, so each turn needs a distinct
+time."""
 
 TURNS_PER_TASK_MAX = 100
 """After this many turns for each task, the reconcilers are considered to be in a loop. Replacing a
@@ -136,7 +137,7 @@ class Preview:
         self._now += TURN_S
 
     def settling(self) -> Iterator[None]:
-        """Run turns until the swarm is at rest, and pause before each one."""
+        """Run turns until nothing changes any more, and yield before each one."""
         turns = tasks = 0
         while (due_at := self._due_at()) is not None:
             yield
@@ -168,7 +169,7 @@ class Preview:
         self._unreported |= others
 
     def advance(self) -> bool:
-        """Run the next turn that is due; False if the swarm is at rest."""
+        """Run the next turn that is due. Return False if there is none."""
         if (due_at := self._due_at()) is not None:
             self._now = max(self._now, due_at)
             self.turn()
@@ -206,7 +207,7 @@ class Preview:
             return
         if change.kind == "task" and _next_state(change.new):
             self._unreported[change.id] = None
-        elif change.kind == "node":  # it may be back, with tasks that it has yet to stop
+        elif change.kind == "node":  # it may have returned, with tasks that it still has to stop
             self._unreported |= {t.id: None for t in tx.tasks_of_node(change.id) if _next_state(t)}
 
     def placed(self) -> list[Task]:

@@ -84,11 +84,11 @@ def deployed_stacks(view: Reader) -> list[DeployedStack]:
     """Return all stacks, sorted by name."""
     found: dict[str, dict[str, list[Any]]] = {}
     for kind in ("service", "network", "secret", "config"):
-        for thing in view.all(kind):
-            if name := stack_name(thing):
-                found.setdefault(name, {}).setdefault(f"{kind}s", []).append(thing)
+        for obj in view.all(kind):
+            if name := stack_name(obj):
+                found.setdefault(name, {}).setdefault(f"{kind}s", []).append(obj)
     return [
-        DeployedStack(name, **{kinds: tuple(things) for kinds, things in parts.items()})
+        DeployedStack(name, **{kinds: tuple(objects) for kinds, objects in parts.items()})
         for name, parts in sorted(found.items())
     ]
 
@@ -115,16 +115,16 @@ class ChosenVersion:
 
 
 def versions(view: Reader, kind: Kind, name: str, taken: Iterable[str]) -> list[Payload]:
-    """Return the object with this name and its later versions, the latest one first, except for
-    those whose names other entries of the file have (``taken``)."""
+    """Return the object with this name and its later versions, latest first. Versions whose names
+    belong to other entries of the file (``taken``) are left out."""
     base, first = version_of(name)
     others = {one.lower() for one in taken} - {name.lower()}
     numbers = {}
-    for thing in view.all(kind):
-        found, number = version_of(thing.spec.name)
+    for obj in view.all(kind):
+        found, number = version_of(obj.spec.name)
         is_later = found.lower() == base.lower() and number >= first
-        if is_later and thing.spec.name.lower() not in others:
-            numbers[number] = thing
+        if is_later and obj.spec.name.lower() not in others:
+            numbers[number] = obj
     return [numbers[number] for number in sorted(numbers, reverse=True)]
 
 
@@ -161,7 +161,11 @@ def steps_to(
     ``services`` are its services' specs, as they will be stored. With ``prune``, objects that have
     the stack's label but are not in ``stack`` are removed.
     """
-    removed = [one for one in _of(view, "service", stack.name) if one.spec.name not in services]
+    removed = [
+        one
+        for one in _objects_of_stack(view, "service", stack.name)
+        if one.spec.name not in services
+    ]
     steps: list[Step] = [RemoveService(one.id) for one in removed] if prune else []
     for name, network in stack.networks.items():
         if view.by_name("network", name) is None:
@@ -170,7 +174,7 @@ def steps_to(
         for name, spec in _specs(stack, kind).items():
             steps += _payload_steps(view, kind, spec, chosen[kind, name], stack.name)
     steps += _service_steps(view, stack, services)
-    return (*steps, *_leftovers(view, stack, steps, chosen, prune=prune))
+    return (*steps, *_cleanup_steps(view, stack, steps, chosen, prune=prune))
 
 
 def kept_networks(view: Reader, stack: Stack) -> Iterator[tuple[str, Difference]]:
@@ -219,8 +223,8 @@ def is_equivalent_spec(wanted: ServiceSpec, present: ServiceSpec) -> bool:
     return attrs.evolve(wanted, task=task) == attrs.evolve(present, task=before)
 
 
-def _of(view: Reader, kind: str, name: str) -> Iterator[Any]:
-    return (thing for thing in view.all(kind) if stack_name(thing) == name)
+def _objects_of_stack(view: Reader, kind: str, name: str) -> Iterator[Any]:
+    return (obj for obj in view.all(kind) if stack_name(obj) == name)
 
 
 def _specs(stack: Stack, kind: Kind) -> Mapping[str, Any]:
@@ -244,7 +248,7 @@ def _payload_steps(
         yield update(present.id, present.version, spec.labels)
 
 
-def _leftovers(
+def _cleanup_steps(
     view: Reader,
     stack: Stack,
     steps: Iterable[Step],
@@ -252,35 +256,36 @@ def _leftovers(
     *,
     prune: bool,
 ) -> Iterator[Step]:
-    """Yield the removal of what is unused after ``steps``: earlier versions of secrets and configs,
-    and with ``prune`` all secrets, configs and networks that the files do not have."""
+    """Yield the steps that remove objects which are unused after ``steps``: earlier versions of
+    secrets and configs, and with ``prune`` all secrets, configs and networks that are not in the
+    files."""
     candidates: list[tuple[str, Step]] = []
     for kind in PAYLOAD_KINDS:
         specs = _specs(stack, kind)
         kept = {chosen[kind, name].name for name in specs}
         bases = {version_of(name)[0] for name in specs}
         remove: Any = RemoveSecret if kind == "secret" else RemoveConfig
-        for thing in _of(view, kind, stack.name):
-            is_version = version_of(thing.spec.name)[0] in bases
-            if thing.spec.name not in kept and (prune or is_version):
-                candidates.append((thing.id, remove(thing.id)))
-    for network in _of(view, "network", stack.name) if prune else ():
+        for obj in _objects_of_stack(view, kind, stack.name):
+            is_version = version_of(obj.spec.name)[0] in bases
+            if obj.spec.name not in kept and (prune or is_version):
+                candidates.append((obj.id, remove(obj.id)))
+    for network in _objects_of_stack(view, "network", stack.name) if prune else ():
         if network.spec.name not in stack.networks:
             candidates.append((network.id, RemoveNetwork(network.id)))
     if not candidates:
         return
     used = used_by(view, steps)
     if not any(isinstance(step, SERVICE_STEPS) for step in steps):
-        used |= _needed_to_go_back(view, stack.name)
+        used |= _needed_for_rollback(view, stack.name)
     for id, step in candidates:
         if id not in used:
             yield step
 
 
-def _needed_to_go_back(view: Reader, stack: str) -> set[str]:
+def _needed_for_rollback(view: Reader, stack: str) -> set[str]:
     """Return the ids that a rollback of the last deployment needs, while its record stays."""
-    way = undo_plan(view, stack)
-    steps = way.steps if way is not None else ()
+    plan = undo_plan(view, stack)
+    steps = plan.steps if plan is not None else ()
     specs = [one.spec for one in steps if isinstance(one, UpdateService) and one.spec is not None]
     return {one for spec in specs for one in named_by(spec.task)}
 

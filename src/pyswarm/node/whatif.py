@@ -1,8 +1,9 @@
 """What-if queries: where the swarm would settle after a change.
 
-The change is made in a :class:`~pyswarm.node.preview.Preview`, where the reconcilers run until they
-are at rest. So stopped tasks free their room, and a rolling update is followed to its end or to the
-step where it is stuck. Nothing is proposed, so any manager can answer alone.
+The change is made in a :class:`~pyswarm.node.preview.Preview`, where the reconcilers run until
+nothing changes any more. Stopped tasks therefore free their resources, and a rolling update is
+followed to its end or to the step where it is stuck. Nothing is proposed, so any manager can answer
+alone.
 """
 
 from __future__ import annotations
@@ -143,14 +144,14 @@ def hypotheses(
     several = isinstance(change, Iterable) and not isinstance(change, str)
     given: Any = change if several else [change]  # a string is refused later
     found: list[Any] = list(given)
-    for kind, words in ((Drain, _listed(drain)), (Lose, _listed(lose))):
+    for kind, words in ((Drain, _as_sequence(drain)), (Lose, _as_sequence(lose))):
         found += [kind(where=word) if _is_constraint(word) else kind(word) for word in words]
     found += [Scale(service, replicas) for service, replicas in (scale or {}).items()]
-    found += [Remove(service) for service in _listed(remove)]
+    found += [Remove(service) for service in _as_sequence(remove)]
     return tuple(found)
 
 
-def _listed(words: str | Sequence[str]) -> Sequence[str]:
+def _as_sequence(words: str | Sequence[str]) -> Sequence[str]:
     return (words,) if isinstance(words, str) else words
 
 
@@ -214,7 +215,7 @@ class WhatIf(Serializable):
         return self.placement._repr_html_()
 
     def __str__(self) -> str:
-        if self.warning:  # the placement holds only once there is a quorum again
+        if self.warning:  # the placement applies only once there is a quorum again
             return printable_lines([self.warning, f"{len(self.stopped)} tasks stop"])
         lines = [f"{len(self.stopped)} tasks stop, {len(self.placement.assignments)} start"]
         for row in self.placement.assignments:
@@ -237,9 +238,9 @@ class Prediction:
     """A what-if query in progress. The constructor makes ``changes`` (in order, as one) on a copy
     of ``store`` at cluster time ``now``, and :meth:`settling` follows their consequences.
 
-    In a swarm that pyswarm does not run itself (``is_own`` False), the copy comes to rest before
-    the changes. That adds what its engine does not report, such as addresses of load balancers,
-    which is not a consequence of the changes.
+    In a swarm that pyswarm does not run itself (``is_own`` False), the reconcilers first run on the
+    copy without the changes. This fills in state that the engine does not report, such as the
+    addresses of load balancers, so that it does not appear as a consequence of the changes.
 
     Raises the errors that the same requests would raise: ``NotFound``, ``InvalidArgument`` …
     """
@@ -264,7 +265,7 @@ class Prediction:
 
         def suppose(tx: Transaction, context: Context) -> None:
             for change in listed:
-                _suppose(tx, change, context, make_scheduler)
+                _apply_hypothesis(tx, change, context, make_scheduler)
 
         preview.turn(suppose)
         self._leaving = tuple(_leaving(preview))
@@ -312,7 +313,8 @@ def what_if(
         return first
     ids = {one.task.id: None for one in first.placement.assignments}
     ids |= {one.task.id: None for one in first.unmet}
-    list(islice(prediction.settling(), 2))  # one turn, as it pauses before each
+    # Runs one turn, because the generator yields before each.
+    list(islice(prediction.settling(), 2))
     plan = prediction.result().placement
     tasks = [one.task for one in plan.assignments] + [one.task for one in plan.pending]
     planned = [task for task in tasks if task.id in ids]
@@ -320,22 +322,23 @@ def what_if(
 
 
 def _leaving(preview: Preview) -> Iterator[Task]:
-    """Yield the tasks that stop only after their successors, which have a node already, run."""
+    """Yield the tasks that stop only once their replacements, which already have a node, are
+    running."""
     for task in preview.placed():
         if task.takes_over and (old := preview.store.task(task.takes_over)) is not None:
             yield old
 
 
-def _suppose(
+def _apply_hypothesis(
     tx: Transaction, change: Hypothesis, context: Context, make_scheduler: MakeScheduler
 ) -> None:
     match change:
         case Drain():
-            for node in _meant(tx, change):
+            for node in _selected_nodes(tx, change):
                 spec = replace(node.spec, availability=Availability.DRAIN)
                 control.run(tx, UpdateNode(node.id, node.version, spec), context)
         case Lose():
-            for node in _meant(tx, change):
+            for node in _selected_nodes(tx, change):
                 set_node_state(tx, node, NodeState.DOWN, "what if")
         case AddService(spec):
             control.run(tx, CreateService(spec), context)
@@ -364,16 +367,16 @@ def _suppose(
             )
 
 
-def _meant(tx: Transaction, change: Drain | Lose) -> list[Node]:
+def _selected_nodes(tx: Transaction, change: Drain | Lose) -> list[Node]:
     """Return the nodes that are named, and those that satisfy all of ``where``."""
-    meant: dict[str, Node] = {}
+    selected: dict[str, Node] = {}
     for reference in change.nodes:
         node = find(tx, "node", reference)
-        meant[node.id] = node
+        selected[node.id] = node
     constraints = [Constraint.parse(text) for text in change.where]
     for node in tx.nodes() if constraints else ():
         if all(one.matches(node) for one in constraints):
-            meant[node.id] = node
-    if not meant:
+            selected[node.id] = node
+    if not selected:
         raise NotFound("no node matches", hint=f"where: {', '.join(change.where) or 'nothing'}")
-    return list(meant.values())
+    return list(selected.values())

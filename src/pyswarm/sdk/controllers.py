@@ -50,7 +50,7 @@ from pyswarm.sdk.singletons import Singleton
 if TYPE_CHECKING:
     from pyswarm import Cluster
 
-ERROR_CHARACTERS_MAX = 2048  # of an object's `error`; the log has the whole traceback
+ERROR_CHARACTERS_MAX = 2048  # the limit of an object's `error`; the log has the whole traceback
 BATCH_OUTCOMES_MAX, BATCH_BYTES_MAX = 1000, MIB  # of one request; a turn takes about as much
 BATCH_S = 0.02  # how long an outcome waits for those of other calls, to share their commit
 REQUEUE_MIN_S = 0.01  # without a pause, a loop of calls would fill a core and stop virtual time
@@ -60,7 +60,7 @@ SLOW_S = 30.0
 """A call that has run for this long is reported in the log and on its object."""
 
 FINALIZER_WAIT_S = 2.0
-"""How long the beginning of a block waits for a leader to register its finalizer."""
+"""How long entering the block waits for a leader to register the finalizer."""
 
 
 @exported_by("pyswarm")
@@ -82,19 +82,19 @@ class ControllerMetrics:
     kind: str
     is_active: bool
     queue_length: int
-    """The objects that need a call now and wait for one of the ``concurrency`` places."""
+    """The number of objects that are due and wait because of the ``concurrency`` limit."""
     oldest_age: float
-    """The seconds for which the first of them has been waiting."""
+    """The number of seconds for which the oldest queued object has been waiting."""
     running: int
     """The calls in progress."""
     calls: int
     """The calls that have ended."""
     errors: int
-    """Those of them that raised an exception or timed out."""
+    """The calls that raised an exception or timed out."""
     durations: Histogram
 
 
-def _seconds(timeout: float | str | None) -> float:
+def _timeout_seconds(timeout: float | str | None) -> float:
     seconds = math.inf if timeout is None else parse_duration(timeout)
     if not seconds > 0:
         raise InvalidArgument(f"timeout must be longer than 0 s, or None, not {timeout!r}")
@@ -109,7 +109,7 @@ class ControllerOptions(Generic[S]):
     reconcile: Callable[..., object]
     finalize: Callable[..., object] | None
     concurrency: int
-    timeout: float = attrs.field(converter=_seconds)
+    timeout: float = attrs.field(converter=_timeout_seconds)
     watches: Sequence[Watch]
 
     @property
@@ -176,7 +176,7 @@ class _Call:
 
 
 class _Recorder:
-    """Stores what happens to calls on their objects, in order and in batches."""
+    """Writes the outcomes and durations of calls to their objects, in order and in batches."""
 
     def __init__(self, requests: ObjectRequests, expects_more: Callable[[], bool]) -> None:
         self._requests = requests
@@ -210,16 +210,18 @@ class _Recorder:
                     item = self._receive.receive_nowait()
             if slow:
                 with suppress(FailedPrecondition, InvalidArgument):  # an older manager or daemon
-                    await _insist(self._requests._record_running, slow)
+                    await _retry_while_unavailable(self._requests._record_running, slow)
             if outcomes:
                 rows = [(o.seen.id, o.observed_generation, o.status, o.error) for o, _ in outcomes]
-                await _insist(self._requests._record, rows)
+                await _retry_while_unavailable(self._requests._record, rows)
                 for _, stored in outcomes:
                     stored.set()
 
 
-async def _insist(request: Callable[..., Awaitable[None]], *arguments: object) -> None:
-    """Repeat a request until it finds a leader."""
+async def _retry_while_unavailable(
+    request: Callable[..., Awaitable[None]], *arguments: object
+) -> None:
+    """Retry a request while it raises ``Unavailable``, as it does without a leader."""
     while True:
         with suppress(Unavailable):
             return await request(*arguments)
@@ -244,7 +246,7 @@ class _ActiveController(Generic[S]):
         """For each name that has a call, the ids of newer objects of that name that wait for it."""
         self._recorder = _Recorder(self._requests, lambda: bool(self.calls or self.queue))
         self._recorded: dict[str, _Outcome] = {}
-        """Outcomes that are stored, until the watch shows them."""
+        """Outcomes that were stored but that the watch has not delivered yet."""
 
     async def run(self) -> None:
         kind = self._control.objects.kind
@@ -258,7 +260,7 @@ class _ActiveController(Generic[S]):
                 await self._follow(kind)
                 nursery.cancel_scope.cancel()
 
-    # -- what needs a call
+    # -- filling the queue
 
     async def _follow(self, kind: str) -> None:
         objects, source = self._mirror.objects, ""
@@ -273,7 +275,7 @@ class _ActiveController(Generic[S]):
                         source = content
                     elif verb == "owned" and content in objects:
                         self.queue.related_changed(content, source, now)
-                    elif verb == "list":  # it follows changes that were missed
+                    elif verb == "list":  # the objects are listed again after missed changes
                         for id in objects:
                             self.queue.related_changed(id, "gap", now)
                 self._has_work.set()
@@ -379,7 +381,7 @@ class _ActiveController(Generic[S]):
         raise DeadlineExceeded(f"the call did not end within {self._control.timeout:g} s")
 
     def _end(self, call: _Call, outcome: _Outcome | None) -> None:
-        """Give the place of a call to the next one."""
+        """Record the end of a call, and free its concurrency slot."""
         del self.calls[call.resource.id]
         self._owner._durations.add(trio.current_time() - call.began_at)
         self._owner._errors += bool(outcome and outcome.error)
@@ -475,8 +477,8 @@ async def controller(
     """Stand by as the controller of a kind during this block, and run it when elected."""
     candidate, registered = Controller(cluster, control, ttl), trio.Event()
     async with beside(partial(candidate._register_and_serve, registered)):
-        # No removal in the block may overtake the finalizer. Without a leader, its request stays
-        # ahead of them in the background.
+        # The finalizer must be registered before any removal in the block. Without a leader, the
+        # registration continues in the background, ahead of those removals.
         with trio.move_on_after(FINALIZER_WAIT_S):
             await registered.wait()
         cluster._controllers.append(candidate)

@@ -50,7 +50,8 @@ RELEASE_TIMEOUT_S = 5.0
 """How long the end of a block waits for its release, which then continues in the background."""
 
 SUSPEND_CHECK_S = 0.25
-"""How often a lease is compared with its clock, because timers stand still during a suspend."""
+"""How often a lease is checked against its clock, because timers do not advance while the system is
+suspended."""
 
 
 @exported_by("pyswarm")
@@ -205,7 +206,7 @@ class Lease(ApiObject):
         return cluster
 
     def _refuse_writes(self) -> None:
-        """Have the leader refuse writes through this lease, although it may not know yet that the
+        """Make the leader reject writes through this lease, even if it does not know yet that the
         lease has ended."""
         self._refuses_writes = True
         for backend in self._fenced_backends:
@@ -238,8 +239,9 @@ class Lease(ApiObject):
             self._is_lost = True
         return self._is_lost
 
-    def _note_gone(self) -> None:
-        """Note that the swarm no longer has this lease. It cannot have expired there first."""
+    def _mark_lost(self) -> None:
+        """Record that the swarm no longer has this lease. A lease expires here before it expires in
+        the swarm, so one that has not expired here was revoked."""
         self._is_revoked = not self._has_expired()
         self._is_lost = True
 
@@ -338,7 +340,7 @@ async def _acquire(
     """Wait for a lock. A waiter that loses its place, as in a partition, joins the queue again."""
     wait = timeout is None or checked_timeout(timeout) > 0
 
-    async def insist() -> Lease:
+    async def acquire_with_retries() -> Lease:
         while True:
             if cluster._closed.is_set():
                 raise Unavailable(f"lock {name} was not acquired, because its cluster was closed")
@@ -361,7 +363,7 @@ async def _acquire(
     def late() -> DeadlineExceeded:
         return DeadlineExceeded(f"lock {name} was not acquired within {timeout:g} s")
 
-    return await with_timeout(insist, timeout if wait else None, late)
+    return await with_timeout(acquire_with_retries, timeout if wait else None, late)
 
 
 async def _queue(locks: Locks, lease: Lease, *, wait: bool) -> bool:
@@ -381,13 +383,13 @@ async def _queue(locks: Locks, lease: Lease, *, wait: bool) -> bool:
 
 async def release(locks: Locks, lease: Lease, error: str = "", *, is_patient: bool = False) -> None:
     """Release a lock or leave its queue, and continue in the background if that does not succeed
-    soon. Only if it ``is_patient`` does the caller wait for more than one attempt."""
+    soon. The caller waits for more than one attempt only if ``is_patient`` is true."""
     with trio.move_on_after(min(lease.ttl, RELEASE_TIMEOUT_S), shield=True):
         try:
             await locks._release(lease._id, error)
             return
         except LeaseLost:
-            lease._note_gone()
+            lease._mark_lost()
             return
         except SwarmError as problem:
             if not lease.token and not isinstance(problem, Unavailable | DeadlineExceeded):
@@ -463,7 +465,7 @@ async def _renew_until_lost(locks: Locks, lease: Lease, block: trio.CancelScope)
                         lease._renewed_at = sent_at
                         block.deadline = lease._deadline
         except LeaseLost:
-            lease._note_gone()
+            lease._mark_lost()
             return
         except SwarmError:
             if locks._backend.has_stopped:

@@ -64,12 +64,12 @@ if TYPE_CHECKING:
 
 SHOWN_MAX = 5  # the most services that a timeout's message names; its ``details`` name all
 
-PROVEN_S = 1.0
+MIN_UPTIME_S = 1.0
 """Seconds that a task must have run before its service counts as converged. Misconfigured programs
 usually exit right after they start."""
 
-FASTER = (AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence)
-"""Errors of a request which may mean that somebody changed the stack after it was read."""
+CONFLICT_ERRORS = (AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence)
+"""The errors which may mean that the stack was changed concurrently, after it was read."""
 
 
 @exported_by("pyswarm")
@@ -97,13 +97,15 @@ class StackOutcome(Serializable):
             return f"{self.stack}: {len(self.outcomes)} services converged"
         lines = []
         for one in self.problems:
-            lines.append(f"{one.service.spec.name} {type(one).__name__.lower()}: {_why(one)}")
+            lines.append(
+                f"{one.service.spec.name} {type(one).__name__.lower()}: {_describe_problem(one)}"
+            )
             for explanation in one.explanations if isinstance(one, core.Blocked) else ():
                 lines += core.show_rejections(explanation.rejections)
         return printable_lines(lines)
 
 
-def _why(problem: core.Failed | core.Blocked) -> str:
+def _describe_problem(problem: core.Failed | core.Blocked) -> str:
     """Return the reason, with the errors of its tasks."""
     errors = dict.fromkeys(task.err for task in problem.tasks if task.err not in problem.reason)
     return "; ".join([problem.reason, *errors])
@@ -164,7 +166,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         """
         self._member.check_manager()
         stack = await self._refresh_first(timeout)
-        watch = _Watch(stack.services, self._member, monitored=monitored)
+        watch = _StackWatcher(stack.services, self._member, monitored=monitored)
         outcomes = await wait_stable(
             self._member,
             watch.look,
@@ -208,7 +210,7 @@ class StackHandle(Handle[core.DeployedStack], target="stack"):
         await remove_stack(self._member, self.name, timeout)
 
 
-class _Watch:
+class _StackWatcher:
     """Checks several services after each commit."""
 
     def __init__(
@@ -232,7 +234,7 @@ class _Watch:
         }
         if any(isinstance(one, core.Failed | core.Blocked) for one in found.values()):
             for name, one in found.items():  # a service is created after those that it waits for
-                found[name] = _doubted(view, one) or _held(view, name, found)
+                found[name] = _check_crash_loop(view, one) or _held(view, name, found)
         self._found = found
         outcomes = tuple(one for one in found.values() if one is not None)
         return outcomes if len(outcomes) == len(found) else None
@@ -242,35 +244,35 @@ class _Watch:
         second is enough for the others, so that their early failures are reported too."""
         running = [one for one in outcomes if isinstance(one, core.Converged)]
         monitored = self._monitored and len(running) == len(outcomes)
-        period = None if monitored else PROVEN_S
+        period = None if monitored else MIN_UPTIME_S
         return max((core.monitor_left(one, now, period) for one in running), default=0.0)
 
     def late(self, stack: str, timeout: float) -> DeadlineExceeded:
         """Return the error for a timeout."""
-        under_way = [name for name, one in self._found.items() if one is None]
-        description = [f"{name}: {self._watchers[name].progress}" for name in under_way]
+        in_progress = [name for name, one in self._found.items() if one is None]
+        description = [f"{name}: {self._watchers[name].progress}" for name in in_progress]
         decided = StackOutcome(stack, tuple(one for one in self._found.values() if one is not None))
         description += [] if decided.is_converged else map(str.strip, str(decided).splitlines())
         if (more := len(description) - SHOWN_MAX) > 0:
             description[SHOWN_MAX:] = [f"and {more} more"]
         return DeadlineExceeded(
             f"stack {stack} did not converge within {timeout:g} s: {'; '.join(description)}",
-            details={"services": under_way},
+            details={"services": in_progress},
         )
 
 
-def _doubted(view: Store, outcome: core.Outcome | None) -> core.Outcome | None:
-    """Return the outcome, unless the service only seems to run: its tasks have failed repeatedly,
-    and have just been started once more."""
+def _check_crash_loop(view: Store, outcome: core.Outcome | None) -> core.Outcome | None:
+    """Return the outcome, or ``Failed`` if the service only appears to run because its repeatedly
+    failing tasks have just been restarted."""
     if not isinstance(outcome, core.Converged):
         return outcome
-    if all(task.running_at < view.stamp - PROVEN_S for task in outcome.tasks):
+    if all(task.running_at < view.stamp - MIN_UPTIME_S for task in outcome.tasks):
         return outcome
     return core.keeps_failing(view, outcome.service, even_running=True) or outcome
 
 
 def _held(view: Reader, name: str, found: Mapping[str, core.Outcome | None]) -> core.Blocked | None:
-    """Return Blocked if the service starts after one that this wait has given up."""
+    """Return ``Blocked`` if the service depends on a service that has failed or is blocked."""
     service: Service = view.by_name("service", name)
     others = core.awaited_services(view, service)
     stuck = [one.service for one in found.values() if isinstance(one, core.Failed | core.Blocked)]
@@ -278,11 +280,12 @@ def _held(view: Reader, name: str, found: Mapping[str, core.Outcome | None]) -> 
 
 
 async def remove_rest(member: StoreBackend, request: Together) -> None:
-    """Remove the networks of services that ``request`` removed, unless somebody else was faster."""
+    """Remove the networks of the services that ``request`` removed. Conflicts with concurrent
+    changes are ignored."""
     if any(isinstance(step, RemoveService) for step in request.steps):
         rest = await member.read(lambda store: core.rest_of(store, request))
         if rest.steps:
-            with suppress(*FASTER):
+            with suppress(*CONFLICT_ERRORS):
                 await member.request(rest)
 
 
@@ -356,18 +359,20 @@ class Stacks(Collection[StackHandle], target="stacks"):
         if with_registry_auth:
             stack = await with_credentials(stack)
         await compare_secrets(self._member, stack)
-        draw = partial(self._drafted, stack, prune, resolve_image)
-        for left in reversed(range(CHANGE_TRIES)):
-            draft = await draw()
+        make_draft = partial(self._draft, stack, prune, resolve_image)
+        for tries_left in reversed(range(CHANGE_TRIES)):
+            draft = await make_draft()
             try:
                 await self._write(draft)
                 break
-            except FASTER as error:
-                # If a new draft would be the same, the refusal was not due to an outdated one.
-                if not left or _plain(await draw()) == _plain(draft):
-                    raise _placed(error, stack) from None
+            except CONFLICT_ERRORS as error:
+                # If a new draft is identical, the error was not caused by a concurrent change.
+                if not tries_left or _comparable_steps(await make_draft()) == _comparable_steps(
+                    draft
+                ):
+                    raise _with_location(error, stack) from None
             except SwarmError as error:
-                raise _placed(error, stack) from None
+                raise _with_location(error, stack) from None
         await remove_rest(self._member, draft.request)
         handle = self._wrap(await self._member.read(partial(_deployed, stack.name)))
         handle.warnings = draft.warnings
@@ -393,7 +398,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
         stack = await read_stack(trimmed(name), files, env, dialect, profiles)
         if with_registry_auth:
             stack = await with_credentials(stack)
-        draft = await self._drafted(stack, prune, resolve_image, is_preview=True)
+        draft = await self._draft(stack, prune, resolve_image, is_preview=True)
         rng = Rng(int.from_bytes(loop_entropy(8), "big"))
         now, make = SystemClock().realtime(), self._member.make_scheduler
         is_own, admission = supports(self._backend, "own_store"), self._member.admission
@@ -404,7 +409,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
                 )
             )
         except SwarmError as error:
-            raise _placed(error, stack) from None
+            raise _with_location(error, stack) from None
         unknown = await unknown_secrets(self._member, stack)
         return core.StackDiff(stack.name, changes, (*draft.warnings, *unknown))
 
@@ -441,7 +446,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
             name, services, networks=networks, configs=configs, contents=contents, nodes=nodes
         )
 
-    async def _drafted(
+    async def _draft(
         self,
         stack: core.Stack,
         prune: bool,
@@ -454,7 +459,7 @@ class Stacks(Collection[StackHandle], target="stacks"):
                 self._member, stack, prune=prune, resolve_image=resolve_image, is_preview=is_preview
             )
         except SwarmError as error:
-            raise _placed(error, stack) from None
+            raise _with_location(error, stack) from None
 
     async def _write(self, draft: StackDraft) -> None:
         if draft.steps:
@@ -480,14 +485,14 @@ class Stacks(Collection[StackHandle], target="stacks"):
 
 
 def _deployed(name: str, store: Store) -> core.DeployedStack:
-    """Return the stack; an empty one if the files ask for nothing."""
+    """Return the deployed stack, or an empty one if the files define no objects."""
     try:
         return core.deployed_stack(store, name)
     except NotFound:
         return core.DeployedStack(name)
 
 
-def _plain(draft: StackDraft) -> tuple[Any, ...]:
+def _comparable_steps(draft: StackDraft) -> tuple[Any, ...]:
     """Return the steps of a draft without payloads and credentials, which are sealed differently
     each time."""
 
@@ -501,7 +506,7 @@ def _plain(draft: StackDraft) -> tuple[Any, ...]:
     return tuple(map(plain, draft.steps))
 
 
-def _placed(error: SwarmError, stack: core.Stack) -> SwarmError:
+def _with_location(error: SwarmError, stack: core.Stack) -> SwarmError:
     """Return the error with the file and line that it is about."""
     about: Any = (error.details.get("kind"), error.details.get("name"))
     place = stack.places.get(about)

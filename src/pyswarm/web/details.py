@@ -40,9 +40,9 @@ async def about_task(
     others = [one.value for one in await cluster.tasks.list(service=task.service_id, stale=stale)]
     earlier = [one for one in others if place_of(one) == place_of(task) and one.id != task.id]
     earlier.sort(key=lambda one: one.created_at, reverse=True)
-    wrong = task if task.err or task.state >= TaskState.RUNNING else _failed_last(earlier)
+    task_with_error = task if task.err or task.state >= TaskState.RUNNING else _last_failed(earlier)
     why = None if stale else await cluster.explain(task.id)
-    error = _error(wrong)
+    error = _error(task_with_error)
     if why is not None and why.rejections:
         error = {"error": specific_reason(why), "original": task.err}
     return {
@@ -51,9 +51,9 @@ async def about_task(
         "service": task.service_id,
         "node": task.node_id,
         **error,
-        "now": _now(task, nodes, absent),
+        "now": _task_status(task, nodes, absent),
         "why": None if why is None else explanation_dict(why),
-        "earlier": [{"id": one.id, **_now(one, nodes, absent)} for one in earlier],
+        "earlier": [{"id": one.id, **_task_status(one, nodes, absent)} for one in earlier],
         "events": _events(past, task.id, nodes),
     }
 
@@ -69,7 +69,7 @@ async def about_service(
     if not stale and any(map(is_unplaced, tasks)):
         found = await cluster.explain(id)
     waiting = {one.reason: one for one in found if one.reason}  # each reason once
-    failed = _failed_last(tasks)
+    failed = _last_failed(tasks)
     newest = {place_of(one): one for one in sorted(tasks, key=lambda one: one.created_at)}
     current = [one for one in tasks if is_current(one) or newest[place_of(one)] is one]
     current.sort(key=lambda one: (not is_trouble(one), one.slot, nodes.get(one.node_id, "")))
@@ -80,7 +80,7 @@ async def about_service(
         "failed": None if failed is None else {"id": failed.id, "name": label(failed, nodes)},
         "waiting": [explanation_dict(one) for one in waiting.values()],
         "tasks": [
-            {"id": one.id, "name": label(one, nodes), **_now(one, nodes, absent)}
+            {"id": one.id, "name": label(one, nodes), **_task_status(one, nodes, absent)}
             for one in current[:TASKS_MAX]
         ],
         "more": max(len(current) - TASKS_MAX, 0),
@@ -122,7 +122,7 @@ async def _nodes(cluster: DashboardSource, stale: bool) -> tuple[dict[str, str],
     return {one.id: one.hostname or one.id for one in nodes}, absent
 
 
-def _failed_last(tasks: Iterable[Task]) -> Task | None:
+def _last_failed(tasks: Iterable[Task]) -> Task | None:
     return latest(one for one in tasks if one.state in FAILED)
 
 
@@ -134,9 +134,9 @@ def _error(task: Task | None) -> dict[str, str]:
     return {"error": plain, "original": "" if plain == task.err else task.err}
 
 
-def _now(task: Task, nodes: Mapping[str, str], absent: Container[str]) -> dict[str, Any]:
-    """Return what a task does, since when, and what hinders it. A browser shows ``last_known`` in
-    place of ``text`` once its state is outdated."""
+def _task_status(task: Task, nodes: Mapping[str, str], absent: Container[str]) -> dict[str, Any]:
+    """Return a task's current state, the time at which it began, and its error. A browser shows
+    ``last_known`` in place of ``text`` once its data is outdated."""
     state, text, at = str(task.state), describe_task(task, nodes), task.status_at
     last_known = describe_task(task, nodes, is_stale=True)
     if task.node_id in absent and task.state <= TaskState.RUNNING:
@@ -166,13 +166,18 @@ def explanation_dict(found: Explanation) -> dict[str, Any]:
         "reason": found.reason,
         "lacks": [line for rejected in found.rejections.values() for line in together(rejected)],
         "ranking": [
-            {"node": one.node, "place": one.place, "chosen": one.chosen, "text": _standing(one)}
+            {
+                "node": one.node,
+                "place": one.place,
+                "chosen": one.chosen,
+                "text": _describe_ranking(one),
+            }
             for one in found.ranking
         ],
     }
 
 
-def _standing(one: Candidate) -> str:
+def _describe_ranking(one: Candidate) -> str:
     """Describe the criteria by which a node is ranked, the most important first."""
     parts = [f"{_tasks(number)} where the label is {value!r}" for value, number in one.branches]
     if one.failures:

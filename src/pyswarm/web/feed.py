@@ -77,9 +77,9 @@ FindCluster = Callable[
 PAUSE_S = 0.1  # the interval between two messages: changes of this time are sent together
 STATUS_S = 2.0  # the polling interval for data without events: the leader, and reachability
 EXPLAIN_S = 5.0  # how often the reason for a pending task is computed again
-REST_FACTOR = 20
-"""After summarizing or explaining, the feed rests this many times as long as the work took, so that
-a large swarm does not slow down the node that serves the dashboard."""
+SLEEP_FACTOR = 20
+"""After computing summaries or explanations, the feed sleeps this many times as long as the work
+took, so that a large swarm does not slow down the node that serves the dashboard."""
 RETRY_S = 1.0
 LINGER_S = 5.0  # how long the feed outlives its last viewer, so that a reload finds it running
 KEEPALIVE_S = 15.0
@@ -88,8 +88,8 @@ KEEPALIVE_S = 15.0
 HEARTBEAT = b"retry: 1000\n\n"  # it also tells browsers to reconnect after a second
 VIEWERS_MAX = 64
 WAITING_MAX = 100
-"""How many messages a slow viewer may lag behind: 10 s of changes. Beyond, it is disconnected, and
-the browser connects again."""
+"""The number of messages that may be queued for a slow viewer (10 s of changes). Beyond that, the
+viewer is disconnected, and its browser reconnects."""
 PAST_MAX = 2_000  # events kept for the details of a task or service
 PAST_BYTES_MAX = 16 * 1024 * 1024  # the most bytes of replaced and removed objects in these events
 
@@ -108,11 +108,11 @@ class Feed:
         self._find = find
         self._clock = SystemClock()
         self._viewers: set[trio.MemorySendChannel[bytes]] = set()
-        self._arrival = trio.Event()
+        self._viewer_arrived = trio.Event()
         self._overview = Overview()
         self._status: dict[str, Any] = {}
         self._problem = ""
-        self._is_known = False
+        self._is_loaded = False
         self.past: deque[Event] = deque()  # the latest events, oldest first
         self._past_sizes: deque[int] = deque()
         self._past_bytes = 0
@@ -120,7 +120,7 @@ class Feed:
     @property
     def is_stale(self) -> bool:
         """Whether the swarm had no leader at the last poll, so that only stale reads succeed."""
-        return self._is_known and not self._status["leader"]
+        return self._is_loaded and not self._status["leader"]
 
     # -- viewers
 
@@ -130,13 +130,13 @@ class Feed:
         if len(self._viewers) >= VIEWERS_MAX:
             raise Unavailable(f"{VIEWERS_MAX} dashboards are open", hint="close one of them")
         sending, receiving = trio.open_memory_channel[bytes](WAITING_MAX)
-        if self._is_known:
-            self._flush()  # to the others: the new viewer gets all rows
-            sending.send_nowait(self._everything())
+        if self._is_loaded:
+            self._flush()  # only existing viewers need the changes; the new one gets all rows
+            sending.send_nowait(self._snapshot_message())
         elif self._problem:
-            sending.send_nowait(self._trouble())
+            sending.send_nowait(self._error_message())
         self._viewers.add(sending)
-        self._arrival.set()
+        self._viewer_arrived.set()
         try:
             yield HEARTBEAT
             async with receiving:
@@ -159,11 +159,11 @@ class Feed:
                 self._viewers.discard(viewer)
                 viewer.close()
 
-    def _everything(self) -> bytes:
+    def _snapshot_message(self) -> bytes:
         rows = self._overview.full()
         return message("all", {**rows, "status": self._status, "now": self._clock.realtime()})
 
-    def _trouble(self) -> bytes:
+    def _error_message(self) -> bytes:
         return message("trouble", {"text": self._problem})
 
     def _flush(self) -> None:
@@ -175,28 +175,28 @@ class Feed:
     async def run(self) -> None:
         """Follow the swarm whenever there are viewers, until cancelled."""
         while True:
-            self._arrival = trio.Event()
+            self._viewer_arrived = trio.Event()
             if not self._viewers:
-                await self._arrival.wait()
+                await self._viewer_arrived.wait()
             try:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._end_when_unseen, nursery.cancel_scope)
+                    nursery.start_soon(self._cancel_without_viewers, nursery.cancel_scope)
                     await self._follow(self._find())
                     nursery.cancel_scope.cancel()
             except* Compacted:
-                pass  # too slow, or a snapshot replaced the store: list again
+                pass  # the feed was too slow, or a snapshot replaced the store: list again
             except* SwarmError as group:
-                self._is_known = False
+                self._is_loaded = False
                 self._problem = str(next(leaves(group)))
-                self._send(self._trouble())
+                self._send(self._error_message())
                 await trio.sleep(RETRY_S)
 
-    async def _end_when_unseen(self, scope: trio.CancelScope) -> None:
-        unseen_s = 0.0
-        while unseen_s < LINGER_S:
+    async def _cancel_without_viewers(self, scope: trio.CancelScope) -> None:
+        idle_s = 0.0
+        while idle_s < LINGER_S:
             await trio.sleep(1.0)
-            unseen_s = 0.0 if self._viewers else unseen_s + 1.0
-        self._is_known = False
+            idle_s = 0.0 if self._viewers else idle_s + 1.0
+        self._is_loaded = False
         scope.cancel()
 
     async def _follow(self, cluster: DashboardSource) -> None:
@@ -206,14 +206,14 @@ class Feed:
             while self.is_stale:
                 await self._poll_status(cluster)
             return
-        async with cluster.events(await _oldest(cluster), kinds=KINDS) as events:
+        async with cluster.events(await _oldest_version(cluster), kinds=KINDS) as events:
             await self._load(cluster, stale=False)
             self._trim_past(0)
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._flush_often)
-                nursery.start_soon(self._summarize_often)
-                nursery.start_soon(self._explain_often, cluster)
-                nursery.start_soon(self._poll_often, cluster)
+                nursery.start_soon(self._flush_loop)
+                nursery.start_soon(self._summarize_loop)
+                nursery.start_soon(self._explain_loop, cluster)
+                nursery.start_soon(self._poll_loop, cluster)
                 async for event in events:
                     self._take(event, is_new=event.version > status.version)
                 nursery.cancel_scope.cancel()
@@ -228,8 +228,8 @@ class Feed:
         self._status = status_row(await cluster.status(), self._clock.realtime())
         now = self._status["stale_since"] or self._status["at"]
         self._overview = Overview((one.value for one in handles), now)
-        self._is_known, self._problem = True, ""
-        self._send(self._everything())
+        self._is_loaded, self._problem = True, ""
+        self._send(self._snapshot_message())
 
     def _trim_past(self, count_max: int) -> None:
         while len(self.past) > count_max or self._past_bytes > PAST_BYTES_MAX:
@@ -243,26 +243,27 @@ class Feed:
         self._past_bytes += size
         self._trim_past(PAST_MAX)
         if not is_new:
-            return  # the list includes it already
+            return  # the initial list already includes this change
         if isinstance(event.new, Node | Service | Task):
             self._overview.put(event.new)
         elif isinstance(event.old, Node | Service | Task):
             self._overview.remove(event.old)
 
-    async def _flush_often(self) -> None:
+    async def _flush_loop(self) -> None:
         while True:
             await trio.sleep(PAUSE_S)
             self._flush()
 
-    async def _summarize_often(self) -> None:
+    async def _summarize_loop(self) -> None:
         while True:
             began = time.thread_time()
             # Without a leader, failures are not recorded, so old ones must not expire.
             self._overview.summarize(self._status["stale_since"] or self._clock.realtime())
-            await trio.sleep(max(PAUSE_S, REST_FACTOR * (time.thread_time() - began)))
+            await trio.sleep(max(PAUSE_S, SLEEP_FACTOR * (time.thread_time() - began)))
 
-    async def _explain_often(self, cluster: DashboardSource) -> None:
-        """Keep the specific reasons of pending tasks up to date, the least recent one first."""
+    async def _explain_loop(self, cluster: DashboardSource) -> None:
+        """Keep the reasons of pending tasks up to date, starting with the one that was refreshed
+        least recently."""
         due: dict[str, float] = {}
         while True:
             pending, began = self._overview.pending_tasks(), trio.current_time()
@@ -272,11 +273,11 @@ class Feed:
                 await trio.sleep(PAUSE_S)
                 continue
             due[id] = began + EXPLAIN_S
-            with suppress(SwarmError):  # the task is gone, or the leader is
+            with suppress(SwarmError):  # the task was removed, or there is no leader
                 self._overview.set_reason(id, specific_reason(await cluster.explain(pending[id])))
-            await trio.sleep(min(REST_FACTOR * (trio.current_time() - began), EXPLAIN_S))
+            await trio.sleep(min(SLEEP_FACTOR * (trio.current_time() - began), EXPLAIN_S))
 
-    async def _poll_often(self, cluster: DashboardSource) -> None:
+    async def _poll_loop(self, cluster: DashboardSource) -> None:
         while True:
             await self._poll_status(cluster)
 
@@ -286,7 +287,7 @@ class Feed:
         self._send(message("status", self._status))
 
 
-async def _oldest(cluster: DashboardSource) -> int:
+async def _oldest_version(cluster: DashboardSource) -> int:
     """Return the version at which the history of events begins."""
     try:
         async with cluster.events(0, kinds=KINDS) as events:
@@ -297,7 +298,8 @@ async def _oldest(cluster: DashboardSource) -> int:
 
 
 def status_row(status: Status, now: float) -> dict[str, Any]:
-    """Return the part of the dashboard's content that has no events."""
+    """Return the part of the dashboard's content that must be polled, because no events report
+    it."""
     return {
         "at": now,
         "stale_since": status.stale_since,

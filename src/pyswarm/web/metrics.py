@@ -33,7 +33,7 @@ CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
 
 class Contents(NamedTuple):
-    """The objects by which a manager judges the swarm's health at the time ``now``."""
+    """The objects from which a manager computes the swarm's health at the time ``now``."""
 
     nodes: Sequence[Node]
     services: Sequence[Service]
@@ -42,8 +42,9 @@ class Contents(NamedTuple):
 
 
 class StatusCollector(Collector):
-    """Collects the metrics of one node at each scrape. ``look`` returns its status, and ``read``
-    the swarm's objects, or None on a worker. ``controllers`` is the list of this process's."""
+    """Collects the metrics of one node at each scrape. ``look`` returns the node's status, and
+    ``read`` returns the swarm's objects, or None on a worker. ``controllers`` are the controllers
+    of this process."""
 
     def __init__(
         self,
@@ -56,14 +57,15 @@ class StatusCollector(Collector):
         self._controllers = controllers
 
     def describe(self) -> Iterable[Metric]:
-        """Return nothing: the names are known from the first scrape on."""
+        """Return no descriptions, because the metric names are not known before the first
+        scrape."""
         return ()
 
     def collect(self) -> Iterator[Metric]:
         """Yield the current metrics."""
         yield from metrics_of(self._look(), self._read())
         if controllers := [one.metrics for one in [*self._controllers]]:
-            yield from _of_controllers(controllers)
+            yield from _controller_metrics(controllers)
 
 
 def collector(cluster: DashboardSource) -> StatusCollector:
@@ -125,16 +127,16 @@ def metrics_of(status: Status, contents: Contents | None = None) -> Iterator[Met
         "pyswarm_node_healthy", "Whether this node has a session and no fault.", is_healthy
     )
     if is_manager:
-        yield from _of_manager(status)
+        yield from _manager_metrics(status)
     if contents is not None:
-        yield from _of_health(status, contents)
+        yield from _health_metrics(status, contents)
     if status.log is not None:
-        yield from _of_log(status.log)
+        yield from _log_metrics(status.log)
 
 
-def _of_health(status: Status, contents: Contents) -> Iterator[Metric]:
-    """Yield the verdicts of ``pyswarm status --check``. Without a leader, the state of services is
-    not known, so they have no samples."""
+def _health_metrics(status: Status, contents: Contents) -> Iterator[Metric]:
+    """Yield the results of ``pyswarm status --check``. Without a leader, the state of services is
+    unknown, so they have no samples."""
     healthy, running, wanted = (
         GaugeMetricFamily(f"pyswarm_service_{name}", text, labels=("service",))
         for name, text in (
@@ -162,7 +164,7 @@ def _of_health(status: Status, contents: Contents) -> Iterator[Metric]:
     yield from (healthy, running, wanted)
 
 
-def _of_manager(status: Status) -> Iterator[Metric]:
+def _manager_metrics(status: Status) -> Iterator[Metric]:
     yield _gauge("swarm_manager_leader", "Whether this manager is the leader.", status.is_leader)
     yield _by_state("swarm_manager_nodes", "Nodes by state.", NodeState, status.nodes)
     yield _by_state("swarm_manager_tasks_total", "Tasks by state.", TaskState, status.tasks)
@@ -208,11 +210,11 @@ _TIMES = (
         "Time for which a turn of the leader was in progress, so that others waited.",
     ),
 )
-"""Docker's name, the key in ``Status.times``, and the help. The leader decides about one batch of
-changes at a time, so three of Docker's durations are the same here."""
+"""For each duration: Docker's metric name, the key in ``Status.times``, and the help text. The
+leader handles one batch of changes at a time, so three of Docker's durations are equal here."""
 
 
-def _of_log(log: LogStatus) -> Iterator[Metric]:
+def _log_metrics(log: LogStatus) -> Iterator[Metric]:
     yield _gauge("pyswarm_raft_term", "The term of the managers' log.", log.term)
     yield _counter("pyswarm_raft_elections", "Elections that this manager began.", log.elections)
     yield _gauge("pyswarm_raft_commit_index", "The last committed entry.", log.commit_index)
@@ -236,11 +238,12 @@ _CONTROLLERS = (
     (CounterMetricFamily, "calls", "calls", "Calls that have ended."),
     (CounterMetricFamily, "errors", "errors", "Calls that raised an exception or timed out."),
 )
-"""The type, the end of the name, the field of ``ControllerMetrics``, and the help."""
+"""For each metric: its type, its name suffix, the field of ``ControllerMetrics``, and its help
+text."""
 
 
-def _of_controllers(controllers: Sequence[ControllerMetrics]) -> Iterator[Metric]:
-    # Series must be unique, so of two controllers of one kind, the active one counts.
+def _controller_metrics(controllers: Sequence[ControllerMetrics]) -> Iterator[Metric]:
+    # Series must be unique, so if two controllers have the same kind, the active one is reported.
     by_kind = {one.kind: one for one in sorted(controllers, key=lambda one: one.is_active)}
     for cls, name, field, text in _CONTROLLERS:
         family = cls(f"pyswarm_controller_{name}", text, labels=("kind",))
@@ -279,8 +282,8 @@ def _histogram(name: str, text: str, times: Histogram) -> Metric:
 
 
 def _buckets(times: Histogram) -> list[tuple[str, float]]:
-    buckets, below = [], 0
+    buckets, cumulative = [], 0
     for bound, count in zip(times.bounds, times.counts, strict=True):
-        below += count
-        buckets.append(("+Inf" if bound == float("inf") else repr(bound), float(below)))
+        cumulative += count
+        buckets.append(("+Inf" if bound == float("inf") else repr(bound), float(cumulative)))
     return buckets

@@ -48,7 +48,8 @@ class Overview:
         self.take()
 
     def put(self, thing: Node | Service | Task) -> None:
-        """Record the current version of an object. An older one than the known one is ignored."""
+        """Record the current version of an object. A version that is not newer than the known one
+        is ignored."""
         if thing.version <= self._versions.get(thing.id, -1):
             return
         if isinstance(thing, Task) and thing.spec.attachment is not None:
@@ -102,7 +103,8 @@ class Overview:
         return {id: one.pending_task for id, one in self._summaries.items() if one.pending_task}
 
     def set_reason(self, service_id: str, reason: str) -> None:
-        """Record why a service's task has no node. It replaces Docker's sentence in the row."""
+        """Record why a service's task has no node. This reason replaces Docker's message in the
+        row."""
         if service_id in self._services and self._reasons.get(service_id) != reason:
             self._reasons[service_id] = reason
             self._outdated[service_id] = None

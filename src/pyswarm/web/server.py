@@ -44,7 +44,7 @@ from pyswarm.web.lists import table
 
 DEFAULT_PORT = 8090
 CONNECTIONS_MAX = 256
-QUESTIONS_MAX = 2  # explanations and plans that are computed at a time; others wait
+QUERIES_MAX = 2  # explanations and plans that are computed at a time; others wait
 LOG_LINES = 200  # lines of a log that are shown at first
 LOG_LINES_MIN = 10  # of each task in a service's combined log
 TOKEN_BYTES = 24
@@ -76,7 +76,7 @@ class WebServer:
         self._find = find
         self._token = token
         self._host = host
-        self._questions = trio.CapacityLimiter(QUESTIONS_MAX)
+        self._query_limiter = trio.CapacityLimiter(QUERIES_MAX)
         self.feed: Feed = Feed(find)
 
     async def respond(
@@ -88,7 +88,7 @@ class WebServer:
         if not self._is_own_name(headers.get("host", "")):
             return failure(403, f"the dashboard is not served as {headers.get('host', '')!r}")
         url = urlsplit(target)
-        path = self._below_token(url.path)
+        path = self._strip_token(url.path)
         if path is None:
             return failure(404, "not found: the dashboard's address contains a token")
         try:
@@ -96,7 +96,7 @@ class WebServer:
         except SwarmError as error:
             return answer_to(error)
 
-    def _below_token(self, path: str) -> str | None:
+    def _strip_token(self, path: str) -> str | None:
         if not self._token:
             return path[1:]
         token, slash, rest = path[1:].partition("/")
@@ -118,13 +118,13 @@ class WebServer:
         head, _, id = path.partition("/")
         match head:
             case "feed":
-                return _events(self.feed.watch())
+                return _event_stream(self.feed.watch())
             case "metrics":
                 return await self._metrics()
             case "log" | "service-log":
-                return _events(self._log(unquote(id), of_service=head != "log"))
+                return _event_stream(self._log(unquote(id), of_service=head != "log"))
             case "task" | "service" | "list" | "whatif":
-                async with self._questions:
+                async with self._query_limiter:
                     return await self._ask(head, unquote(id), query)
         return _file(path or "index.html")
 
@@ -166,8 +166,8 @@ class WebServer:
             if of_service:
                 tail = max(LOG_LINES // (len(await handle.tasks()) or 1), LOG_LINES_MIN)
             async with handle.logs(follow=True, tail=tail) as lines:
-                while (some := await lines.take(LOG_LINES)) is not None:
-                    yield message("lines", [_log_row(one) for one in some])
+                while (batch := await lines.take(LOG_LINES)) is not None:
+                    yield message("lines", [_log_row(one) for one in batch])
         except SwarmError as error:
             yield message("end", {"reason": str(error)})
         else:
@@ -179,7 +179,7 @@ def _log_row(line: TaskLine) -> dict[str, Any]:
     return {"at": line.time, "slot": slot, "from": line.stream, "text": line.text}
 
 
-def _events(items: AsyncIterator[bytes]) -> Streaming:
+def _event_stream(items: AsyncIterator[bytes]) -> Streaming:
     head = Streamed(None, encode=lambda data: data, content_type="text/event-stream")
     return Streaming(head, items)
 
@@ -194,7 +194,7 @@ def _file(path: str) -> Response:
     return Response(200, place.read_bytes(), f"{TYPES[suffix]}; charset=utf-8")
 
 
-# -- served
+# -- serving
 
 
 @attrs.frozen(kw_only=True)
@@ -204,7 +204,8 @@ class WebOptions:
     address: HostPort
     token: str = attrs.field(default="", repr=False)
     certificate: tuple[str, str] | None = None
-    """Files in PEM: the certificate with its chain, and its key. None: a self-signed one."""
+    """The paths of the PEM files with the certificate chain and its key. If None, a self-signed
+    certificate is used."""
 
     @property
     def is_local(self) -> bool:
@@ -253,7 +254,7 @@ async def served(find: FindCluster, where: WebOptions) -> AsyncIterator[Dashboar
     ``InvalidArgument`` for an unusable certificate.
     """
     place = where.address
-    name = _name_of(place)
+    name = _public_host(place)
     context = None
     if not where.is_local or where.certificate is not None:
         context = server_context(where.certificate, name)
@@ -265,23 +266,25 @@ async def served(find: FindCluster, where: WebOptions) -> AsyncIterator[Dashboar
     ):
         nursery.start_soon(web.feed.run)
         limit = trio.CapacityLimiter(CONNECTIONS_MAX)
-        nursery.start_soon(accept_all, sock, _over(server, context), limit)
+        nursery.start_soon(accept_all, sock, _connection_handler(server, context), limit)
         port = sock.getsockname()[1]
         scheme = "http" if context is None else "https"
-        below = f"{where.token}/" if where.token else ""
-        yield Dashboard(f"{scheme}://{HostPort(name, port)}/{below}")
+        prefix = f"{where.token}/" if where.token else ""
+        yield Dashboard(f"{scheme}://{HostPort(name, port)}/{prefix}")
         nursery.cancel_scope.cancel()
 
 
-def _name_of(place: HostPort) -> str:
+def _public_host(place: HostPort) -> str:
     """Return the address or name by which others find a dashboard that is served at ``place``."""
     try:
         return advertise_address(None, place).host
     except InvalidArgument:
-        return gethostname()  # several addresses, or none
+        return gethostname()  # the host has several addresses, or none
 
 
-def _over(server: HttpServer, context: ssl.SSLContext | None) -> Callable[[SocketStream], Any]:
+def _connection_handler(
+    server: HttpServer, context: ssl.SSLContext | None
+) -> Callable[[SocketStream], Any]:
     """Return the function that serves a connection, over TLS if there is a ``context``."""
     if context is None:
         return server.serve

@@ -71,13 +71,13 @@ from pyswarm.storage import FileDirectory
 
 PAUSE_FIRST_S = 0.05
 PAUSE_MAX_S = 1.0  # between two surveys
-RUNNING_PAUSE_MAX_S = 5.0  # the same once the block has begun, when the need may last for hours
+RUNNING_PAUSE_MAX_S = 5.0  # the same after startup, when surveys may continue for hours
 POLL_S = 0.02
-REPORT_AFTER_S = 2.0  # replicas that start together are not worth a warning
+REPORT_AFTER_S = 2.0  # no warning before this, since replicas may just be starting together
 REPORT_EVERY_S = 30.0
 VOTE_S = 10.0
-"""How long a replica waits for a vacant vote before its block begins. A platform takes that
-beginning as the signal that it may stop the next replica."""
+"""How long a replica waits to fill a vacant voter position before the ``async with`` block is
+entered. A deployment platform takes that as the signal that it may stop the next replica."""
 
 TEMPORARY_EXPIRY_S = 24 * 3600.0  # callers do not verify the temporary certificate
 
@@ -115,16 +115,17 @@ class Replica:
         self._reason: SwarmError = PeerUnreachable("waiting for the peers to answer")
         self._own = PeerState("")
         self._is_new = False
-        self._first_survey: Survey = {}  # the last one before the node ran, which names the leader
+        # The last survey before the node started; it identifies the leader.
+        self._first_survey: Survey = {}
         self._awaits_promotion = False  # whether it is a worker that no current leader has admitted
         self._member: Member | None = None
         self._admitting = trio.Lock()
 
     def without_timeout(self) -> Replica:
         """Return a copy that waits for its peers for as long as it takes."""
-        patient = copy.copy(self)
-        patient._timeout = math.inf
-        return patient
+        unlimited = copy.copy(self)
+        unlimited._timeout = math.inf
+        return unlimited
 
     async def prepare(self) -> Prepared:
         """Return the node, once it is known which swarm it belongs to."""
@@ -151,13 +152,13 @@ class Replica:
         member.nursery.start_soon(ClientServer(member, self._peers.keys).run)
         member.node.driver.post(peers_found(self._own, self._first_survey))
         with trio.move_on_at(self._deadline) as scope:
-            async with beside(partial(self._explain_delay, member)):
-                await self._get_role(member)
+            async with beside(partial(self._report_delay, member)):
+                await self._wait_for_role(member)
                 while _is_forming(member):
                     await _poll(member)
         if scope.cancelled_caught:
             raise self._reason
-        member.nursery.start_soon(self._keep_in_touch, member)
+        member.nursery.start_soon(self._rediscover_peers, member)
         with trio.move_on_at(min(self._deadline, trio.current_time() + VOTE_S)):
             if self._is_new and member.is_manager:
                 with suppress(SwarmError):  # at worst, a dead node stays listed
@@ -168,13 +169,14 @@ class Replica:
     # -- before the node runs
 
     async def _try_prepare(self) -> Prepared | None:
-        """Reopen, found or join. Return None if the managers that answered could not be joined."""
+        """Reopen the node, create a swarm or join one. Return None if the managers that answered
+        could not be joined."""
         state_dir, how = self.settings.state, self._how
         check_not_backup(state_dir)
         if isinstance(state_dir, str | os.PathLike) and not FileDirectory.is_locked(state_dir):
             how = Resuming()  # the key would lock a new directory
-        disk, remembered = await bootstrap.reopen_disk(state_dir, how)
-        record = None if remembered.is_unfounded else remembered.record
+        disk, recovered = await bootstrap.reopen_disk(state_dir, how)
+        record = None if recovered.is_unfounded else recovered.record
         if record is not None:
             try:
                 settings = await self._reopening_settings(disk, record)
@@ -182,10 +184,10 @@ class Replica:
                 await disk.aclose()
                 raise
             if settings is not None:
-                return await bootstrap.resume(settings, disk, remembered)
+                return await bootstrap.resume(settings, disk, recovered)
             self._observe("form.removed", "warning", replica=record.identity.node_id)
         async with aclosing(disk):  # its lock keeps other processes out during the wait
-            if remembered.record is not None:
+            if recovered.record is not None:
                 await disk.forget()
             decision, addr = await self._decide()
         self._is_new = True
@@ -244,7 +246,7 @@ class Replica:
         """Survey the peers until there is a decision; return it with the address to advertise."""
         formation = Formation(self._new_run(self._given_addr()), self._policy.bootstrap_expect)
         pause = PAUSE_FIRST_S
-        async with self._answering(lambda _: formation.own):
+        async with self._serve_surveys(lambda _: formation.own):
             while True:
                 addrs, unresolved = await self._peers.resolve()
                 formation.list_peers(addrs, trio.current_time())
@@ -281,10 +283,12 @@ class Replica:
         self._labels[REPLICA_LABEL] = self._policy.label
 
     @asynccontextmanager
-    async def _answering(self, state: Callable[[str], PeerState]) -> AsyncIterator[None]:
+    async def _serve_surveys(self, state: Callable[[str], PeerState]) -> AsyncIterator[None]:
         now = SystemClock().realtime()
-        nobody = Identity("forming", Role.WORKER, "forming")
-        credentials = Credentials.signed_by(RootCA.create(now), nobody, now, TEMPORARY_EXPIRY_S)
+        temporary_identity = Identity("forming", Role.WORKER, "forming")
+        credentials = Credentials.signed_by(
+            RootCA.create(now), temporary_identity, now, TEMPORARY_EXPIRY_S
+        )
         with closing(open_listener(self._listen)) as listener, plain_errors():
             endpoint = TlsEndpoint(listener, "", credentials, lambda *_: None)
             endpoint.on_formation = Responder(self._peers.keys, state).receive
@@ -317,20 +321,20 @@ class Replica:
         addrs, unresolved = await self._peers.resolve()
         machine = member.node.machine
         managers = [one.addr for one in machine.managers]
-        everyone = await self._peers.survey([*addrs, *managers], member.node_id)
+        all_answers = await self._peers.survey([*addrs, *managers], member.node_id)
         if lacks_leader(machine):
-            member.node.driver.post(peers_found(self._own, everyone))
-        peers = {addr: everyone[addr] for addr in addrs}
+            member.node.driver.post(peers_found(self._own, all_answers))
+        peers = {addr: all_answers[addr] for addr in addrs}
         if not self._policy.is_listed and _find_run(peers, self._own.run) is not None:
             self._set_listed(True)  # DNS was out of date at the start
             known = machine.agent.description
             labels = {**known.engine_labels, **self._labels}
             described = attrs.evolve(known, engine_labels=labels)
             member.node.driver.post(FromExecutor(DescriptionChanged(described)))
-        return {**peers, **unresolved}, everyone
+        return {**peers, **unresolved}, all_answers
 
-    async def _explain_delay(self, member: Member) -> None:
-        """Keep looking for the swarm, and reporting why the node is not ready."""
+    async def _report_delay(self, member: Member) -> None:
+        """Keep surveying the peers, and report why the node is not ready."""
         machine, pause = member.node.machine, PAUSE_MAX_S / 2
         while True:
             await trio.sleep(pause)
@@ -349,7 +353,7 @@ class Replica:
                 or PeerUnreachable(f"waiting for {awaited}")
             )
 
-    async def _keep_in_touch(self, member: Member) -> None:
+    async def _rediscover_peers(self, member: Member) -> None:
         """Survey the peers while the node has no leader, or lacks the role that it should have."""
         pause, was_lost = PAUSE_MAX_S, False
         while True:
@@ -357,16 +361,18 @@ class Replica:
             is_lost = lacks_leader(member.node.machine)
             if member.node.halted is not None:
                 return
-            # An ordinary election is over before the second look.
+            # An ordinary election ends before the second check.
             if (is_lost and was_lost) or self._awaits_promotion or not self._policy.is_listed:
                 with suppress(SwarmError):
-                    await (self._ask_leader if self._awaits_promotion else self._survey)(member)
+                    await (self._request_promotion if self._awaits_promotion else self._survey)(
+                        member
+                    )
                 pause = min(pause * 1.5, RUNNING_PAUSE_MAX_S)
             else:
                 pause = PAUSE_MAX_S
             was_lost = is_lost
 
-    async def _get_role(self, member: Member) -> None:
+    async def _wait_for_role(self, member: Member) -> None:
         """Wait until the node is ready as a manager, or as a worker that cannot be promoted yet."""
         while True:
             was_manager = member.is_manager
@@ -376,19 +382,21 @@ class Replica:
                     return
             if member.own_node.wants_seat:
                 await _poll(member)
-            elif await self._ask_leader(member):
+            elif await self._request_promotion(member):
                 return
             else:
                 await trio.sleep(5 * PAUSE_FIRST_S)
 
-    async def _ask_leader(self, member: Member) -> bool:
+    async def _request_promotion(self, member: Member) -> bool:
         """Ask the leader to promote this worker. Return whether it stays a worker for now."""
         self._awaits_promotion = True
-        peers, everyone = await self._survey(member)
+        peers, all_answers = await self._survey(member)
         check_member(self._own, peers)
-        leader = next((addr for addr, one in states_of(everyone).items() if one.is_leader), None)
+        leader = next((addr for addr, one in states_of(all_answers).items() if one.is_leader), None)
         if leader is None:
-            self._note_waiting(explain_silence(everyone) or PeerUnreachable("waiting for a leader"))
+            self._note_waiting(
+                explain_silence(all_answers) or PeerUnreachable("waiting for a leader")
+            )
             return not self._is_new  # a restart must not depend on the secret
         managers = self._policy.managers if self._policy.is_listed else 0
         try:
@@ -402,7 +410,7 @@ class Replica:
         return not answer.is_promoted
 
     def _awaits_vote(self, member: Member) -> bool:
-        """Return whether a vote is vacant, and this replica may get it."""
+        """Return whether the swarm has too few voters, and this replica may be promoted."""
         manager = member.node.machine.manager
         if manager is None or not self._policy.is_listed:
             return False
