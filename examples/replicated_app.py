@@ -20,8 +20,8 @@ async def report(lease):  # runs on one replica at a time
 
 @asynccontextmanager
 async def lifespan(app):
-    peers, secret, addr = os.environ["PEERS"].split(","), os.environ["SECRET"], os.getenv("ADDR")
-    form = Cluster.form("state", listen_addr=addr, peers=peers, secret=secret, shared=True)
+    peers, key, addr = os.environ["PEERS"].split(","), os.environ["SECRET"], os.getenv("ADDR")
+    form = Cluster.form("state", peers=peers, managers=3, secret=key, listen_addr=addr, shared=True)
     async with form as cluster, cluster.singleton("report", report):
         app.state.settings = cluster.objects(Setting)
         yield

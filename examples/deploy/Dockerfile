@@ -1,0 +1,11 @@
+# From the root of the repository: docker build -f examples/deploy/Dockerfile -t replicated-app .
+FROM python:3.13-slim
+COPY pyproject.toml README.md LICENSE /src/
+COPY src /src/src
+RUN pip install --no-cache-dir "/src[cli]" fastapi uvicorn \
+    && install -d -o 1000 -g 1000 /app/state
+COPY examples/replicated_app.py examples/deploy/healthcheck.py /app/
+WORKDIR /app
+USER 1000:1000
+# Without a shell in between, uvicorn gets the stop signal, and the replica hands over its vote.
+CMD ["uvicorn", "replicated_app:app", "--host", "0.0.0.0", "--port", "8000"]

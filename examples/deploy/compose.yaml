@@ -1,0 +1,36 @@
+# Three replicas of replicated_app.py. Set SECRET, and then run one of these:
+#
+#   docker compose up --detach --build
+#   docker stack deploy --compose-file compose.yaml app
+#
+# Other services on the network, such as a reverse proxy, reach the replicas at app:8000.
+version: "3.8" # `docker stack deploy` needs it before Docker 23
+
+services:
+  app:
+    image: replicated-app
+    build:
+      context: ../..
+      dockerfile: examples/deploy/Dockerfile
+    environment:
+      PEERS: app
+      SECRET: ${SECRET:?create one with pyswarm.new_secret()}
+    volumes:
+      - /app/state # anonymous, since replicas must not share a state directory
+    stop_grace_period: 30s
+    restart: unless-stopped
+    healthcheck:
+      test: ["CMD", "python", "healthcheck.py"]
+      interval: 3s
+      timeout: 10s
+      start_period: 5m
+    deploy:
+      replicas: 3
+      # The name `app` then lists every replica. With a virtual IP, set PEERS to `tasks.app`.
+      endpoint_mode: dnsrr
+      update_config:
+        order: start-first
+        parallelism: 1
+      rollback_config:
+        order: start-first
+        parallelism: 1
