@@ -3,9 +3,10 @@ FROM python:3.13-slim
 COPY pyproject.toml README.md LICENSE /src/
 COPY src /src/src
 RUN pip install --no-cache-dir "/src[cli]" fastapi uvicorn \
-    && install -d -o 1000 -g 1000 /app/state
+    && install -d -o 1000 -g 1000 /data
 COPY examples/replicated_app.py examples/deploy/healthcheck.py /app/
-WORKDIR /app
+# The application creates its private state directory here. The root of a volume is often not private.
+WORKDIR /data
 USER 1000:1000
 # Without a shell in between, uvicorn gets the stop signal, and the replica hands over its vote.
-CMD ["uvicorn", "replicated_app:app", "--host", "0.0.0.0", "--port", "8000"]
+CMD ["uvicorn", "replicated_app:app", "--app-dir=/app", "--host=0.0.0.0", "--port=8000"]

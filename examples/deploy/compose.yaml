@@ -16,11 +16,11 @@ services:
       PEERS: app
       SECRET: ${SECRET:?create one with pyswarm.new_secret()}
     volumes:
-      - /app/state # anonymous, since replicas must not share a state directory
+      - /data # anonymous, since replicas must not share a state directory
     stop_grace_period: 30s
     restart: unless-stopped
     healthcheck:
-      test: ["CMD", "python", "healthcheck.py"]
+      test: ["CMD", "python", "/app/healthcheck.py"]
       interval: 3s
       timeout: 10s
       start_period: 5m

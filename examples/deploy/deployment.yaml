@@ -98,7 +98,7 @@ spec:
                 command: ["sleep", "5"] # until the Service has stopped sending requests here
           volumeMounts:
             - name: state
-              mountPath: /app/state
+              mountPath: /data
       volumes:
         - name: state
           emptyDir: {}

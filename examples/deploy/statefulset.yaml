@@ -97,7 +97,7 @@ spec:
                 command: ["sleep", "5"] # until the Service has stopped sending requests here
           volumeMounts:
             - name: state
-              mountPath: /app/state
+              mountPath: /data
   volumeClaimTemplates:
     - metadata:
         name: state

@@ -13,7 +13,6 @@ import pytest
 
 import pyswarm
 from engines import IMAGE, engine
-from pyswarm.ca import create_key
 from swarms import free_ports
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
@@ -62,7 +61,7 @@ class Stack:
     def __init__(self, dockerd, directory):
         self.dockerd, self.directory = dockerd, directory
         mounts, command = image_contents()
-        self.service = {"image": IMAGE, "working_dir": "/app", "volumes": mounts}
+        self.service = {"image": IMAGE, "working_dir": "/data", "volumes": mounts}
         self.service["environment"] = {"PATH": f"{Path(sys.executable).parent}:/bin"}
         self.command = command
 
@@ -185,7 +184,7 @@ def kubectl(tmp_path):
     store, peer_url = f"http://127.0.0.1:{client}", f"http://127.0.0.1:{peer}"
     etcd = ["etcd", f"--data-dir={tmp_path}/etcd", f"--listen-peer-urls={peer_url}"]
     etcd += [f"--listen-client-urls={store}", f"--advertise-client-urls={store}"]
-    (key := tmp_path / "key.pem").write_bytes(create_key())
+    run("openssl", "genrsa", "-out", key := tmp_path / "key.pem", "2048")
     (tmp_path / "tokens").write_text(f"{SECRET},admin,admin,system:masters\n")
     settings = {
         "etcd-servers": store,
@@ -219,7 +218,7 @@ def kubectl(tmp_path):
 
 
 @pytest.mark.long
-@needs("etcd", "kube-apiserver", "kubectl")
+@needs("etcd", "kube-apiserver", "kubectl", "openssl")
 def test_a_kubernetes_api_server_accepts_the_manifests(kubectl):
     for kind in ("deployment", "statefulset"):
         kubectl("create", "namespace", kind)
