@@ -1,8 +1,8 @@
 """Turns a stack into the one request that creates or updates it.
 
-Opening payloads to compare them and asking registries for digests take time and happen here;
-:mod:`pyswarm.node.stacks` decides what follows from them. If the swarm changed meanwhile, the
-deployment starts over.
+This module does the slow work of decrypting payloads to compare them and of asking registries for
+digests. :mod:`pyswarm.node.stacks` derives the steps from the results. If the swarm changed
+meanwhile, the deployment starts over.
 """
 
 from __future__ import annotations
@@ -52,11 +52,11 @@ from pyswarm.sdk.pinning import pin_image
 from pyswarm.secretstore import Kind
 from pyswarm.store import Reader
 
-REGISTRY_QUESTIONS_MAX = 8  # images that registries are asked about at once
+REGISTRY_LOOKUPS_MAX = 8  # concurrent registry lookups
 ONE_FILE = (str, os.PathLike)
 Files = str | os.PathLike[str] | Sequence[str | os.PathLike[str]] | Stack
-"""A stack file, or several, of which the later ones override the earlier ones; or the stack that
-was read from them before."""
+"""One stack file, several files of which later ones override earlier ones, or a stack that was
+already loaded."""
 
 
 async def read_stack(
@@ -128,8 +128,8 @@ class StackDraft:
 
 
 ResolveImage = Literal["always", "changed", "never"]
-"""When a registry is asked which image a tag stands for: at each deployment, if the file names
-another image than before, or not at all."""
+"""When a tag is resolved at the registry: at each deployment, only if the file names a different
+image than before, or never."""
 
 
 async def with_credentials(stack: Stack) -> Stack:
@@ -154,7 +154,7 @@ def with_auth(spec: ServiceSpec, auth: str) -> ServiceSpec:
     return with_container(spec, registry_auth=auth) if spec.task.container is not None else spec
 
 
-def _keeping_auth(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
+def _keep_registry_auth(spec: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
     """Return ``spec`` with the credentials that the service has, if none are given."""
     given, known = spec.task.container, current.task.container
     if given is None or known is None or given.registry_auth:
@@ -178,8 +178,8 @@ async def draft_deployment(
         raise InvalidArgument(f"resolve_image must be always, changed or never: {resolve_image!r}")
     chosen = await _choose(member, stack, is_preview)
     if stack.docker_services:
-        stack = await member.read(partial(_keeping_dockers_reading, stack, chosen))
-    warnings = [*stack.warnings, *_unordered(member, stack)]
+        stack = await member.read(partial(_keep_docker_deployed_services, stack, chosen))
+    warnings = [*stack.warnings, *_start_order_warnings(member, stack)]
     warnings += [text for one in stack.networks.values() for text in member.ignored_settings(one)]
 
     def look(view: Reader) -> list[tuple[ServiceSpec, ServiceSpec | None]]:
@@ -189,16 +189,18 @@ async def draft_deployment(
             current = view.by_name("service", name)
             wanted = with_chosen_versions(view, spec, chosen)
             if current is not None:
-                wanted = keeping_force_count(_keeping_auth(wanted, current.spec), current.spec)
+                wanted = keeping_force_count(
+                    _keep_registry_auth(wanted, current.spec), current.spec
+                )
             found.append((wanted, current.spec if current else None))
         return found
 
     ready: dict[str, ServiceSpec] = {}
     found = await member.read(look)
-    places = trio.CapacityLimiter(REGISTRY_QUESTIONS_MAX)
+    limiter = trio.CapacityLimiter(REGISTRY_LOOKUPS_MAX)
 
     async def prepare(spec: ServiceSpec, current: ServiceSpec | None) -> None:
-        async with places:
+        async with limiter:
             ready[spec.name], description = await pin_image(
                 member,
                 spec,
@@ -216,14 +218,14 @@ async def draft_deployment(
 
     def decide(view: Reader) -> StackDraft:
         for name, setting in kept_networks(view, stack):
-            warnings.append(_kept(stack, name, setting))
+            warnings.append(_unchanged_network_warning(stack, name, setting))
         steps = steps_to(view, stack, services, chosen, prune=prune)
         return StackDraft(stack.name, steps, inverse(view, steps), tuple(warnings))
 
     return await member.read(decide)
 
 
-def _keeping_dockers_reading(
+def _keep_docker_deployed_services(
     stack: Stack, chosen: Mapping[tuple[Kind, str], ChosenVersion], view: Reader
 ) -> Stack:
     """Leave alone the services that ``docker stack deploy`` created from the same files.
@@ -238,7 +240,7 @@ def _keeping_dockers_reading(
         current = view.by_name("service", name)
         if current is None:
             continue
-        wanted = _keeping_auth(with_chosen_versions(view, spec, chosen), current.spec)
+        wanted = _keep_registry_auth(with_chosen_versions(view, spec, chosen), current.spec)
         wanted = keeping_force_count(keep_pinned(wanted, current.spec) or wanted, current.spec)
         if is_equivalent_spec(wanted, current.spec):
             services[name] = spec
@@ -249,7 +251,7 @@ def _keeping_dockers_reading(
     return attrs.evolve(stack, services=services, warnings=tuple(warnings))
 
 
-def _unordered(member: StoreBackend, stack: Stack) -> Iterator[str]:
+def _start_order_warnings(member: StoreBackend, stack: Stack) -> Iterator[str]:
     """Yield a warning for each service that should start after others, if the swarm cannot do
     that."""
     for name in () if supports(member, "start_order") else stack.after:
@@ -258,7 +260,7 @@ def _unordered(member: StoreBackend, stack: Stack) -> Iterator[str]:
         yield place.refuse(problem).message if place is not None else problem
 
 
-def _kept(stack: Stack, name: str, setting: Difference) -> str:
+def _unchanged_network_warning(stack: Stack, name: str, setting: Difference) -> str:
     place = stack.places.get(("network", name))
     problem = f"network {name} already exists and is left unchanged, without {setting}"
     description = place.refuse(problem).message if place is not None else problem
@@ -275,7 +277,7 @@ def _check_external(view: Reader, stack: Stack) -> None:
             raise NotFound(refused.message, hint=hint, details=refused.details) from None
 
 
-# -- which version of each secret and config
+# -- choosing the version of each secret and config
 
 
 async def _choose(
@@ -311,7 +313,12 @@ async def _version(
     for one in present:
         if await _is_same(member, one, spec, payload):
             return ChosenVersion(one.spec.name)
-    if is_preview and kind == "secret" and payload is not None and _cannot_tell(member, present):
+    if (
+        is_preview
+        and kind == "secret"
+        and payload is not None
+        and _is_incomparable(member, present)
+    ):
         return ChosenVersion(present[0].spec.name)
     name = await member.read(lambda view: next_name(view, kind, spec.name, taken))
     sealed = None if payload is None else await member.seal(payload)
@@ -321,7 +328,7 @@ async def _version(
 async def _is_same(
     member: StoreBackend, present: Payload, spec: Any, payload: bytes | None
 ) -> bool:
-    """Return whether a version has this payload and reaches tasks in the same way."""
+    """Return whether a version has this payload, and the same spec apart from name and labels."""
     if attrs.evolve(present.spec, name=spec.name, labels=spec.labels) != spec:
         return False
     if payload is None:
@@ -330,8 +337,8 @@ async def _is_same(
 
 
 async def compare_secrets(member: StoreBackend, stack: Stack) -> None:
-    """Have a swarm that does not show secrets compare its own with the stack's, so that unchanged
-    ones are recognized."""
+    """If the swarm does not reveal secrets, ask it to compare them with those of the stack, so that
+    unchanged secrets are recognized."""
     if not isinstance(member, ComparesSecrets):
         return
     for name, payload in stack.secret_data.items():
@@ -341,11 +348,11 @@ async def compare_secrets(member: StoreBackend, stack: Stack) -> None:
 
 
 async def unknown_secrets(member: StoreBackend, stack: Stack) -> tuple[str, ...]:
-    """Return a warning for each secret of which reading cannot tell whether it changes."""
+    """Return a warning for each secret that cannot be compared without a write."""
     warnings = []
     for name in stack.secret_data:
         present = await member.read(partial(_secrets, name, [*stack.secrets]))
-        if _cannot_tell(member, present):
+        if _is_incomparable(member, present):
             problem = f"whether secret {name} changes is not known before it is deployed"
             place = stack.places.get(("secret", name))
             description = place.refuse(problem).message if place is not None else problem
@@ -355,8 +362,8 @@ async def unknown_secrets(member: StoreBackend, stack: Stack) -> tuple[str, ...]
     return tuple(warnings)
 
 
-def _cannot_tell(member: StoreBackend, present: Sequence[Any]) -> bool:
-    """Return whether a secret has versions, and reading cannot compare any of them."""
+def _is_incomparable(member: StoreBackend, present: Sequence[Any]) -> bool:
+    """Return whether a secret has versions, none of which can be compared without a write."""
     if not present or not isinstance(member, ComparesSecrets):
         return False
     return not any(member.is_known(one) for one in present)

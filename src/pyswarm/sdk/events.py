@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from pyswarm.store import Commit, Store
 
 
-_FORM = re.compile(r"([0-9a-f]{1,16})-([0-9]{1,19})\Z")
+_POSITION_PATTERN = re.compile(r"([0-9a-f]{1,16})-([0-9]{1,19})\Z")
 
 
 @exported_by("pyswarm")
@@ -62,7 +62,7 @@ class Position:
     @classmethod
     def parse(cls, text: str) -> Position:
         """Return the position that ``text`` names. Raises ``InvalidArgument``."""
-        match = _FORM.match(text)
+        match = _POSITION_PATTERN.match(text)
         if match is None:
             raise InvalidArgument(f"not a position in the swarm's history: {text!r}")
         return cls(int(match[1], 16), int(match[2]))
@@ -193,7 +193,7 @@ def events_of(commit: Commit, epoch: int = 0) -> list[Event]:
         if change.kind != "request" and change.because.code != core.RENEWED
     ]
     last = len(changes) - 1
-    return [_event(commit, change, place == last, epoch) for place, change in enumerate(changes)]
+    return [_event(commit, change, index == last, epoch) for index, change in enumerate(changes)]
 
 
 def _event(commit: Commit, change: core.Change, is_last: bool, epoch: int) -> Event:
@@ -228,14 +228,14 @@ def name_of(thing: Any) -> str:
 def blanked(thing: Any) -> Any:
     """Return an object without its secret fields."""
     if isinstance(thing, Swarm):
-        root = _public(thing.root_ca)
+        root = _without_keys(thing.root_ca)
         return attrs.evolve(thing, root_ca=root, sealing_keys=(), unlock_key=b"", network_keys=())
     if isinstance(thing, Secret):
         return attrs.evolve(thing, payload=None)
     return thing
 
 
-def _public(root: RootCAState) -> RootCAState:
+def _without_keys(root: RootCAState) -> RootCAState:
     """Return the authority without its keys and tokens."""
     rotation = root.rotation
     if rotation is not None:
@@ -250,7 +250,7 @@ def _oldest_stamp(store: Store) -> float:
     return commits[0].stamp if commits else store.stamp
 
 
-class _Watching:
+class _EventSource:
     """A watch in the node's loop: the source of a stream of events."""
 
     def __init__(
@@ -262,8 +262,10 @@ class _Watching:
     ) -> None:
         self._member = member
         self._called_at = called_at
-        """The time of the call, if the store was behind then, so that ``after`` is too early."""
-        self._caught_up = 0  # the store's version once it had everything from before the call
+        """The time of the call, if the store was still catching up then. In that case ``after`` is
+        too early, and older commits must be skipped."""
+        # The version at which the store had everything committed before the call.
+        self._caught_up = 0
         self._after = after
         self._kinds = kinds
         self._watch: core.Watch | None = None
@@ -278,7 +280,7 @@ class _Watching:
         if self._called_at is not None and after is not None:
             self._caught_up = store.version
             if after < store.compacted and _oldest_stamp(store) < self._called_at:
-                after = store.compacted  # what the history lacks is from before the call
+                after = store.compacted  # the compacted commits all precede the call
         self._store, self._watch = store, store.watch(after, self._kinds)
 
     def _is_new(self, commit: Commit) -> bool:
@@ -324,4 +326,4 @@ def events(member: StoreBackend, after: After, kinds: Collection[str] | None) ->
     for kind in wanted:
         if kind not in EVENT_KINDS:
             raise InvalidArgument(f"unknown kind of event: '{kind}'", hint=", ".join(EVENT_KINDS))
-    return Stream(member.loop, _Watching(member, after, wanted, called_at))
+    return Stream(member.loop, _EventSource(member, after, wanted, called_at))

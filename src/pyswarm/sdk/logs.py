@@ -62,11 +62,11 @@ def since_time(since: Since, now: float) -> float:
     if isinstance(since, datetime):
         return (since if since.tzinfo is not None else since.astimezone()).timestamp()
     if isinstance(since, str):
-        return _since_text(since, now)
-    return parse_duration(since)  # a number, and a finite one
+        return _parse_since(since, now)
+    return parse_duration(since)  # this rejects anything but a finite number
 
 
-def _since_text(text: str, now: float) -> float:
+def _parse_since(text: str, now: float) -> float:
     try:
         return float(text)
     except ValueError:
@@ -92,8 +92,8 @@ def rfc3339(time: float) -> str:
 
 
 Which = Callable[["Store"], Iterable[Task]]
-"""Returns the tasks whose lines are wanted, as of now; raises ``NotFound`` once no more can
-come."""
+"""A function that returns the tasks whose logs are wanted now. It raises ``NotFound`` once no more
+tasks can appear."""
 
 INCOMPLETE = (
     "warning: incomplete log stream. some logs could not be retrieved for the following reasons: "
@@ -147,8 +147,8 @@ class TaskLine(Serializable):
         return " ".join((*words, self.text))
 
 
-class _Reading:
-    """One ``async for`` over logs: its sources run in the node's loop."""
+class _LogStreamSource:
+    """The source of one log stream. It reads each task's log in the node's loop."""
 
     def __init__(
         self,
@@ -161,7 +161,7 @@ class _Reading:
         self._member = member
         self._which = which
         self._log_query = query
-        self._is_one = is_one
+        self._is_single_task = is_one
         self._shown = shown
         self._scope = trio.CancelScope()
         self._send, self._receive = trio.open_memory_channel[list[TaskLine]](BATCHES_AHEAD)
@@ -199,13 +199,13 @@ class _Reading:
                 unplaced = f"task {task.id} has not been scheduled"
                 if not task.node_id or task.state < TaskState.STARTING:
                     pending = True
-                    if self._is_one and not task.node_id:
+                    if self._is_single_task and not task.node_id:
                         self._missing[unplaced] = None
                     continue
                 self._missing.pop(unplaced, None)
                 self._seen[task.id] = None
                 nursery.start_soon(self._read, task)
-            if not self._log_query.follow or (self._is_one and not pending):
+            if not self._log_query.follow or (self._is_single_task and not pending):
                 return
             member.check_alive()
             await member.wait_changed()
@@ -226,7 +226,7 @@ class _Reading:
             self._missing[f"node {task.node_id} is not available"] = None
         except SwarmError as problem:
             self._missing[f"task {task.id}: {problem.message}"] = None
-            if self._is_one:
+            if self._is_single_task:
                 self._problem = problem
 
     def _line(self, task: Task, line: core.LogLine) -> TaskLine:
@@ -248,7 +248,7 @@ class _Reading:
         except trio.EndOfChannel:
             if self._problem is not None:
                 raise self._problem from None
-            if self._missing and (self._is_one or not self._log_query.follow):
+            if self._missing and (self._is_single_task or not self._log_query.follow):
                 reasons = list(self._missing)
                 text = INCOMPLETE + ", ".join(reasons)
                 raise Unavailable(text, details={"reasons": reasons}) from None
@@ -296,4 +296,4 @@ def read_logs(
     given: dict[str, Any] = dict(options)
     shown = {name: bool(given.pop(name, False)) for name in ("timestamps", "details")}
     query = log_query(task_id, now=member.now(), **given)
-    return Stream(member.loop, _Reading(member, which, query, bool(task_id), shown))
+    return Stream(member.loop, _LogStreamSource(member, which, query, bool(task_id), shown))

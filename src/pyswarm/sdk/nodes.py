@@ -115,9 +115,9 @@ class NodeHandle(Handle[Node], target="node"):
             }
         )
         if wait:
-            emptying = DrainWatcher(self.value, self._member.make_scheduler)
+            watcher = DrainWatcher(self.value, self._member.make_scheduler)
             await self._member.wait_until(
-                emptying.look, timeout=timeout, late=lambda: emptying.late(timeout or 0.0)
+                watcher.look, timeout=timeout, late=lambda: watcher.late(timeout or 0.0)
             )
 
     @writes
@@ -206,7 +206,7 @@ class Nodes(Collection[NodeHandle], target="nodes"):
         return await self._list(filters, stale)
 
 
-SHOWN_MAX = 5  # tasks that an error names
+SHOWN_MAX = 5  # the number of tasks that an error message names
 
 
 class DrainWatcher:
@@ -220,10 +220,10 @@ class DrainWatcher:
         self._left: dict[str, str] = {}  # tasks and why they stay, by name
 
     def look(self, view: Reader) -> bool | None:
-        """Return True if the node is empty, None if it still may be.
+        """Return True if the node is empty, or None if it may still become empty.
 
-        Raises ``FailedPrecondition`` if all tasks that are left must stay, or if the node takes
-        tasks again; ``NotFound`` if it was removed.
+        Raises ``FailedPrecondition`` if none of the remaining tasks can leave, or if the node
+        accepts tasks again. Raises ``NotFound`` if the node was removed.
         """
         node = view.node(self._id)
         if node is None:
@@ -268,7 +268,7 @@ class DrainWatcher:
 def _obstacles(
     view: Reader, node: Node, tasks: list[Task], make_scheduler: core.MakeScheduler
 ) -> dict[str, str]:
-    """Return, by task id, why tasks stay on a drained node until somebody acts."""
+    """Return, by task id, why tasks cannot leave a drained node without intervention."""
     waiting: dict[str, list[Task]] = {}  # successors without a place, by service
     for task in tasks:
         service = view.service(task.service_id)

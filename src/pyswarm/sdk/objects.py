@@ -33,7 +33,8 @@ S = TypeVar("S")
 class ObjectHandle(ApiObject, Generic[S]):
     """One object of an application's own kind, as this handle last read it."""
 
-    _stop: StopSignal | None = None  # of the controller's call that was given this handle
+    # The stop signal of the controller call that received this handle.
+    _stop: StopSignal | None = None
 
     def __init__(self, member: Backend, codec: ObjectCodec[S], resource: Resource) -> None:
         self._backend = member
@@ -249,7 +250,8 @@ class Objects(ApiObject, Generic[S]):
             if found.pending_delete or change[2:] != (found.spec.payload, found.spec.labels):
                 try:
                     return self._wrap(await self._requests._update(*change))
-                except NotFound:  # that of ``create`` is final: the object's owner is gone
+                # Only for the update; from ``create``, it means that the owner is gone.
+                except NotFound:
                     return await self.create(name, spec, labels=labels)
             return handle
 
@@ -294,7 +296,8 @@ class Objects(ApiObject, Generic[S]):
 
 
 APPLY_TRIES = 1000
-"""Many writers may apply one shared setting at once, and each round has only one winner."""
+"""The limit is high because many writers may apply the same object at once, and only one of them
+succeeds in each round."""
 
 
 def checked_name(name: str) -> str:

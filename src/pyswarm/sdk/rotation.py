@@ -5,9 +5,9 @@ new object with its own name: ``key``, then ``key_v2``, ``key_v3`` … Each serv
 version gets the new one under the *same target* in one rolling update; until its task is replaced,
 it keeps the old file. The old version is removed once no service uses it.
 
-A rotation that fails after it has updated a service leaves its version behind, perhaps with
-services that were paused on the way to it. The next rotation moves services from the old
-version and from all later ones.
+A rotation that fails after it has updated a service leaves its new version in place, possibly with
+services whose update to it is paused. The next rotation moves services from the old version and
+from all later ones.
 """
 
 from __future__ import annotations
@@ -89,11 +89,11 @@ async def rotate(
             hint="the running updates continue, and the old version still exists",
         )
 
-    begin = partial(_rotated, member, kind, name, sealed, remove_old)
+    begin = partial(_run_rotation, member, kind, name, sealed, remove_old)
     return await with_timeout(begin, timeout, late)
 
 
-async def _rotated(
+async def _run_rotation(
     member: StoreBackend, kind: core.Kind, name: str, sealed: Sealed, remove_old: bool
 ) -> core.Payload:
     versions, next_name = await member.read(lambda view: old_and_next(view, kind, name))
@@ -107,8 +107,8 @@ async def _rotated(
     create: Any = CreateSecret if kind == "secret" else CreateConfig
     new: core.Payload = await member.request(create(spec, sealed))
     users = await member.read(lambda view: _users(view, kind, ids))
-    # A later version that nobody uses may have been made by hand, for later use.
-    left = [
+    # An unused later version may have been created by hand for future use, so it is kept.
+    to_remove = [
         one for one in versions if one is old or any(_refers(user.spec.task, one) for user in users)
     ]
     results: dict[str, str] = {}
@@ -133,7 +133,7 @@ async def _rotated(
             details={"new": new.id},
         )
     if remove_old:
-        for version in left:
+        for version in to_remove:
             await _remove(member, kind, version)
     return new
 
@@ -164,13 +164,14 @@ async def _move(
     if service is None:
         return
     update = service.spec.update
-    careful = update is not None and update.failure_action is FailureAction.ROLLBACK
-    watcher = core.Watcher(service, member.make_scheduler, monitored=careful)
+    is_monitored = update is not None and update.failure_action is FailureAction.ROLLBACK
+    watcher = core.Watcher(service, member.make_scheduler, monitored=is_monitored)
     try:
-        await member.read(lambda view: None)  # now this member's store has the update
+        # A read barrier, so that this member's store contains the update.
+        await member.read(lambda view: None)
         outcome: Any = await member.wait_until(watcher.look)
     except NotFound:
-        return  # removed meanwhile: it uses nothing
+        return  # the service was removed meanwhile, so it no longer uses the old version
     if not isinstance(outcome, core.Converged):
         results[service_id] = f"{service.spec.name}: {outcome.reason}"
 
@@ -203,7 +204,7 @@ async def _remove(member: StoreBackend, kind: core.Kind, old: core.Payload) -> N
         try:
             await member.request((RemoveSecret if kind == "secret" else RemoveConfig)(old.id))
         except (InvalidArgument, NotFound):
-            return  # somebody uses it again, or removed it first
+            return  # it is in use again, or was removed concurrently
 
 
 def _needs(task: Task, old: core.Payload) -> bool:

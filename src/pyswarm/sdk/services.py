@@ -322,9 +322,9 @@ class Services(Collection[ServiceHandle], target="services"):
         check_keywords(options)
         wanted = await resolve_references(self._member, given_spec(spec, name, options))
         wanted, warnings = await pin_image(self._member, wanted)
-        return self._made(await self._member.request(CreateService(wanted)), warnings)
+        return self._wrap_with_warnings(await self._member.request(CreateService(wanted)), warnings)
 
-    def _made(self, value: Service, warnings: tuple[str, ...]) -> ServiceHandle:
+    def _wrap_with_warnings(self, value: Service, warnings: tuple[str, ...]) -> ServiceHandle:
         handle = self._wrap(value)
         handle.warnings = warnings
         return handle
@@ -349,7 +349,7 @@ class Services(Collection[ServiceHandle], target="services"):
     ) -> ServiceHandle:
         """Create the service, or update the one of that name to exactly this spec."""
         wanted = given_spec(spec, name, options)
-        errors = (AlreadyExists, NotFound, OutOfSequence)  # it was created or removed meanwhile
+        errors = (AlreadyExists, NotFound, OutOfSequence)  # the service was changed concurrently
         return await retry_on_conflict(lambda: self._apply(wanted), errors)
 
     async def _apply(self, spec: ServiceSpec) -> ServiceHandle:
@@ -361,8 +361,10 @@ class Services(Collection[ServiceHandle], target="services"):
         )
         wanted, warnings = await pin_image(self._member, wanted, current=current.spec)
         if wanted == current.spec:
-            return self._made(current, warnings)
-        return self._made(await self._member.request(_update(current, wanted)), warnings)
+            return self._wrap_with_warnings(current, warnings)
+        return self._wrap_with_warnings(
+            await self._member.request(_update(current, wanted)), warnings
+        )
 
 
 def _update(current: Service, spec: ServiceSpec) -> UpdateService:
@@ -370,7 +372,7 @@ def _update(current: Service, spec: ServiceSpec) -> UpdateService:
 
 
 def _check_count(replicas: int) -> None:
-    Replicated(replicas)  # the model's own check, before anything is sent
+    Replicated(replicas)  # the constructor validates the count before anything is sent
 
 
 def given_spec(spec: ServiceSpec | str | None, name: str, options: Any) -> ServiceSpec:
@@ -399,8 +401,8 @@ async def resolve_references(member: StoreBackend, spec: ServiceSpec) -> Service
             kind, id, name, _ = named(reference)
             if id:
                 return reference
-            there = core.find(store, kind, name)
-            return renamed(reference, there.id, there.spec.name)
+            existing = core.find(store, kind, name)
+            return renamed(reference, existing.id, existing.spec.name)
 
         linked = with_networks(spec, lambda name: str(core.find(store, "network", name).id))
         return attrs.evolve(linked, task=with_references(linked.task, found))

@@ -63,7 +63,7 @@ class Stream(Generic[T]):
         self._is_iterated = self._is_managed = self._is_abandoned = False
         self._readers: list[trio.CancelScope] = []
         self._turn = trio.Lock()
-        self._unyielded = 0  # items fetched since the last round of the loop that this caused
+        self._items_since_yield = 0  # items fetched since this stream last yielded to the loop
 
     def __aiter__(self) -> Self:
         self._is_iterated = True
@@ -111,7 +111,7 @@ class Stream(Generic[T]):
         self._is_abandoned = False
 
     def _next_blocking(self) -> T:
-        """Do what ``anext`` does, for a thread."""
+        """The blocking equivalent of ``anext``."""
         if self._is_abandoned:
             self._resume()
         while not self._is_closed:
@@ -153,7 +153,7 @@ class Stream(Generic[T]):
         with trio.CancelScope() as scope:
             self._readers.append(scope)
             try:
-                await self._take_turn()
+                await self._acquire_source()
                 try:
                     if self._items or self._is_closed:
                         return
@@ -169,13 +169,13 @@ class Stream(Generic[T]):
                 self.close()
             else:
                 self._items.extend(items)
-                self._unyielded += len(items) or 1
+                self._items_since_yield += len(items) or 1
 
-    async def _take_turn(self) -> None:
-        """Wait until no other reader uses the source. Other tasks run at least once for every few
-        items, but not before each one, since a round of the loop costs more than an item."""
-        if self._turn.locked() or self._unyielded >= ITEMS_PER_YIELD:
-            self._unyielded = 0
+    async def _acquire_source(self) -> None:
+        """Wait until no other reader uses the source. This yields to other tasks once every few
+        items and not before each one, since an iteration of the loop costs more than an item."""
+        if self._turn.locked() or self._items_since_yield >= ITEMS_PER_YIELD:
+            self._items_since_yield = 0
             await self._turn.acquire()
         else:
             await trio.lowlevel.checkpoint_if_cancelled()
@@ -217,7 +217,7 @@ class Stream(Generic[T]):
         return self
 
     def _enter_blocking(self) -> None:
-        """Do what ``async with`` does on entry, for a thread."""
+        """The blocking equivalent of ``__aenter__``."""
         if self._opens_on_entry:
             self._loop.call(self._fetch, True)
 

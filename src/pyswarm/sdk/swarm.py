@@ -104,7 +104,7 @@ async def rotate_join_token(member: StoreBackend, role: Role | str) -> str:
             return UpdateSwarm(swarm.version, swarm.spec, rotate_manager_token=text)
         return UpdateSwarm(swarm.version, swarm.spec, rotate_worker_token=text)
 
-    root = (await change_swarm(member, make)).root_ca  # Docker's managers generate another one
+    root = (await change_swarm(member, make)).root_ca  # Docker's managers generate their own token
     return root.manager_token if wanted is Role.MANAGER else root.worker_token
 
 
@@ -158,7 +158,7 @@ async def remove_plugin(member: StoreBackend, name: str) -> None:
     await retry_on_conflict(attempt)
 
 
-# -- questions
+# -- queries
 
 
 async def plan(
@@ -218,9 +218,9 @@ async def replace_settings(
     rotate_manager_token: bool = False,
     rotate_unlock_key: bool = False,
 ) -> Swarm:
-    """Replace all settings as Docker's API does it: the caller has read a version, changes it, and
-    says what to rotate. A root in the settings begins a rotation, and so does a changed counter of
-    forced ones. Returns the changed swarm object.
+    """Replace all settings, as Docker's API does: the caller passes the version that it read, the
+    changed spec, and what to rotate. A root certificate in the spec begins a root rotation, and so
+    does a changed ``force_rotate`` counter. Returns the changed swarm object.
 
     Raises ``OutOfSequence`` if ``version`` is not the current one, and ``InvalidArgument``.
     """
@@ -231,9 +231,9 @@ async def replace_settings(
     request = with_root(member, with_fresh_key(UpdateSwarm(version, spec), current), current)
     root = current.root_ca
     if rotate_worker_token:
-        request = attrs.evolve(request, rotate_worker_token=_fresh(root.worker_token))
+        request = attrs.evolve(request, rotate_worker_token=_rotate_token(root.worker_token))
     if rotate_manager_token:
-        request = attrs.evolve(request, rotate_manager_token=_fresh(root.manager_token))
+        request = attrs.evolve(request, rotate_manager_token=_rotate_token(root.manager_token))
     if rotate_unlock_key and spec.autolock:
         request = attrs.evolve(request, rotate_unlock_key=core.UnlockKey.generate().key)
     written: Swarm = await member.request(request)
@@ -242,5 +242,5 @@ async def replace_settings(
     return written
 
 
-def _fresh(token: str) -> str:
+def _rotate_token(token: str) -> str:
     return str(core.JoinToken.parse(token).rotated())

@@ -44,12 +44,13 @@ class SyncProxy:
             return to_blocking(self._loop, found)
 
     def _need(self, name: str) -> Any:
-        """Return the original object, of which the attribute ``name`` is needed."""
+        """Return the wrapped object, in order to access its attribute ``name``."""
         return self._wrapped
 
     def _call(self, name: str, /, *args: Any, **kwargs: Any) -> Any:
         target = self._need(name)
-        if own := getattr(type(target), f"_blocking_{name}", None):  # it outlives the node's loop
+        # Such a method also works after the node's loop has ended.
+        if own := getattr(type(target), f"_blocking_{name}", None):
             return own(target, *args, **kwargs)
         given = {key: to_async(value) for key, value in kwargs.items()}
         method = functools.partial(getattr(target, name), *map(to_async, args), **given)

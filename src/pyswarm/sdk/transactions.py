@@ -67,7 +67,8 @@ class ClusterTransaction(ApiObject):
         return ObjectWrites(self, Objects(self._backend, cls, kind))
 
     def _closed_error(self) -> Unavailable:
-        """Return the error of a block whose cluster was closed before the commit had an answer."""
+        """Return the error for a transaction whose cluster was closed before the commit was
+        acknowledged."""
         if self._is_sent:
             return Unavailable("the cluster was closed during the commit", outcome="unknown")
         return Unavailable("the transaction was not committed, because its cluster was closed")
@@ -285,7 +286,8 @@ class TransactionRequests(ApiObject, target="transactions"):
         else:
             store = await self._member.barrier()
 
-            def network_id(name: str) -> str:  # the leader finds one that an earlier step creates
+            # The leader resolves networks that an earlier step creates.
+            def network_id(name: str) -> str:
                 return str(getattr(store.by_name("network", name), "id", name))
 
             spec = changed(current.spec, wanted, network_id=network_id)

@@ -1,8 +1,9 @@
 """Keeps a node's process running for the duration of a block, and uses the node as a client.
 
-Whoever gets the lock in the meeting directory starts the process, which inherits the lock. When the
-process dies, the lock is free again and one of the clients restarts the node, while calls wait. The
-meeting directory is the state directory with ``shared=True``, and a temporary one otherwise.
+The client that acquires the lock in the meeting directory starts the process, which inherits the
+lock. When the process dies, the lock is free again and one of the clients restarts the node, while
+calls wait. The meeting directory is the state directory with ``shared=True``, and a temporary one
+otherwise.
 """
 
 from __future__ import annotations
@@ -102,7 +103,7 @@ class NodeProcess:
         self._server_pid = 0
         self._unlock_key: str | None = None
         self._child: Child | None = None
-        self._attending: Connection | None = None
+        self._process_connection: Connection | None = None
         self._is_leaving = False
 
     @asynccontextmanager
@@ -155,17 +156,18 @@ class NodeProcess:
                 if trio.current_time() >= deadline:
                     if connection.established.is_set():
                         connection.fail_calls()
-                    elif self._child is None:  # this client's own process reports its timeout
+                    # If this client started the process, the process reports the timeout.
+                    elif self._child is None:
                         raise meeting.not_started(self._directory, self._timeout)
                 await trio.sleep(meeting.RETRY_S)
 
     # -- the process
 
     async def _supervise(self, scope: trio.CancelScope, node_path: str) -> None:
-        """Attend the process, and start one whenever there is none."""
+        """Monitor the node's process, and start one whenever none is running."""
         path = os.path.join(os.path.dirname(node_path), SOCKET)
         pauses = backoffs(meeting.RESTART_FIRST_S, meeting.RESTART_MAX_S)
-        may_hurry = True
+        may_restart_at_once = True
         with scope, ExitStack() as stack:
             stack.callback(self._supervised.set)
             while not self._is_leaving:
@@ -173,7 +175,8 @@ class NodeProcess:
                 try:
                     died = await self._run_once(path)
                 except SwarmError as error:
-                    # Giving up would leave a process in service with a cluster that never works.
+                    # Without a retry, the application would keep running with a cluster that never
+                    # works.
                     may_retry = is_unattended.get() or isinstance(error, Unavailable)
                     if self._is_leaving or not (self._is_in_service and may_retry):
                         raise
@@ -183,11 +186,11 @@ class NodeProcess:
                     continue
                 if trio.current_time() - began >= STABLE_S:
                     pauses = backoffs(meeting.RESTART_FIRST_S, meeting.RESTART_MAX_S)
-                    may_hurry = True
+                    may_restart_at_once = True
                 if not died:
                     await self._pause(meeting.RETRY_S)
-                elif may_hurry:
-                    may_hurry = False
+                elif may_restart_at_once:
+                    may_restart_at_once = False
                 else:
                     await self._pause(next(pauses))
 
@@ -200,22 +203,23 @@ class NodeProcess:
             await trio.sleep(seconds)
 
     async def _run_once(self, path: str) -> bool:
-        """Start a process unless there is one, and attend it until it ends. Return whether this
-        client's own process has died. Raises the error with which the node ended."""
+        """Start a process unless one is running, and monitor it until it ends. Return whether a
+        process that this client started has died. Raises the error with which the node ended."""
         try:
             child = self._child = Child.start(self._directory, self._cwd)
         except OSError as problem:
             raise _cannot_start(problem) from None
         if child is None:
-            was_attended, error = await self._attend(path)
-            if error is not None and self._is_in_service:  # else this client tries its own options
+            was_connected, error = await self._attend(path)
+            # Otherwise this client tries with its own options.
+            if error is not None and self._is_in_service:
                 raise error
-            if was_attended and error is None and not self._is_leaving:
+            if was_connected and error is None and not self._is_leaving:
                 log_event(self._name, "process.ended", "warning", {})
             return False
         try:
             await child.send(self._module_path, self._launch())
-            while True:  # it listens only after its imports
+            while True:  # the process listens only once its imports have finished
                 _, error = await self._attend(path)
                 if error is not None or self._is_leaving or child.has_exited:
                     break
@@ -246,8 +250,9 @@ class NodeProcess:
         )
 
     async def _attend(self, path: str) -> tuple[bool, SwarmError | None]:
-        """Be a client of the process until it ends. Return whether it answered, and its error."""
-        connection = self._attending = Connection()
+        """Stay connected to the process until it ends. Return whether it answered, and its
+        error."""
+        connection = self._process_connection = Connection()
         methods, failure = ProcessMethods(RemoteBackend(connection)), None
 
         async def run() -> None:
@@ -255,13 +260,13 @@ class NodeProcess:
                 await connection.run_at(path)
 
         async with beside(run), trio.open_nursery() as nursery:
-            nursery.start_soon(self._receive_news, methods, connection)
+            nursery.start_soon(self._receive_updates, methods, connection)
             with suppress(Unavailable):
                 failure = await methods._attend(self._id, self._server_pid)
         connection.close()
         return connection.established.is_set(), None if failure is None else decode_error(failure)
 
-    async def _receive_news(self, methods: ProcessMethods, connection: Connection) -> None:
+    async def _receive_updates(self, methods: ProcessMethods, connection: Connection) -> None:
         known = 0
         with suppress(Unavailable):
             while (news := await methods._news(known, logger.getEffectiveLevel())) is not None:
@@ -271,8 +276,8 @@ class NodeProcess:
                 self._take(news)
 
     async def _refresh(self) -> None:
-        """Fetch the process's news without waiting for its next interval."""
-        if (connection := self._attending) is not None:
+        """Fetch the process's pending updates without waiting for its next interval."""
+        if (connection := self._process_connection) is not None:
             with suppress(Unavailable):
                 methods = ProcessMethods(RemoteBackend(connection))
                 if (news := await methods._news(-1, logger.getEffectiveLevel())) is not None:
@@ -297,7 +302,7 @@ class NodeProcess:
     async def _leave(self) -> None:
         """Stop being a client. If the node stops as a result, wait until it has."""
         self._is_leaving = True
-        connection = self._attending
+        connection = self._process_connection
         if connection is not None and connection.established.is_set() and not connection.is_closed:
             wait_s: float | None = 0.0
             if self._server_pid:
@@ -308,11 +313,11 @@ class NodeProcess:
         elif self._child is None:
             return
         elif connection is None or not connection.established.is_set():
-            self._child.kill()  # it runs no node before its first client has arrived
+            self._child.kill()  # it starts no node until its first client has connected
         await self._supervised.wait()
 
 
 def _cannot_start(problem: OSError) -> SwarmError:
-    is_lasting = isinstance(problem, PermissionError | NotADirectoryError | FileExistsError)
-    error = FailedPrecondition if is_lasting else Unavailable
+    is_permanent = isinstance(problem, PermissionError | NotADirectoryError | FileExistsError)
+    error = FailedPrecondition if is_permanent else Unavailable
     return error(f"the node's process cannot be started: {problem}")

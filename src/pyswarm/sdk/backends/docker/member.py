@@ -1,8 +1,8 @@
 """The backend for a swarm that Docker runs.
 
-Its store is a mirror of the manager's engine. Each question first fetches the parts of the swarm
-that it reads (:mod:`pyswarm.docker.api.client.read_set`), and a request becomes a call of the
-Engine API.
+Its store is a mirror of the manager's engine. Each query first fetches the parts of the swarm that
+it reads (:mod:`pyswarm.docker.api.client.read_set`), and a request becomes a call of the Engine
+API.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ POLL_SHARE = 5
 PATIENCE_S = 30.0
 """How long a waiting caller tolerates a swarm without a leader, or an engine that restarts."""
 
-LEADER_S = 10.0
+LEADERLESS_RETRY_S = 10.0
 """How long a read, or a change that did not arrive, is retried while there is no leader."""
 
 RETRY_S = 0.25
@@ -213,7 +213,7 @@ class DockerMember(StoreBackend):
         return self.clock.realtime()
 
     async def barrier(self) -> Store:
-        return await self.read(_whole)
+        return await self.read(_read_everything)
 
     async def wait_changed(self) -> None:
         await self.watcher.wait_changed()
@@ -235,13 +235,13 @@ class DockerMember(StoreBackend):
     # -- reading and waiting
 
     async def read(self, question: Callable[[Store], T], *, stale: bool = False) -> T:
-        return question(self.store) if stale else await self._read(question, LEADER_S)
+        return question(self.store) if stale else await self._read(question, LEADERLESS_RETRY_S)
 
     async def read_first(self, question: Callable[[Store], T]) -> T:
         return await self._read(question, PATIENCE_S)
 
-    async def _read(self, question: Callable[[Store], T], patience_s: float) -> T:
-        until = self.clock.monotonic() + patience_s
+    async def _read(self, question: Callable[[Store], T], timeout_s: float) -> T:
+        until = self.clock.monotonic() + timeout_s
         while True:
             try:
                 return await self._answer(question)
@@ -251,8 +251,8 @@ class DockerMember(StoreBackend):
             await trio.sleep(RETRY_S)
 
     async def _answer(self, question: Callable[[Store], T]) -> T:
-        """Return the answer as of now: every part that ``question`` reads is fetched after this
-        call."""
+        """Evaluate ``question`` on current data: every part of the swarm that it reads is fetched
+        after this call begins."""
         known: dict[Look, None] = {}
         while len(known) < len(EVERYTHING):
             watched = Watched(self.store)
@@ -281,15 +281,15 @@ class DockerMember(StoreBackend):
         late: Callable[[], SwarmError] | None = None,
     ) -> T:
         async def wait() -> T:
-            heard_at = self.clock.monotonic()
+            answered_at = self.clock.monotonic()
             while True:
                 began = self.clock.monotonic()
                 with self.watcher.listening() as changed:
                     try:
                         found = await self._answer(look)
-                        heard_at = self.clock.monotonic()
+                        answered_at = self.clock.monotonic()
                     except Unavailable:
-                        if self.clock.monotonic() - heard_at > PATIENCE_S:
+                        if self.clock.monotonic() - answered_at > PATIENCE_S:
                             raise
                         found = None
                     if found is not None and not _is_premature(found):
@@ -305,23 +305,23 @@ class DockerMember(StoreBackend):
     async def request(self, body: Any, *, timeout: float | None = None) -> Any:
         self._check_may_write()
         if isinstance(body, Together):
-            return await self._together(body)
+            return await self._apply_batch(body)
         return await with_timeout(lambda: self._change(body), timeout)
 
     def _check_may_write(self) -> None:
         if not self.may_write:
             raise PermissionDenied(READ_ONLY, hint=MAY_WRITE)
 
-    async def _together(self, body: Together) -> list[Any]:
+    async def _apply_batch(self, body: Together) -> list[Any]:
         """Apply several steps one by one, since Docker has no batch request. A dry run first finds
         what its managers would refuse, so that no stack is half deployed. The record for a rollback
         is kept in the mirror."""
         for step in body.steps:
-            self._call(self._alone(step))
+            self._call(self._as_single_request(step))
         await plan(self, body)
         try:
             return [await self._step(step) for step in body.steps]
-        finally:  # after a partial write too: a rollback skips what is already as it should be
+        finally:  # also after a partial write, since a rollback skips steps that were not applied
             if body.stack:
                 tx = self.store.begin(self.store.version + 1, self.now())
                 remember(tx, body.stack, body.back, Rng(int.from_bytes(system_entropy(8), "big")))
@@ -329,21 +329,21 @@ class DockerMember(StoreBackend):
 
     async def _step(self, step: Step) -> Any:
         try:
-            return await self.request(self._alone(step))
+            return await self.request(self._as_single_request(step))
         except SwarmError as error:
             error.details |= about(self.store, step)
             raise
 
-    def _alone(self, step: Step) -> Step:
-        """Return one of several steps, as Docker can make it. Services that should wait for others
-        start at once, as with ``docker stack deploy``."""
+    def _as_single_request(self, step: Step) -> Step:
+        """Convert a step of a batch into a request that Docker supports. Services with dependencies
+        start immediately, as with ``docker stack deploy``."""
         if isinstance(step, CreateService):
             step = attrs.evolve(step, after=())
         return with_ids(self.store, step)
 
     def _call(self, body: Any) -> Call:
-        """Return the call for a request. Raises ``Unimplemented`` for what Docker's managers
-        lack."""
+        """Return the Engine API call for a request. Raises ``Unimplemented`` for features that
+        Docker's managers lack."""
         spec = getattr(body, "spec", None)
         if isinstance(spec, ServiceSpec):
             service = self.store.service(getattr(body, "service_id", ""))
@@ -369,33 +369,33 @@ class DockerMember(StoreBackend):
         return self.store.get(call.kind, id)
 
     async def _send(self, call: Call) -> Any:
-        """Send a call, and retry it if that is safe: a change names the version that it replaces,
-        so it is made only once, and a removal may be repeated."""
-        lost: Unavailable | None = None
-        until = self.clock.monotonic() + LEADER_S
+        """Send a call, and retry it if that is safe. An update names the version that it replaces,
+        so it is applied only once, and a removal can be repeated."""
+        unknown_outcome: Unavailable | None = None
+        until = self.clock.monotonic() + LEADERLESS_RETRY_S
         while True:
             try:
                 return await self.engine.send(call)
             except (NotFound, OutOfSequence):
-                if lost is None:
+                if unknown_outcome is None:
                     raise
-                if call.method == "DELETE" or await self._is_made(call):
-                    return None  # an earlier try arrived
-                raise lost from None
+                if call.method == "DELETE" or await self._was_applied(call):
+                    return None  # an earlier attempt was applied
+                raise unknown_outcome from None
             except Unavailable as problem:
                 is_safe = problem.outcome == "not_applied" or call.is_repeatable
                 is_late = self.clock.monotonic() > until
                 if not is_safe or is_late or LEADERLESS not in problem.details:
-                    if lost is not None:
+                    if unknown_outcome is not None:
                         with_unknown_outcome(problem)
                     raise
                 if problem.outcome == "unknown":
-                    lost = problem
+                    unknown_outcome = problem
             except SwarmError as refusal:
-                raise refusal if lost is None else doubted(refusal)  # noqa: B904  (it sets the cause)
+                raise refusal if unknown_outcome is None else doubted(refusal)  # noqa: B904  (it sets the cause)
             await trio.sleep(RETRY_S)
 
-    async def _is_made(self, call: Call) -> bool:
+    async def _was_applied(self, call: Call) -> bool:
         """Return whether the object has the spec that the change asked for."""
         await self.fetch((Look(call.kind, "id", call.id),))
         document = self.mirror.said(call.kind, call.id)
@@ -430,14 +430,15 @@ class DockerMember(StoreBackend):
         return document is not None and is_marked(document, token, payload)
 
     def is_known(self, secret: Secret) -> bool:
-        """Return whether the secret has a mark."""
+        """Return whether the secret has a label with the digest of its payload."""
         document = self.mirror.said("secret", secret.id) or {}
         return MARK in ((document.get("Spec") or {}).get("Labels") or {})
 
     async def compare(self, secret: Secret, payload: bytes) -> bool:
-        """Have the engine compare: see :mod:`pyswarm.docker.api.client.secret_digests`."""
+        """Ask the engine whether the secret has this payload; see
+        :mod:`pyswarm.docker.api.client.secret_digests`."""
         self._check_may_write()
-        for left in reversed(range(CHANGE_TRIES)):
+        for tries_left in reversed(range(CHANGE_TRIES)):
             await self.fetch((Look("secret", "id", secret.id), Look("swarm")))
             present = self.store.secret(secret.id)
             if present is None:
@@ -447,7 +448,7 @@ class DockerMember(StoreBackend):
             except InvalidArgument:
                 return False
             except OutOfSequence:
-                if not left:
+                if not tries_left:
                     raise
             else:
                 await self.fetch((Look("secret", "id", secret.id),))
@@ -455,19 +456,19 @@ class DockerMember(StoreBackend):
         return False
 
 
-def _counts(things: Iterable[Any]) -> dict[str, int]:
-    return Counter(str(one.state) for one in things)
+def _counts(objects: Iterable[Any]) -> dict[str, int]:
+    return Counter(str(one.state) for one in objects)
 
 
-def _whole(store: Store) -> Store:
-    """Return the store: a question that reads everything."""
+def _read_everything(store: Store) -> Store:
+    """Return the store, in a query that makes the mirror fetch everything."""
     store.count("task")
     return store
 
 
 def _is_premature(outcome: Any) -> bool:
-    """Return whether a node has room for the tasks that wait: Docker's scheduler places them a
-    moment later."""
+    """Return whether an outcome is ``Blocked`` although a node has room for the waiting tasks.
+    Docker's scheduler will place them a moment later."""
     outcomes = outcome if isinstance(outcome, tuple) else (outcome,)
     return any(
         explanation.ranking

@@ -22,10 +22,10 @@ from pyswarm.ioutil.observe import log_event
 
 POLL_S = 30.0  # the interval between full reads without watchers: an event may be lost
 WATCH_S = 0.5  # the interval between full reads while there are watchers
-WATCH_SHARE = 5  # … or this many times as long as a read takes
+WATCH_SHARE = 5  # the interval is at least this many times the duration of a read
 LOST_S = 30.0  # how long the engine may be unreachable before a watching caller gets an error
-AGAIN_S = 1.0  # the pause before a retry
-TOGETHER_S = 0.05  # events within this time cause one read
+RETRY_PAUSE_S = 1.0  # the pause before a retry
+DEBOUNCE_S = 0.05  # events within this time cause one read
 KINDS = ("service", "node", "network", "secret", "config")
 
 
@@ -44,15 +44,15 @@ class ChangeWatcher:
         self._mirror = mirror
         self._fetch = fetch
         self.epoch: int = int.from_bytes(system_entropy(6), "big")
-        """Identifies this connection, which counts the versions: those of another one mean nothing
-        here."""
+        """Identifies this connection. Versions are counted per connection, so those of another
+        connection are meaningless here."""
         self._events: dict[trio.Event, None] = {}
-        self._watching = 0
-        self._poked = trio.Event()
+        self._watchers = 0
+        self._refresh_requested = trio.Event()
         self._dirty: dict[Look, None] = {}
         self._problem: SwarmError | None = None
-        self._heard_at = clock.monotonic()
-        self._full_at = self._heard_at + POLL_S
+        self._answered_at = clock.monotonic()
+        self._next_full_read_at = self._answered_at + POLL_S
 
     @contextmanager
     def listening(self) -> Iterator[trio.Event]:
@@ -68,19 +68,19 @@ class ChangeWatcher:
         """Wait until the mirror has changed. Raises ``Unavailable`` once the engine has not
         answered for some time."""
         version = self._mirror.store.version
-        self._watching += 1
-        self._poked.set()
+        self._watchers += 1
+        self._refresh_requested.set()
         try:
             while self._mirror.store.version == version:
                 if self._problem is not None and self._silence_s() > LOST_S:
                     raise self._problem
-                with self.listening() as changed, trio.move_on_after(AGAIN_S):
+                with self.listening() as changed, trio.move_on_after(RETRY_PAUSE_S):
                     await changed.wait()
         finally:
-            self._watching -= 1
+            self._watchers -= 1
 
     def _silence_s(self) -> float:
-        return self._clock.monotonic() - self._heard_at
+        return self._clock.monotonic() - self._answered_at
 
     async def run(self) -> None:
         """Follow the swarm until cancelled."""
@@ -89,32 +89,32 @@ class ChangeWatcher:
             pause = POLL_S
             while True:
                 with trio.move_on_after(pause):
-                    await self._poked.wait()
-                    await trio.sleep(TOGETHER_S)
+                    await self._refresh_requested.wait()
+                    await trio.sleep(DEBOUNCE_S)
                 pause = await self._look()
 
     async def _look(self) -> float:
         """Read what may have changed; return the seconds to wait before the next read."""
         clock = self._clock
         began = clock.monotonic()
-        self._poked = trio.Event()
-        is_full = bool(self._watching) or began >= self._full_at
+        self._refresh_requested = trio.Event()
+        is_full = bool(self._watchers) or began >= self._next_full_read_at
         looks, self._dirty = (EVERYTHING if is_full else tuple(self._dirty)), {}
         version = self._mirror.store.version
         try:
             await self._fetch(looks)
         except SwarmError as problem:
             self._problem = problem
-            return AGAIN_S
-        self._problem, self._heard_at = None, clock.monotonic()
+            return RETRY_PAUSE_S
+        self._problem, self._answered_at = None, clock.monotonic()
         if self._mirror.store.version != version:
             self._wake()
-        took = self._heard_at - began
+        took = self._answered_at - began
         if is_full:
-            self._full_at = self._heard_at + max(POLL_S, took * WATCH_SHARE)
-        if self._watching:
+            self._next_full_read_at = self._answered_at + max(POLL_S, took * WATCH_SHARE)
+        if self._watchers:
             return max(WATCH_S, took * WATCH_SHARE)
-        return max(0.0, self._full_at - self._heard_at)
+        return max(0.0, self._next_full_read_at - self._answered_at)
 
     def _wake(self) -> None:
         for event in self._events:
@@ -131,9 +131,9 @@ class ChangeWatcher:
             except SwarmError as error:
                 problem = error
             log_event("docker", "events.lost", "debug", {"reason": str(problem)})
-            await trio.sleep(AGAIN_S)
-            self._dirty.update(dict.fromkeys(EVERYTHING))  # what came meanwhile was missed
-            self._poked.set()
+            await trio.sleep(RETRY_PAUSE_S)
+            self._dirty.update(dict.fromkeys(EVERYTHING))  # events may have been missed meanwhile
+            self._refresh_requested.set()
 
     def _take(self, event: Any) -> None:
         kind, id = event.get("Type"), (event.get("Actor") or {}).get("ID", "")
@@ -142,5 +142,5 @@ class ChangeWatcher:
         self._dirty[Look(kind) if kind == "network" else Look(kind, "id", id)] = None
         if kind in ("service", "node"):
             self._dirty[Look("task", kind, id)] = None
-        self._poked.set()
+        self._refresh_requested.set()
         self._wake()

@@ -41,8 +41,8 @@ from pyswarm.store import Store
 T = TypeVar("T")
 
 WRAP_S = 5.0
-"""How long a change of the unlock key waits until it wraps this node's own keys. A full disk takes
-longer; the node continues trying."""
+"""How long a change of the unlock key waits until this node's own keys are wrapped with it. On a
+full disk that takes longer, and the node keeps trying in the background."""
 
 READ_TIMEOUT_S = REQUEST_TIMEOUT_S  # how long a read waits for a leader that confirms it
 
@@ -51,7 +51,7 @@ class Member(NodeBackend):
     """One running node and the loop it runs in. The protocols describe most methods."""
 
     unsupported = support.LOCAL
-    tells_all = True  # unused; releases had it
+    tells_all = True  # unused, but kept because earlier releases had it
 
     def __init__(
         self, node: RunningNode, loop: TrioLoop, nursery: trio.Nursery, disk: Disk

@@ -36,7 +36,7 @@ from pyswarm.sdk.backends.local.member import Member
 from pyswarm.sdk.backends.local.readiness import PAUSE_S, wait_joined, wait_ready
 from pyswarm.storage import MemoryDirectory
 
-Wait = Callable[[Member], Awaitable[None]]  # waits for what the block needs before it begins
+Wait = Callable[[Member], Awaitable[None]]  # waits for a condition before the block is entered
 
 FOUND_TIMEOUT_S = 20.0  # how long a first manager may take to elect itself and open its own session
 
@@ -47,7 +47,8 @@ async def until_ready(member: Member) -> None:
 
 
 async def at_once(member: Member) -> None:
-    """Return at once: a restarted node may have to wait for others, which the caller decides."""
+    """Return immediately. A restarted node may have to wait for other nodes, so the caller decides
+    whether to wait."""
 
 
 async def until_joined(member: Member) -> None:
